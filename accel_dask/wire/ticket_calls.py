@@ -1,7 +1,8 @@
-"""Tickets on their way to executors, from gateways, other executors and clients that were handed
-one; `frames` says how. Connections are kept for reuse, and it is known who does not answer.
+"""Sends tickets to executors, on behalf of gateways, other executors and clients.
 
-An executor's address is `host:port`."""
+The `frames` module defines the wire format. Connections are pooled, and unresponsive executors are
+detected with pings. An executor's address has the form `host:port`.
+"""
 
 from __future__ import annotations
 
@@ -40,33 +41,35 @@ from accel_dask.wire.results import Incoming
 log = logging.getLogger(__name__)
 
 CONNECT_SECONDS: Final = 0.5
-"""Executors are near."""
+"""The connection timeout. It is short because executors are on the local network."""
 PATIENCE_SECONDS: Final = 0.25
-"""An executor that is waited for and gives nothing for so long is asked whether it is there."""
+"""How long a caller waits without receiving data before it pings the executor."""
 LOST_SECONDS: Final = 2.0
-"""One that nobody can take the place of is given up after so long without a sign."""
+"""How long an executor may be unresponsive before a caller stops waiting for it."""
 PING_SECONDS: Final = 0.5
-"""An executor that leaves a ping unanswered for so long is taken for hung."""
+"""The ping timeout, after which the executor is considered unresponsive."""
 _SEND_SECONDS: Final = 1.0
 _READ_SECONDS: Final = 60.0
-_AGAIN_SECONDS: Final = 1.0
-"""After which an executor that left a ping unanswered, and is still waited for, gets another."""
+_REPING_SECONDS: Final = 1.0
+"""The interval between pings of an unresponsive executor that a caller still waits for."""
 _SILENT_SECONDS: Final = 5.0
-"""How long an executor that left a ping unanswered is asked last."""
-_REMEMBERED_SECONDS: Final = 60.0
-"""How long it is known when an executor was pinged last."""
+"""How long an executor is tried last after a failed ping."""
+_PING_HISTORY_SECONDS: Final = 60.0
+"""How long the outcome of a ping is retained."""
 _NEVER: Final = (0.0, 0.0)
 _MAX_IDLE: Final = 32
-"""Connections kept to one executor."""
+"""The maximum number of idle connections to one executor."""
 _IDLE_SECONDS: Final = 60.0
-"""How long they are kept."""
+"""How long an idle connection stays in the pool."""
 MAX_OPEN: Final = 1000
-"""Connections of one process to all executors."""
+"""The maximum number of connections from one process to all executors."""
 
 
 class TicketCall:
-    """One ticket and its answer, on a connection that is its own until it is closed. Used by one
-    thread at a time; `cancel` may be called by any, at any time."""
+    """One ticket and its response, with exclusive use of a connection until it is closed.
+
+    Only one thread at a time may use a call, except that any thread may call `cancel`.
+    """
 
     def __init__(self, pool: Connections, address: str, sock: socket.socket) -> None:
         self._pool = pool
@@ -75,7 +78,7 @@ class TicketCall:
         self._reader = FrameReader(sock)
         self._lock = threading.Lock()
         self._is_closed = False
-        self._is_whole = False
+        self._is_complete = False
         self._unsent: Sequence[Payload] = ()
 
     def fileno(self) -> int:
@@ -83,159 +86,167 @@ class TicketCall:
 
     @property
     def has_begun(self) -> bool:
-        """Whether anything of the answer has come."""
+        """Whether any part of the response has arrived."""
         return self._reader.count > 0
 
     def admit_by(self, admit: Callable[[int], None]) -> None:
-        """Have `admit` called with the bytes of each large frame before there is room made for
-        it; what it raises is raised by `poll` and `read`."""
+        """Call `admit` with the size of each large frame before its buffer is allocated.
+
+        An exception from `admit` propagates through `poll` and `read`.
+        """
         self._reader.admit = admit
 
     def send(self, ticket: bytes) -> None:
-        """Have the executor begin its work on `ticket`.
+        """Send `ticket` to the executor.
 
         Raises:
-            ExecutorUnavailable: it takes nothing; the call is closed.
+            ExecutorUnavailable: If the ticket cannot be sent. The call is then closed.
         """
         self._unsent = frame(FrameKind.TICKET, ticket)
         self.send_rest()
 
     def send_now(self, kind: FrameKind, ticket: bytes) -> bool:
-        """Send without waiting, otherwise as `send`; False: `send_rest` has to follow."""
+        """Send a frame without blocking. Return False if `send_rest` must be called to finish.
+
+        Raises:
+            ExecutorUnavailable: If the frame cannot be sent. The call is then closed.
+        """
         try:
             self._unsent = send_now(self._socket, frame(kind, ticket))
         except OSError as error:
-            raise self._unsendable(error) from error
+            raise self._send_failed(error) from error
         return not self._unsent
 
     def send_rest(self) -> None:
-        """Raises as `send`."""
+        """Send the remainder of the frame. Raises the same errors as `send`."""
         try:
             send(self._socket, self._unsent)
         except OSError as error:
-            raise self._unsendable(error) from error
+            raise self._send_failed(error) from error
         self._unsent = ()
 
-    def _unsendable(self, error: OSError) -> ExecutorUnavailable:
+    def _send_failed(self, error: OSError) -> ExecutorUnavailable:
         self.close()
-        return ExecutorUnavailable(f"no ticket can be sent: {error.strerror}")
+        return ExecutorUnavailable(f"Cannot send the ticket to the executor: {error.strerror}.")
 
     def poll(self) -> Frame | None:
-        """The next frame if it is here.
+        """Return the next frame, or None if it has not fully arrived.
 
         Raises:
-            ExecutorUnavailable: the connection ended, or what came makes no sense.
+            ExecutorUnavailable: If the connection was closed or the frame is malformed.
         """
         try:
             found = self._reader.poll()
         except InvariantViolated as error:
-            raise ExecutorUnavailable(f"the executor's answer cannot be read: {error}") from error
+            raise ExecutorUnavailable(f"Cannot read the executor's response: {error}") from error
         if found is not None and found.kind in (FrameKind.END, FrameKind.ERROR):
-            self._is_whole = self._reader.is_between_frames
+            self._is_complete = self._reader.is_between_frames
         return found
 
     def read(self) -> Frame:
-        """The next frame; waits for it. Raises as `poll`."""
+        """Wait for the next frame and return it. Raises the same errors as `poll`."""
         while (found := self.poll()) is None:
             self.wait(_READ_SECONDS)
         return found
 
     def ping(self, seconds: float) -> bool:
-        """Whether the executor answers a ping within `seconds`. Who hangs up is there as
-        well: it has no room for one more connection.
+        """Return whether the executor responds to a ping within `seconds`.
+
+        Closing the connection counts as a response: the executor is alive but at its connection
+        limit.
 
         Raises:
-            ExecutorUnavailable: as `send`.
+            ExecutorUnavailable: If the ping cannot be sent.
         """
         self.send_now(FrameKind.PING, b"")
         if not self.wait(seconds):
             return False
         with contextlib.suppress(ExecutorUnavailable):
             found = self.poll()
-            is_answer = found is not None and found.kind is FrameKind.PING
-            self._is_whole = is_answer and self._reader.is_between_frames
+            is_pong = found is not None and found.kind is FrameKind.PING
+            self._is_complete = is_pong and self._reader.is_between_frames
         return True
 
     def wait(self, seconds: float) -> bool:
-        """Whether something comes within `seconds`, an end included."""
+        """Return whether data arrives or the connection closes within `seconds`."""
         waited = select.poll()
         waited.register(self._socket, select.POLLIN)
         return bool(waited.poll(max(seconds, 0.0) * 1000))
 
     def cancel(self) -> None:
-        """End it: whoever waits for it is woken, and the executor stops its work."""
+        """Abort the call. This wakes a waiting thread and makes the executor stop the query."""
         with self._lock:
             if not self._is_closed:
-                self._is_whole = False
+                self._is_complete = False
                 end(self._socket)
 
     def close(self) -> None:
-        """Have the executor stop, if it has not answered in full."""
+        """Release the connection. If the response is incomplete, the executor stops the query."""
         with self._lock:
             if self._is_closed:
                 return
             self._is_closed = True
-        if self._is_whole:
-            self._pool.give_back(self._address, self._socket)
+        if self._is_complete:
+            self._pool.release(self._address, self._socket)
         else:
             end(self._socket)
             self._pool.discard(self._socket)
 
 
 class Connections:
-    """The connections of a process to executors. Safe to use from several threads."""
+    """The pool of connections from one process to executors. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._open = 0
         self._idle: dict[str, list[tuple[socket.socket, float]]] = {}
-        """Connections that no query uses, by address, and since when (monotonic seconds)."""
+        """The idle connections by address, each with the monotonic time when it became idle."""
         self._is_closed = False
         self._pings: dict[str, tuple[float, float]] = {}
-        """By address, when the last ping that was answered was sent, and the last that was not."""
+        """The send times of the last successful ping and the last failed ping, by address."""
         self._pinged: set[str] = set()
-        """Addresses that a thread is at."""
+        """The addresses for which a ping is in progress."""
 
     def send(self, to: str, ticket: bytes) -> TicketCall:
-        """Have the executor at `to` begin its work on `ticket`.
+        """Send `ticket` to the executor at the address `to`.
 
         Raises:
-            ExecutorUnavailable: it is not there, or takes nothing.
+            ExecutorUnavailable: If the executor is unreachable or the ticket cannot be sent.
         """
         call = self.idle(to) or self.connect(to)
         call.send(ticket)
         return call
 
     def idle(self, to: str) -> TicketCall | None:
-        """A call on a connection that is there already; None: there is none."""
-        while (sock := self._taken(to)) is not None:
-            # What has something to tell before it was asked has ended, or is out of step.
+        """Return a call on a pooled connection, or None if no connection is idle."""
+        while (sock := self._take_idle(to)) is not None:
+            # An idle socket that is readable has been closed or is out of sync.
             if is_quiet(sock):
                 return TicketCall(self, to, sock)
             self.discard(sock)
         return None
 
     def connect(self, to: str) -> TicketCall:
-        """A call on a new connection. Blocks up to `CONNECT_SECONDS`.
+        """Return a call on a new connection. Blocks for up to `CONNECT_SECONDS`.
 
         Raises:
-            ExecutorUnavailable: there is no executor at `to`.
-            ResourceExhausted: there are `MAX_OPEN` connections, and all are in use.
+            ExecutorUnavailable: If no executor accepts connections at `to`.
+            ResourceExhausted: If all `MAX_OPEN` connections are in use.
         """
-        self._make_room()
+        self._reserve()
         host, _, port = to.rpartition(":")
         try:
             sock = socket.create_connection((host.strip("[]"), int(port)), timeout=CONNECT_SECONDS)
         except (OSError, ValueError) as error:
             with self._lock:
                 self._open -= 1
-            raise ExecutorUnavailable(f"no connection: {error}") from error
+            raise ExecutorUnavailable(f"Cannot connect to the executor: {error}") from error
         sock.settimeout(None)
         prepare(sock)
         set_send_seconds(sock, _SEND_SECONDS)
         return TicketCall(self, to, sock)
 
-    def give_back(self, address: str, sock: socket.socket) -> None:
+    def release(self, address: str, sock: socket.socket) -> None:
         with self._lock:
             idle = self._idle.setdefault(address, [])
             if len(idle) < _MAX_IDLE and not self._is_closed:
@@ -249,7 +260,7 @@ class Connections:
             self._open -= 1
 
     def forget(self, address: str) -> None:
-        """Close what is idle to an executor that does not answer."""
+        """Close the idle connections to the executor at `address`."""
         with self._lock:
             idle = self._idle.pop(address, [])
         for sock, _ in idle:
@@ -261,22 +272,25 @@ class Connections:
         for address in tuple(self._idle):
             self.forget(address)
 
-    def _taken(self, address: str) -> socket.socket | None:
+    def _take_idle(self, address: str) -> socket.socket | None:
         with self._lock:
             idle = self._idle.get(address)
             return idle.pop()[0] if idle else None
 
-    def _make_room(self) -> None:
-        """For one more. Closes what is idle for long, or to executors that have ended: each refresh
-        of a dataset ends some."""
+    def _reserve(self) -> None:
+        """Reserve capacity for one more connection.
+
+        This also closes connections that have been idle too long or whose executor has exited,
+        which happens with every refresh of a dataset.
+        """
         with self._lock:
             since = time.monotonic() - (0 if self._open >= MAX_OPEN else _IDLE_SECONDS)
             unwanted = []
             for address, idle in tuple(self._idle.items()):
-                kept = [one for one in idle if one[1] > since and is_quiet(one[0])]
-                unwanted += [sock for sock, _ in idle if all(sock is not one[0] for one in kept)]
-                if kept:
-                    self._idle[address] = kept
+                usable = [one for one in idle if one[1] > since and is_quiet(one[0])]
+                unwanted += [sock for sock, _ in idle if all(sock is not one[0] for one in usable)]
+                if usable:
+                    self._idle[address] = usable
                 else:
                     del self._idle[address]
             self._open -= len(unwanted)
@@ -286,51 +300,53 @@ class Connections:
             sock.close()
         if is_full:
             raise ResourceExhausted(
-                f"all {MAX_OPEN} connections that a process may have to executors are in use; send "
-                "the query again later"
+                f"This process is at its limit of {MAX_OPEN} connections to executors. Retry "
+                "the query later."
             )
 
     def read_all(self, address: str, ticket: bytes, seconds: float) -> pa.Table:
-        """All rows that the executor at `address` gives for a ticket.
+        """Run `ticket` on the executor at `address` and return the entire result.
 
         Raises:
-            AccelError: as the executor answered; ExecutorUnavailable: it does not, or not any more;
-                DeadlineExceeded: not within `seconds`.
+            ExecutorUnavailable: If the executor is unreachable or the connection breaks.
+            DeadlineExceeded: If the result is not complete within `seconds`.
+            AccelError: If the executor reports an error.
         """
         deadline = time.monotonic() + seconds
-        answer, batches = Incoming(), []
+        response, batches = Incoming(), []
         with contextlib.closing(self.send(address, ticket)) as call:
-            while not answer.is_whole:
+            while not response.is_whole:
                 found = call.poll()
                 if found is not None:
-                    batch = answer.take(found)
+                    batch = response.take(found)
                     batches += [batch] if batch is not None else []
                 elif not call.wait(deadline - time.monotonic()):
-                    raise DeadlineExceeded(f"an executor took longer than {seconds:g} s")
-        return pa.Table.from_batches(batches, answer.schema)
+                    raise DeadlineExceeded(
+                        f"The executor did not return its result within {seconds:g} s."
+                    )
+        return pa.Table.from_batches(batches, response.schema)
 
-    # Who is there
+    # Liveness
 
     def silence(self, address: str, since: float) -> float:
-        """Seconds for which the executor at `address` has given no sign and has left a ping
-        unanswered; 0: it is there, or may be. Whoever waits for it asks every now and then, and
-        has it pinged so. What one hears holds for all: an executor with many long queries is not
-        pinged for each.
+        """Return for how many seconds an executor has been unresponsive, or 0 if no ping failed.
 
-        `since`: the last sign of it that the caller knows of, in monotonic seconds.
+        Waiting callers poll this method, which starts a ping when necessary. They share the
+        outcome, so an executor with many long queries is not pinged once per query. `since` is the
+        monotonic time when the caller last received data from the executor.
         """
         now = time.monotonic()
-        answered_at, unanswered_at = self._pings.get(address, _NEVER)
-        heard_at = max(since, answered_at)
+        succeeded_at, failed_at = self._pings.get(address, _NEVER)
+        heard_at = max(since, succeeded_at)
         if now - heard_at <= PATIENCE_SECONDS:
             return 0.0
-        is_silent = unanswered_at > heard_at
-        if not is_silent or now - unanswered_at > _AGAIN_SECONDS:
-            self._ping_aside(address)
+        is_silent = failed_at > heard_at
+        if not is_silent or now - failed_at > _REPING_SECONDS:
+            self._ping_in_background(address)
         return now - heard_at if is_silent else 0.0
 
-    def _ping_aside(self, address: str) -> None:
-        """On a thread of its own, unless one is at it."""
+    def _ping_in_background(self, address: str) -> None:
+        """Ping `address` on a new thread, unless a ping is already in progress."""
         with self._lock:
             if address in self._pinged:
                 return
@@ -340,26 +356,28 @@ class Connections:
         )
         try:
             thread.start()
-        except RuntimeError as error:  # no room for it
-            log.warning("whether %s is there is not known: %s", address, error)
+        except RuntimeError as error:  # The thread limit was reached.
+            log.warning("Cannot ping the executor at %s: %s", address, error)
             self._pinged.discard(address)
 
     def is_answering(self, address: str) -> bool:
-        """Ask the executor at `address` whether it is there. Blocks up to `PING_SECONDS`, and as
-        long as connecting takes."""
-        asked_at = time.monotonic()
-        is_there = self._ping(address)
-        if not is_there:
-            log.warning("the executor at %s left a ping unanswered", address)
+        """Ping the executor at `address` and return whether it responded.
+
+        Blocks for up to `PING_SECONDS` plus the time to connect.
+        """
+        sent_at = time.monotonic()
+        is_alive = self._ping(address)
+        if not is_alive:
+            log.warning("The executor at %s did not respond to a ping.", address)
             self.forget(address)
         with self._lock:
-            since = asked_at - _REMEMBERED_SECONDS
+            since = sent_at - _PING_HISTORY_SECONDS
             pings = {where: sent for where, sent in self._pings.items() if max(sent) > since}
-            answered_at, unanswered_at = pings.get(address, _NEVER)
-            pings[address] = (asked_at, unanswered_at) if is_there else (answered_at, asked_at)
+            succeeded_at, failed_at = pings.get(address, _NEVER)
+            pings[address] = (sent_at, failed_at) if is_alive else (succeeded_at, sent_at)
             self._pings = pings
             self._pinged.discard(address)
-        return is_there
+        return is_alive
 
     def _ping(self, address: str) -> bool:
         try:
@@ -367,10 +385,10 @@ class Connections:
                 return call.ping(PING_SECONDS)
         except ExecutorUnavailable:
             return False
-        except ResourceExhausted:  # ours: nothing speaks against it
+        except ResourceExhausted:  # This process's limit says nothing about the executor.
             return True
 
     def was_silent(self, address: str) -> bool:
-        """Whether a ping of it went unanswered a moment ago, and none was answered since."""
-        answered_at, unanswered_at = self._pings.get(address, _NEVER)
-        return unanswered_at > max(answered_at, time.monotonic() - _SILENT_SECONDS)
+        """Return whether a ping of `address` failed recently and none has succeeded since."""
+        succeeded_at, failed_at = self._pings.get(address, _NEVER)
+        return failed_at > max(succeeded_at, time.monotonic() - _SILENT_SECONDS)

@@ -1,2 +1,1 @@
-"""What a gateway notes of the queries it answered: receipts, history, load. Entry:
-`observations`."""
+"""Receipts, history and statistics of finished queries. Start reading at `observations`."""

@@ -1,7 +1,7 @@
-"""Which queries operators are shown: those that run, the slowest, the failed.
+"""Selects the queries that operators see: running, slowest and failed queries.
 
-Errors' messages are never shown: they quote statements and rows. Nor is a statement that has no
-plan: where a quote is missing, values cannot be told from names.
+Error messages are never shown, because they can quote statements and rows. Statements without a
+plan are hidden too: if a quote is unbalanced, literals cannot be distinguished from names.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 T = TypeVar("T", Receipt, QuerySample)
 
 _SHOWN: Final = 6
-"""Entries of each list."""
+"""The maximum number of entries in each list."""
 _STATEMENT_BYTES: Final = 200
 
 
 @dataclass(slots=True)
 class _Minute:
-    """Of one tenant."""
+    """The slowest and the failed queries of one tenant in one minute."""
 
     slowest: list[Receipt] = field(default_factory=list)
     failed: Counter[str] = field(default_factory=Counter)
@@ -38,7 +38,7 @@ class _Minute:
 
 
 class RecentQueries:
-    """The slowest and the failed of the last minutes. Safe to use from several threads."""
+    """The slowest and the failed queries of the last few minutes. Thread-safe."""
 
     def __init__(
         self, clock: Callable[[], float] = time.monotonic, tenants: TenantStates | None = None
@@ -49,7 +49,7 @@ class RecentQueries:
         self._dataset_failures = DatasetFailures(clock)
 
     def add(self, receipt: Receipt) -> None:
-        """A query ended. For most this is one comparison."""
+        """Record a finished query. For most queries this takes one comparison."""
         self._dataset_failures.add(receipt)
         with self._lock:
             now, minutes = int(self._clock() // 60), self._minutes[TenantId(receipt.tenant)]
@@ -65,7 +65,7 @@ class RecentQueries:
                 minute.slowest = _slowest_first([*minute.slowest, receipt])[:_SHOWN]
 
     def activity(self, running: Sequence[QuerySample]) -> Activity:
-        """What is shown of these and of `running`, whose statements still have their values."""
+        """Return a summary of the recent and the `running` queries, with literals removed."""
         slow: list[Receipt] = []
         counts: Counter[tuple[str, str]] = Counter()
         last: dict[tuple[str, str], Receipt] = {}
@@ -77,11 +77,11 @@ class RecentQueries:
                     last[receipt.tenant, code] = receipt
         return Activity(
             running_count=len(running),
-            running=tuple(map(_without_values, _in_turns(_slowest_first(running)))),
-            slowest=tuple(map(_sample, _in_turns(_slowest_first(slow)))),
+            running=tuple(map(_without_values, _interleaved(_slowest_first(running)))),
+            slowest=tuple(map(_sample, _interleaved(_slowest_first(slow)))),
             failures=tuple(
                 Failures(count=counts[receipt.tenant, receipt.outcome], last=_sample(receipt))
-                for receipt in _in_turns(last[key] for key, _ in counts.most_common())
+                for receipt in _interleaved(last[key] for key, _ in counts.most_common())
             ),
             dataset_failures=self._dataset_failures.current(),
         )
@@ -100,8 +100,8 @@ def _slowest_first(queries: Iterable[T]) -> list[T]:
     return sorted(queries, key=lambda query: -query.total_ms)
 
 
-def _in_turns(queries: Iterable[T]) -> list[T]:
-    """Each tenant's first, then each one's second: a noisy tenant does not hide the others."""
+def _interleaved(queries: Iterable[T]) -> list[T]:
+    """Interleave the queries by tenant, so that a busy tenant does not hide the others."""
     seen: Counter[str] = Counter()
     turns = []
     for query in queries:
@@ -111,12 +111,12 @@ def _in_turns(queries: Iterable[T]) -> list[T]:
 
 
 def _sample(receipt: Receipt) -> QuerySample:
-    is_sound = bool(receipt.verdict) and receipt.outcome != InvalidQuery.code
+    is_valid = bool(receipt.verdict) and receipt.outcome != InvalidQuery.code
     sample = QuerySample(
         tenant=receipt.tenant,
         user=receipt.user,
         query_id=receipt.query_id,
-        statement=receipt.duckdb_sql if is_sound else "",
+        statement=receipt.duckdb_sql if is_valid else "",
         started_at_ms=receipt.started_at_ms,
         total_ms=receipt.total_ms,
         rows=receipt.rows,

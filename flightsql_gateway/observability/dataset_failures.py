@@ -22,8 +22,8 @@ from accel_dask.errors import (
 from accel_dask.model.serving.activity import FAILURE_SECONDS, DatasetFailure
 from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt
 
-_OF_ROUTING: Final = frozenset(e.code for e in (ExecutorUnavailable, NotResident, StaleEpoch))
-_OF_CLUSTER: Final = _OF_ROUTING | {
+_ROUTING_ERRORS: Final = frozenset(e.code for e in (ExecutorUnavailable, NotResident, StaleEpoch))
+_CLUSTER_ERRORS: Final = _ROUTING_ERRORS | {
     error.code
     for error in (
         AccelError,
@@ -46,7 +46,7 @@ class _Entry:
 
 
 class DatasetFailures:
-    """The latest failure of each dataset, until it is over. Thread-safe."""
+    """The latest failure of each dataset, until it is resolved or expires. Thread-safe."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -55,13 +55,13 @@ class DatasetFailures:
 
     def add(self, receipt: Receipt) -> None:
         """Record the outcome of a query."""
-        if receipt.outcome in _OF_CLUSTER:
+        if receipt.outcome in _CLUSTER_ERRORS:
             self._failed(receipt)
         elif receipt.outcome == "OK" and self._entries:
             self._succeeded(receipt)
 
     def current(self) -> tuple[DatasetFailure, ...]:
-        """Return the failures that are not over, the most frequent first."""
+        """Return the unresolved failures, the most frequent first."""
         since = self._clock() - FAILURE_SECONDS
         with self._lock:
             self._entries = {k: e for k, e in self._entries.items() if e.failed_at > since}
@@ -70,8 +70,8 @@ class DatasetFailures:
 
     def _failed(self, receipt: Receipt) -> None:
         epochs = [(used.dataset, used.epoch) for used in receipt.datasets]
-        # Without a plan, a routing error is about a dataset that status reports as not served.
-        if not epochs and receipt.outcome not in _OF_ROUTING:
+        # A routing error without a plan concerns a dataset that status already lists as not served.
+        if not epochs and receipt.outcome not in _ROUTING_ERRORS:
             epochs = [("", 0)]
         with self._lock:
             for dataset, epoch in epochs:
@@ -94,9 +94,11 @@ class DatasetFailures:
                 known = self._entries.get((receipt.tenant, dataset))
                 if known is None:
                     continue
-                # Another query may have avoided the executor or the engine that fails.
-                is_whole = (
+                # A different query may have avoided the failing executor or fallback engine.
+                read_all_shards = (
                     used is not None and receipt.executor and used.shards == used.total_shards
                 )
-                if known.sql == receipt.sql or (is_whole and known.failure.code in _OF_ROUTING):
+                if known.sql == receipt.sql or (
+                    read_all_shards and known.failure.code in _ROUTING_ERRORS
+                ):
                     del self._entries[receipt.tenant, dataset]

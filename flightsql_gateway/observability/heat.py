@@ -1,6 +1,6 @@
-"""Counts which shards queries read, for the master, which gives memory to those that earn it.
+"""Counts the reads of each shard, which the master uses to decide what stays in memory.
 
-A query only appends to a queue. Counting and reporting happen on the registration's thread.
+A query only appends to a queue. Counting and reporting run on the registration thread.
 """
 
 from __future__ import annotations
@@ -20,11 +20,12 @@ from accel_dask.query_planner.plan import QueryPlan
 
 log = logging.getLogger(__name__)
 
-MOST_REPORTED: Final = 20_000
-"""Shards in the reports of one turn; other datasets come first in the next one."""
-_MOST_QUEUED: Final = 20_000
+MAX_REPORTED: Final = 20_000
+"""The maximum number of shards reported per cycle. Remaining datasets go first in the next cycle.
+"""
+_MAX_QUEUED: Final = 20_000
 _STALE_SECONDS: Final = 600.0
-"""Reads that no master has taken for so long are dropped: they would look like a burst."""
+"""Counts that stay undelivered this long are dropped, since they would look like a burst."""
 
 _Run = tuple[QueryPlan, ExecutorRoute, Measured]
 
@@ -38,27 +39,33 @@ class _Counted:
 
 
 class HeatCounter:
-    """`ran` and `refused` are for any thread, `report` is for one."""
+    """The shard read counts of one gateway.
+
+    Any thread may call `ran` and `refused`. Only one thread may call `report`.
+    """
 
     def __init__(self) -> None:
-        self._queue: deque[tuple[Sequence[ShardReads], _Run | None]] = deque(maxlen=_MOST_QUEUED)
+        self._queue: deque[tuple[Sequence[ShardReads], _Run | None]] = deque(maxlen=_MAX_QUEUED)
         self._counted: dict[DatasetId, _Counted] = {}
 
     def ran(
         self, plan: QueryPlan, executor: ExecutorRoute | None, measured: Measured | None
     ) -> None:
-        """A query has ended; without `measured`, before its answer was complete."""
+        """Record a finished query. `measured` is None if its result was incomplete."""
         reads = [used.reads for used in plan.datasets if used.reads is not None]
         if reads:
             run = (plan, executor, measured) if executor and measured else None
             self._queue.append((reads, run))
 
     def refused(self, reads: Sequence[ShardReads]) -> None:
-        """A query was refused because too much of it is cold. It counts, or would stay so."""
+        """Record a query that was rejected for reading too much cold data.
+
+        Its reads must count, or its shards would never be loaded.
+        """
         self._queue.append((reads, None))
 
     def report(self, now: float, send: Callable[[list[HeatReport]], None]) -> None:
-        """Have `send` deliver what was read, if anything. `now` is in seconds of a steady clock."""
+        """Pass the accumulated counts, if any, to `send`. `now` is in monotonic seconds."""
         self._counted = {
             dataset: counted
             for dataset, counted in self._counted.items()
@@ -72,8 +79,8 @@ class HeatCounter:
             send(reports)
         except CommitConflict:
             return
-        except StoreError as error:  # they may have arrived, and must not count twice
-            log.warning("a heat report is lost: %s", error)
+        except StoreError as error:  # The reports may have arrived and must not count twice.
+            log.warning("Dropped a heat report: %s", error)
         for report in reports:
             del self._counted[report.dataset_id]
 
@@ -95,9 +102,9 @@ class HeatCounter:
             self._counted[reads.dataset_id].reads.update(dict.fromkeys(reads.shards, times))
 
     def _reports(self) -> list[HeatReport]:
-        reports, room = [], MOST_REPORTED
+        reports, room = [], MAX_REPORTED
         for dataset, counted in self._counted.items():
-            reads = dict(counted.reads.most_common(MOST_REPORTED))
+            reads = dict(counted.reads.most_common(MAX_REPORTED))
             room -= len(reads)
             if room < 0:
                 break
@@ -110,9 +117,11 @@ class HeatCounter:
 def _ms_per_byte(
     all_reads: Sequence[ShardReads], plan: QueryPlan, executor: ExecutorRoute, measured: Measured
 ) -> tuple[float, float] | None:
-    """What a source byte took from memory, and cold: the time or the CPU time, whichever is more.
-    None: a cold executor stood in, so the plan does not say what was read where, or parts were
-    cancelled because a LIMIT was satisfied."""
+    """Return the milliseconds per source byte for reads from memory and for cold reads.
+
+    Each cost is the greater of elapsed time and CPU time. Return None if the costs cannot be
+    attributed, because a cold executor replaced a hot one or a satisfied LIMIT cancelled parts.
+    """
     inputs = plan.fragments[0].inputs
     parts = [part for source in inputs for part in source.parts]
     if len(measured.parts) < len(parts) and any(one.enough_rows is not None for one in inputs):

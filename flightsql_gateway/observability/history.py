@@ -1,7 +1,7 @@
-"""What was asked, by shape: the totals that rollups are proposed from.
+"""Query totals by shape, from which rollups are proposed.
 
-An answered query costs one append. Its statement is made a shape later, on a thread of its own;
-where that falls behind, the oldest are lost, and the totals are a sample.
+Recording a query costs one append. A background thread derives the shape later. If that thread
+falls behind, the oldest queries are dropped and the totals become a sample.
 """
 
 from __future__ import annotations
@@ -20,27 +20,27 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 _MAX_PENDING: Final = 4096
 _FOLD_AT: Final = 64
 _MAX_SHAPES: Final = 500
-"""The most shapes of one tenant; those that took the least time are forgotten."""
+"""The maximum number of shapes per tenant. The shape with the least total time is evicted."""
 
 _shape_of = lru_cache(maxsize=2048)(shape_of)
 
 
 @dataclass(slots=True)
 class ShapeTotals:
-    """All queries of one shape."""
+    """The totals of all queries with the same shape."""
 
     shape: str
     queries: int = 0
     total_ms: float = 0.0
     from_rollups: int = 0
-    """So many of them were answered from a rollup."""
+    """The number of queries that read a rollup."""
 
 
 _Shapes = dict[str, ShapeTotals]
 
 
 class History:
-    """Safe to use from several threads."""
+    """The query totals of each tenant, by shape. Thread-safe."""
 
     def __init__(
         self, flush: Callable[[], None] = lambda: None, tenants: TenantStates | None = None
@@ -54,7 +54,7 @@ class History:
         self._folder: threading.Thread | None = None
 
     def add(self, tenant: TenantId, sql: str, total_ms: float, *, is_rollup: bool) -> None:
-        """A query was answered."""
+        """Record a successful query."""
         self._pending.append((self._totals[tenant], sql, total_ms, is_rollup))
         if len(self._pending) >= _FOLD_AT:
             self._is_full.set()
@@ -62,7 +62,7 @@ class History:
                 self._start()
 
     def shapes(self, tenant: TenantId) -> tuple[ShapeTotals, ...]:
-        """Shapes of queries, those that took the most time first."""
+        """Return the tenant's totals in descending order of total time."""
         self._flush()
         self._fold()
         with self._lock:
@@ -93,7 +93,7 @@ class History:
             with self._lock:
                 if shape not in totals and len(totals) >= _MAX_SHAPES:
                     del totals[min(totals, key=lambda key: totals[key].total_ms)]
-                of_shape = totals.setdefault(shape, ShapeTotals(shape))
-                of_shape.queries += 1
-                of_shape.total_ms += total_ms
-                of_shape.from_rollups += is_rollup
+                entry = totals.setdefault(shape, ShapeTotals(shape))
+                entry.queries += 1
+                entry.total_ms += total_ms
+                entry.from_rollups += is_rollup

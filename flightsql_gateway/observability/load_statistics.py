@@ -1,4 +1,4 @@
-"""What this gateway has served lately: counts, rates, latencies."""
+"""The recent load of this gateway: query counts, rates and latencies."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _MAX_LATENCIES: Final = 32
 
 
 class LoadStatistics:
-    """Safe to use from several threads."""
+    """Computes load statistics from receipts. Thread-safe."""
 
     def __init__(
         self,
@@ -38,7 +38,7 @@ class LoadStatistics:
         self._samples: deque[tuple[float, str, float]] = deque(maxlen=_MAX_SAMPLES)
 
     def add(self, receipt: Receipt) -> None:
-        """One query ended."""
+        """Record a finished query."""
         self._recent.add(receipt)
         with self._lock:
             self._queries += 1
@@ -46,7 +46,7 @@ class LoadStatistics:
             self._samples.append((time.monotonic(), receipt.tenant, receipt.total_ms))
 
     def shown_in(self, record: Gateway) -> Gateway:
-        """`record` with totals since the start, and rates and latencies of the last ten seconds."""
+        """Return `record` with totals since startup and rates and latencies of the last 10 s."""
         now = time.monotonic()
         with self._lock:
             recent = [sample for sample in self._samples if now - sample[0] <= _WINDOW_SECONDS]
@@ -82,5 +82,5 @@ def _latency(tenant: str, ordered: Sequence[float]) -> TenantLatency:
 
 
 def quantile(ordered: Sequence[float], share: float) -> float:
-    """The value that `share` of the `ordered` are not above; 0 if there are none."""
+    """Return the quantile `share` of the sorted values, or 0 if there are none."""
     return ordered[min(int(share * len(ordered)), len(ordered) - 1)] if ordered else 0.0

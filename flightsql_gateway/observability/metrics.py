@@ -1,4 +1,4 @@
-"""Prometheus metrics of a gateway, on a port of their own if one is set."""
+"""The Prometheus metrics of a gateway, served on a separate port if one is configured."""
 
 from __future__ import annotations
 
@@ -83,12 +83,15 @@ class Metrics(Collector):
         yield from (queries, seconds, rows)
 
     def serve(self, port: int, host: str, token: str) -> None:
-        """Answer scrapes of those who may read, on threads of their own.
+        """Serve the metrics to authorized clients on background threads.
 
         Raises:
-            ConfigError: the port cannot be listened on.
+            ConfigError: If the port cannot be bound.
         """
         try:
             serve_metrics(self.registry, host, port, token)
         except OSError as error:
-            raise ConfigError(f"cannot serve metrics on {host}:{port}: {error}") from error
+            raise ConfigError(
+                f"Cannot serve metrics on {host}:{port}: {error}. Check the host and "
+                "metrics_port settings."
+            ) from error

@@ -1,4 +1,4 @@
-"""Prometheus metrics over HTTP, for those who may read them."""
+"""Serves Prometheus metrics over HTTP to authorized clients."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from prometheus_client import CollectorRegistry, make_wsgi_app
 
 from accel_dask.system.access import WebRequest, why_not_read
 
-_SILENT_SECONDS: Final = 10.0
-"""After which a connection that sends nothing is closed."""
+_IDLE_SECONDS: Final = 10.0
+"""The time after which an idle connection is closed."""
 
 
 def serve_metrics(registry: CollectorRegistry, host: str, port: int, token: str) -> None:
-    """Answer scrapes until the process ends, on threads of their own.
+    """Serve the metrics on background threads until the process exits.
 
     Raises:
-        OSError: the address cannot be listened on.
+        OSError: If the address cannot be bound.
     """
     metrics: Callable[..., Iterable[bytes]] = make_wsgi_app(registry)
 
-    def answer(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+    def respond(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         reason = why_not_read(
             WebRequest(
                 peer=environ.get("REMOTE_ADDR", ""),
@@ -41,7 +41,7 @@ def serve_metrics(registry: CollectorRegistry, host: str, port: int, token: str)
         return metrics(environ, start_response)
 
     server_class = _ServerV6 if ":" in host else _Server
-    server = make_server(host, port, answer, server_class, _Handler)
+    server = make_server(host, port, respond, server_class, _Handler)
     threading.Thread(target=server.serve_forever, name="metrics", daemon=True).start()
 
 
@@ -54,7 +54,7 @@ class _ServerV6(_Server):
 
 
 class _Handler(WSGIRequestHandler):
-    timeout = _SILENT_SECONDS
+    timeout = _IDLE_SECONDS
 
     def log_message(self, *_: object) -> None:
-        """Scrapes are no news."""
+        """Suppress the access log."""

@@ -1,4 +1,4 @@
-"""What is noted of queries that have ended: a moment later, so that no answer waits for it."""
+"""Delivers receipts to observers in the background, so that results are not delayed."""
 
 from __future__ import annotations
 
@@ -18,52 +18,53 @@ log = logging.getLogger(__name__)
 
 Observer = Callable[[Principal, Receipt], None]
 
-_MOST_PENDING: Final = 1000
+_MAX_PENDING: Final = 1000
 
 
-class UnderWay(Protocol):
+class ActiveQuery(Protocol):
     def sample(self) -> QuerySample | None:
-        """The query as it stands, with its values; None: it has ended."""
+        """Return the query's current state, including literals, or None if it has finished."""
 
 
 class Observations:
-    """Tells observers of receipts, in the order in which queries ended. Safe to use from several
-    threads."""
+    """Passes receipts to observers in the order in which queries finished. Thread-safe."""
 
     def __init__(self, observers: tuple[Observer, ...]) -> None:
         self.heat: Final = HeatCounter()
         self._observers = observers
         self._pending: deque[tuple[Principal, Callable[[], Receipt]]] = deque()
-        self._telling = threading.Lock()
-        self._begun: set[weakref.ref[UnderWay]] = set()
+        self._flushing = threading.Lock()
+        self._started: set[weakref.ref[ActiveQuery]] = set()
 
-    def begin(self, query: UnderWay) -> None:
-        """A query arrived. It is not kept alive here, so none stays behind however it ends."""
-        self._begun.add(weakref.ref(query, self._begun.discard))
+    def begin(self, query: ActiveQuery) -> None:
+        """Track a new query by weak reference, so that it cannot leak however it ends."""
+        self._started.add(weakref.ref(query, self._started.discard))
 
     def running(self) -> list[QuerySample]:
-        """Queries that wait, are computed or are being read."""
-        alive = (reference() for reference in self._begun.copy())
+        """Return the queries that are queued, executing or being read by their clients."""
+        alive = (reference() for reference in self._started.copy())
         return [sample for query in alive if query and (sample := query.sample())]
 
     def add(self, principal: Principal, receipt: Callable[[], Receipt]) -> None:
-        """A query ended. `receipt` makes its receipt; it is called once, by another thread."""
+        """Queue a finished query. `receipt` builds its receipt and is called once, by `flush`."""
         self._pending.append((principal, receipt))
-        if len(self._pending) > _MOST_PENDING:  # whose task it is does not keep up
+        if len(self._pending) > _MAX_PENDING:  # The background thread is falling behind.
             self.flush()
 
     def flush(self) -> None:
-        """Tell of all queries that have ended. Who looks at what observers keep calls it before;
-        somebody calls it every now and then."""
+        """Deliver all pending receipts to the observers.
+
+        This runs periodically, and must also be called before reading an observer's state.
+        """
         if not self._pending:
-            with self._telling:  # another thread may be at the last of them
+            with self._flushing:  # Another thread may still be delivering the last receipt.
                 return
-        with self._telling:
+        with self._flushing:
             while self._pending:
                 principal, receipt = self._pending.popleft()
-                made = receipt()
+                built = receipt()
                 for observe in self._observers:
                     try:
-                        observe(principal, made)
-                    except Exception:  # the others, and the queries to come, must be told
-                        log.exception("noting query %s failed", made.query_id)
+                        observe(principal, built)
+                    except Exception:  # Other observers and later receipts must not be affected.
+                        log.exception("Failed to record query %s.", built.query_id)

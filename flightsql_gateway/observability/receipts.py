@@ -1,4 +1,4 @@
-"""What is known of each answered query, kept for a while per tenant."""
+"""Receipts, which describe how each query ran. The most recent are retained per tenant."""
 
 from __future__ import annotations
 
@@ -13,48 +13,62 @@ from accel_dask.model.ids import TenantId
 from flightsql_gateway.observability.history import History
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
-_KEPT: Final = 1000
-_KEPT_SQL: Final = 2000
+_MAX_RECEIPTS: Final = 1000
+_MAX_SQL_LENGTH: Final = 2000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetReceipt:
-    """A dataset as the query saw it."""
+    """The version of a dataset that a query read."""
 
     dataset: str
+    """The name of the dataset."""
     epoch: int
+    """The epoch that the query read."""
     snapshot: str
+    """The source snapshot that the epoch was loaded from."""
     shards: int
+    """The number of shards that the query read, after pruning."""
     total_shards: int
+    """The number of shards in the epoch."""
     rollup: str = ""
-    """The rollup that was read in place of the rows; empty: none."""
+    """The rollup that was read instead of the dataset's rows, or empty."""
     cold_shards: int = 0
-    """How many of `shards` were read from the source's files."""
+    """The number of shards that were read from the source's files instead of memory."""
     same_rows_as: int | None = None
-    """The published epoch, where `epoch` has only merged its shards."""
+    """The published epoch with the same rows, if `epoch` resulted from merging its shards."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartReceipt:
-    """A share of a spread query, as the executor that it was asked of gave it."""
+    """One part of a distributed query, as measured for the executor that ran it."""
 
     executor: str
+    """The executor that ran the part, as `worker/generation`."""
     rows: int
+    """The number of rows that the part returned."""
     bytes: int
+    """The size of the part's result in bytes."""
     ms: float
+    """The time from the request for the part until its last row arrived, in milliseconds."""
     cpu_ms: float
+    """The CPU time of the part in milliseconds."""
     scanned_rows: int | None
+    """The number of rows that DuckDB scanned, or None if they were not counted."""
     alternatives: int
-    """Executors that were asked before and did not give it."""
+    """The number of executors that were tried for this part before one succeeded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Receipt:
-    """One query. Times in milliseconds."""
+    """The record of one query. All times are in milliseconds."""
 
     query_id: str
+    """The unique ID of the query."""
     tenant: str
+    """The tenant that ran the query."""
     user: str
+    """The user who ran the query."""
     sql: str
     """The statement as the client sent it."""
     dialect: str = "duckdb"
@@ -62,52 +76,74 @@ class Receipt:
     translated_sql: str = ""
     """The statement in DuckDB's SQL, or empty if it was not translated."""
     outcome: str
-    """`OK`, or the error's code."""
+    """`OK`, or the error code if the query failed."""
     reason: str
-    """Why it took its route, or why it failed."""
+    """The reason for the route, or the error message if the query failed."""
     route: str = ""
-    """`hot`, `cold`, `hot+cold` or `olap`; empty: it was not run."""
+    """Where the rows came from: `hot`, `cold`, `hot+cold` or `olap`.
+
+    Empty if the query ran on neither an executor nor a fallback engine.
+    """
     datasets: tuple[DatasetReceipt, ...] = ()
+    """The datasets that the query read."""
     executor: str = ""
+    """The executor that returned the result, as `worker/generation`, or empty."""
     executors: int = 0
-    """How many executors answered: `executor` and those that it asked for parts."""
+    """The number of executors involved: `executor` and the executors that ran its parts."""
     verdict: str = ""
-    """What statistics said of its cost before it ran."""
+    """The planner's cost estimate, derived from statistics before the query ran."""
     started_at_ms: int = 0
+    """The start time of the query, in milliseconds since the Unix epoch."""
     plan_ms: float = 0.0
+    """The time spent translating and planning the statement."""
     queue_ms: float = 0.0
+    """The time that the query waited for a slot in the gateway."""
     run_ms: float = 0.0
-    """From sending the ticket to the first batch."""
+    """The time from sending the query to an executor until the first batch arrived."""
     total_ms: float = 0.0
+    """The time from the arrival of the statement to the end of its result."""
     rows: int = 0
+    """The number of rows returned."""
     bytes: int = 0
+    """The size of the returned rows in bytes, in Arrow format."""
     retries: int = 0
-    """Executors that were asked beyond the first."""
+    """The number of executors that were tried in addition to the first."""
     predicted_scan_rows: int | None = None
-    """At most, by statistics; None: the source does not say."""
+    """The planner's upper bound on the rows scanned, or None if the source has no statistics."""
     scanned_rows: int | None = None
-    """By the engine, with the parts; None: it did not count, as for short queries."""
+    """The number of rows that DuckDB scanned, including all parts.
+
+    None if they were not counted, as is the case for short queries.
+    """
     executor_queue_ms: float = 0.0
-    """In the executor: waiting for a thread, fetching what others have, computing."""
+    """The time that the query waited for a thread in the executor."""
     gather_ms: float = 0.0
+    """The time that the executor spent fetching parts from other executors."""
     engine_ms: float = 0.0
+    """The time that the query ran in the executor's DuckDB."""
     cpu_ms: float = 0.0
-    """In all executors."""
+    """The CPU time used, summed over all executors."""
     peak_memory_bytes: int | None = None
+    """DuckDB's peak memory use for the query, or None if it was not measured."""
     gathered_rows: int = 0
+    """The number of rows that the executor fetched from other executors."""
     gathered_bytes: int = 0
+    """The number of bytes that the executor fetched from other executors."""
     parts: tuple[PartReceipt, ...] = ()
+    """The parts of a distributed query."""
     fallback: str = ""
-    """Why the engine was asked: `miss`, `breach`, `overload`, `error` or `policy`; empty: it was
-    not."""
+    """Why the fallback engine was used: `miss`, `breach`, `overload`, `error` or `policy`.
+
+    Empty if it was not used.
+    """
     engine: str = ""
-    """Which, and how it read its tables."""
+    """The fallback engine and how it read its tables, or empty if it was not used."""
     is_pinned: bool | None = None
-    """Whether the engine read the snapshot that memory serves; None: no engine was asked."""
+    """Whether the fallback engine read the snapshot served from memory; None if it was not used."""
     limits: dict[str, int] = field(default_factory=dict)
-    """Limits that the query ran under: the tenant's, or the client's own where those are lower."""
+    """The limits in effect: the tenant's limits, or the client's where they are lower."""
     request: str = ""
-    """The name that its client gave it (x-accel-request); empty: none."""
+    """The name that the client set in the `x-accel-request` header, or empty."""
 
     @property
     def duckdb_sql(self) -> str:
@@ -116,17 +152,17 @@ class Receipt:
 
     @property
     def has_failed(self) -> bool:
-        """One that its client gave up has not."""
+        """Whether the query failed. A cancelled query does not count as failed."""
         return self.outcome not in {"OK", "QUERY_CANCELLED"}
 
 
 @dataclass(frozen=True, slots=True)
 class FallbackNote:
-    """Why an OLAP engine was asked for a query, which, and what it read."""
+    """Which fallback engine ran a query, why, and whether it read the served snapshot."""
 
     reason: FallbackReason
     because: str
-    """The error that memory gave; empty: it was not asked."""
+    """The error from the attempt in memory, or empty if no attempt was made."""
     engine: str
     is_pinned: bool
 
@@ -139,7 +175,7 @@ class Receipts:
     ) -> None:
         """Call `flush` before each lookup, so that the receipts of finished queries are present."""
         self._flush = flush
-        self._recent = TenantLocal(tenants, lambda _: deque[Receipt](maxlen=_KEPT))
+        self._recent = TenantLocal(tenants, lambda _: deque[Receipt](maxlen=_MAX_RECEIPTS))
         self.history: Final = History(flush, tenants)
 
     def add(self, tenant: TenantId, receipt: Receipt) -> None:
@@ -156,15 +192,17 @@ class Receipts:
         return tuple(islice(matching, max(count, 0)))
 
     def named(self, tenant: TenantId, user: str, request: str) -> Receipt | None:
-        """The newest of the user's queries that he gave this name; None: as `find`."""
-        mine = self.last(tenant, _KEPT, user)
-        return next((receipt for receipt in mine if receipt.request == request), None)
+        """Return the user's latest receipt with the name `request`, or None if none is retained."""
+        receipts = self.last(tenant, _MAX_RECEIPTS, user)
+        return next((receipt for receipt in receipts if receipt.request == request), None)
 
     def find(self, tenant: TenantId, query_id: str) -> Receipt | None:
-        """The receipt of one query; None: it is not known, or known no more."""
-        return next((one for one in self.last(tenant, _KEPT) if one.query_id == query_id), None)
+        """Return the receipt of a query, or None if it is unknown or no longer retained."""
+        return next(
+            (one for one in self.last(tenant, _MAX_RECEIPTS) if one.query_id == query_id), None
+        )
 
 
 def shortened(sql: str) -> str:
-    """`sql` as it is kept in a receipt."""
-    return sql if len(sql) <= _KEPT_SQL else sql[: _KEPT_SQL - 3] + "..."
+    """Truncate `sql` to the length that a receipt stores."""
+    return sql if len(sql) <= _MAX_SQL_LENGTH else sql[: _MAX_SQL_LENGTH - 3] + "..."

@@ -19,28 +19,28 @@ from flightsql_gateway.pipeline.fallback.engine_metrics import BUCKETS
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 
 _GAUGES: Final = {
-    "share": "Queries that a tenant may run at once in this gateway",
-    "in_use": "Queries that run",
-    "queued": "Queries that wait for a slot",
+    "share": "Number of concurrent queries that the tenant may run in this gateway",
+    "in_use": "Number of running queries",
+    "queued": "Number of queries waiting for a slot",
 }
 
 
 class SlotCollector(Collector):
-    """Reads the slots when it is asked, so that queries need not count for it."""
+    """Reads the admission state at scrape time, which adds no work to queries."""
 
     def __init__(self, admission: AdmissionController) -> None:
         self._admission = admission
 
     def collect(self) -> Iterator[Metric]:
         loads = self._admission.loads()
-        for name, told in _GAUGES.items():
-            gauge = GaugeMetricFamily(f"accel_gateway_{name}", told, labels=("tenant",))
+        for name, description in _GAUGES.items():
+            gauge = GaugeMetricFamily(f"accel_gateway_{name}", description, labels=("tenant",))
             for load in loads:
                 gauge.add_metric((load.tenant,), getattr(load, name))
             yield gauge
         shed = CounterMetricFamily(
             "accel_gateway_shed",
-            "Queries refused because no slot was free",
+            "Number of queries rejected because no slot was free",
             labels=("tenant", "reason"),
         )
         for (tenant, reason), count in sorted(self._admission.shed().items()):
@@ -49,7 +49,7 @@ class SlotCollector(Collector):
 
 
 class FallbackCollector(Collector):
-    """What tenants' queries at OLAP engines came to, read when it is asked."""
+    """Reads the statistics of the fallback engines at scrape time."""
 
     def __init__(self, fallback: Fallback) -> None:
         self._fallback = fallback
@@ -57,32 +57,39 @@ class FallbackCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         labels = ("tenant", "engine")
         queries = CounterMetricFamily(
-            "accel_gateway_engine_queries", "Queries at engines", labels=(*labels, "outcome")
+            "accel_gateway_engine_queries",
+            "Number of queries sent to the fallback engine",
+            labels=(*labels, "outcome"),
         )
         refused = CounterMetricFamily(
             "accel_gateway_engine_refused",
-            "Queries not sent because the breaker was open",
+            "Number of fallback queries rejected because the circuit breaker was open",
             labels=labels,
         )
         running = GaugeMetricFamily(
-            "accel_gateway_engine_running", "Queries that are at an engine", labels=labels
+            "accel_gateway_engine_running",
+            "Number of queries running on the fallback engine",
+            labels=labels,
         )
         breaker = GaugeMetricFamily(
             "accel_gateway_engine_breaker_open",
-            "1: the circuit breaker is open, and the engine is not asked",
+            "1 if the circuit breaker is open and blocks queries to the fallback engine, "
+            "otherwise 0",
             labels=labels,
         )
         seconds = HistogramMetricFamily(
-            "accel_gateway_engine_seconds", "Time of a query at an engine", labels=labels
+            "accel_gateway_engine_seconds",
+            "Duration of queries on the fallback engine",
+            labels=labels,
         )
         for engine in self._fallback.engines():
-            of, counts = (engine.tenant, engine.name), engine.counts()
+            key, counts = (engine.tenant, engine.name), engine.counts()
             for outcome, count in counts.outcomes:
-                queries.add_metric((*of, outcome), count)
-            refused.add_metric(of, counts.refused)
-            running.add_metric(of, counts.running)
-            breaker.add_metric(of, float(engine.state == "open"))
-            below = [*accumulate(counts.histogram)]
+                queries.add_metric((*key, outcome), count)
+            refused.add_metric(key, counts.refused)
+            running.add_metric(key, counts.running)
+            breaker.add_metric(key, float(engine.state == "open"))
+            cumulative = [*accumulate(counts.histogram)]
             bounds = [*(str(bound) for bound in BUCKETS), "+Inf"]
-            seconds.add_metric(of, list(zip(bounds, below, strict=True)), counts.seconds)
+            seconds.add_metric(key, list(zip(bounds, cumulative, strict=True)), counts.seconds)
         yield from (queries, refused, running, breaker, seconds)

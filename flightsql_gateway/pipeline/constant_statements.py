@@ -1,7 +1,7 @@
-"""Statements of constants, such as `SELECT 1` and `SELECT version()`: tools test connections so.
+"""Constant queries such as `SELECT 1` and `SELECT version()`, which tools use as health checks.
 
-The gateway repeats them, with the names and types that the engine would give. So a tenant without
-data can be connected to, and a pool's test of a connection waits for no slot.
+The gateway evaluates them itself, with the column names and types that DuckDB would return. Clients
+can therefore connect to a tenant without data, and a pool's health check never waits for a slot.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from accel_dask.query_planner.plan import (
     Verdict,
 )
 
-_MAX_TEXT: Final = 500
+_MAX_SQL_LENGTH: Final = 500
 _INT32, _INT64 = 2**31, 2**63
 _TIMESTAMP: Final = pa.timestamp("us", "UTC")
 _WORD: Final = re.compile(r"(\w+) *(\( *\))?")
-_NOBODY: Final = PlanContext(tenant=TenantId(""), routing=build_routing(ClusterView(0, {})))
+_EMPTY_CONTEXT: Final = PlanContext(tenant=TenantId(""), routing=build_routing(ClusterView(0, {})))
 
 _Value = Callable[[TenantId], Any]
 
@@ -75,11 +75,11 @@ _PLAIN: Final[dict[str, _Constant]] = {
     "current_date": _CALLED["today"],
     "current_timestamp": _CALLED["now"],
 }
-"""Without parentheses. The engine keeps their names as they are written."""
+"""The functions that can be written without parentheses. DuckDB names the column as written."""
 
 
 def local_plan(sql: str, tenant: TenantId, quota: Quota, shape: str, rows: int) -> QueryPlan:
-    """The plan of a statement that reads no dataset and takes no executor."""
+    """Return the plan of a statement that reads no dataset and needs no executor."""
     return QueryPlan(
         tenant=tenant,
         sql=sql,
@@ -87,14 +87,14 @@ def local_plan(sql: str, tenant: TenantId, quota: Quota, shape: str, rows: int) 
         fragments=(),
         limits=quota,
         verdict=Verdict(shape=shape, scan_rows=0, scan_bytes=0, result_rows=rows),
-        reasons=(f"{shape}: answered by the gateway",),
+        reasons=(f"{shape}: evaluated by the gateway",),
         routes=(),
     )
 
 
 def constants(sql: str, tenant: TenantId, quota: Quota) -> tuple[QueryPlan, pa.RecordBatch] | None:
-    """The plan of `sql` and its one row, if it is nothing but constants."""
-    if len(sql) > _MAX_TEXT or "from" in sql.lower():  # as of most
+    """Return the plan and the single row of `sql`, or None if it is not a constant query."""
+    if len(sql) > _MAX_SQL_LENGTH or "from" in sql.lower():  # the common case
         return None
     columns = _constants(sql)
     if columns is None:
@@ -109,9 +109,9 @@ def constants(sql: str, tenant: TenantId, quota: Quota) -> tuple[QueryPlan, pa.R
 @lru_cache(maxsize=500)
 def _constants(sql: str) -> tuple[_Constant, ...] | None:
     try:
-        parsed = parse(QueryDraft(sql=sql), _NOBODY).parsed
+        parsed = parse(QueryDraft(sql=sql), _EMPTY_CONTEXT).parsed
     except AccelError:
-        return None  # whoever plans it says why
+        return None  # The planner reports the error.
     assert parsed is not None
     tree = parsed.tree
     used = {name for name, part in tree.args.items() if part}
@@ -123,10 +123,10 @@ def _constants(sql: str) -> tuple[_Constant, ...] | None:
 
 
 def _constant(projection: exp.Expr, parsed: ParsedQuery) -> _Constant | None:
-    """None: it is something else, or would have another name or type."""
+    """Return the constant for `projection`, or None unless it would match DuckDB's exactly."""
     node = projection.this if isinstance(projection, exp.Alias) else projection
     span = SplicedText(parsed, ()).span(node)
-    constant = _literal(node) or (_of_session(parsed.text[slice(*span)]) if span else None)
+    constant = _literal(node) or (_session_function(parsed.text[slice(*span)]) if span else None)
     if constant is not None and isinstance(projection, exp.Alias):
         return constant._replace(name=projection.alias)
     return constant
@@ -149,7 +149,7 @@ def _literal(node: exp.Expr) -> _Constant | None:
     return _Constant(text, pa.int32() if number < _INT32 else pa.int64(), lambda _: number)
 
 
-def _of_session(text: str) -> _Constant | None:
+def _session_function(text: str) -> _Constant | None:
     match = _WORD.fullmatch(text)
     if match is None:
         return None

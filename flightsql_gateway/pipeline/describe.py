@@ -1,4 +1,4 @@
-"""Says what an answer will look like, and whether there can be one, before it is asked for."""
+"""Validates a query and determines the schema of its result without computing any rows."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 
 class Descriptions:
-    """Describes the answers that `run` gives. Safe to use from several threads."""
+    """Describes the results that `run` would return. Thread-safe."""
 
     def __init__(
         self,
@@ -34,11 +34,11 @@ class Descriptions:
         self._schemas = TenantLocal(tenants, lambda _: BoundedCache[Hashable, pa.Schema](budget))
 
     def check(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryPlan | None:
-        """Check what can be checked without running it: its plan, if it has one now.
+        """Validate `query` without running it. Return its plan, or None if it has none now.
 
         Raises:
-            QueryError: the gate refuses it, or it names an unknown table.
-            NotResident: a dataset of it has never been loaded.
+            QueryError: If the gate rejects the query, or it names an unknown table.
+            NotResident: If one of its datasets has never been loaded.
         """
         table = self._planner.routing.current()
         if flavor_of(query) is not None:
@@ -49,7 +49,7 @@ class Descriptions:
         try:
             return self._planner.plan(query, is_cancelled=is_cancelled)
         except (RoutingError, LimitExceeded, UnsupportedQuery):
-            pass  # an engine may answer it, or an executor that is to come
+            pass  # A fallback engine or an executor that is starting may still run it.
         try:
             self._planner.check(query, is_cancelled)
         except NotResident as error:
@@ -62,29 +62,31 @@ class Descriptions:
     def describe(
         self, query: Query, is_cancelled: Callable[[], bool]
     ) -> tuple[QueryPlan, pa.Schema]:
-        """The plan of `query` and the schema of its answer. Without parameters it is described
-        with NULL for each; then an executor is asked once per form of statement and epoch.
+        """Return the plan of `query` and the schema of its result.
+
+        If no parameter values are given, NULL is used for each, and the schema is fetched from an
+        executor only once per statement form and epoch.
 
         Raises:
-            AccelError: as `Pipeline.run`.
+            AccelError: In the same cases as `Pipeline.run`.
         """
         quota = self._planner.routing.current().quota_of(query.principal.tenant)
         local = evaluate_locally(query, quota, self._planner)
         if local is not None:
             return local.plan, local.schema
         plan = self.check(query, is_cancelled)
-        is_kept = plan is not None and not query.parameters
-        if plan is not None and is_kept:
+        is_cacheable = plan is not None and not query.parameters
+        if plan is not None and is_cacheable:
             schema = self._schemas[plan.tenant].get(self._schema_key(query, plan))
             if schema is not None:
                 return plan, schema
-        with self._run(replace(query, describe_only=True), is_cancelled) as answer:
-            for _ in answer.batches():
+        with self._run(replace(query, describe_only=True), is_cancelled) as result:
+            for _ in result.batches():
                 pass
-        if is_kept:
-            key = self._schema_key(query, answer.plan)
-            self._schemas[answer.plan.tenant].put(key, answer.schema, len(query.sql))
-        return answer.plan, answer.schema
+        if is_cacheable:
+            key = self._schema_key(query, result.plan)
+            self._schemas[result.plan.tenant].put(key, result.schema, len(query.sql))
+        return result.plan, result.schema
 
     def _schema_key(self, query: Query, plan: QueryPlan) -> Hashable:
         read = tuple((used.dataset_id, used.epoch, used.snapshot_id) for used in plan.datasets)

@@ -1,4 +1,4 @@
-"""Answers that the gateway gives itself, without a slot or an executor: EXPLAIN and constants."""
+"""Evaluates EXPLAIN and constant queries in the gateway, without a slot or an executor."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _EXPLAIN: Final = re.compile(rf"{_SPACE}*EXPLAIN\b{_SPACE}*(ANALYZE\b)?", re.IGN
 
 
 class LocalStream:
-    """Rows that are here already; see `record.BatchStream`."""
+    """A `record.BatchStream` over rows that are already in the gateway's memory."""
 
     executor: Final = None
     retries: Final = 0
@@ -36,17 +36,17 @@ class LocalStream:
         return next(self._batches, None)
 
     def cancel(self) -> None:
-        """Nothing runs."""
+        """Do nothing, since no query is running."""
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing, since the stream holds no resources."""
 
 
 def evaluate_locally(query: Query, quota: Quota, planner: Planner) -> LocalStream | None:
-    """The answer to `query`; None: it takes an executor.
+    """Return the result of `query`, or None if the gateway cannot evaluate it itself.
 
     Raises:
-        AccelError: the statement to explain has no plan.
+        AccelError: If the statement after EXPLAIN cannot be planned.
     """
     if query.constants is not None:
         plan = local_plan(query.sql, query.principal.tenant, quota, "constants", 1)
@@ -60,22 +60,22 @@ def evaluate_locally(query: Query, quota: Quota, planner: Planner) -> LocalStrea
         return LocalStream(plan, pa.record_batch({"plan": pa.array(lines, pa.string())}))
     if query.options.shard is not None or query.parameter_count:
         return None
-    answer = constants(query.sql, query.principal.tenant, quota)
-    return None if answer is None else LocalStream(*answer)
+    result = constants(query.sql, query.principal.tenant, quota)
+    return None if result is None else LocalStream(*result)
 
 
 def explained(sql: str) -> str | None:
-    """The statement that `sql` asks to explain; None: it asks for nothing of the kind.
+    """Return the statement after EXPLAIN, or None if `sql` is not an EXPLAIN statement.
 
     Raises:
-        UnsupportedQuery: EXPLAIN ANALYZE.
+        UnsupportedQuery: If `sql` is EXPLAIN ANALYZE.
     """
     match = _EXPLAIN.match(sql)
     if match is None:
         return None
     if match[1]:
         raise UnsupportedQuery(
-            "EXPLAIN ANALYZE is not served here; run the query and ask for its receipt with the "
-            "action accel.receipts"
+            "EXPLAIN ANALYZE is not supported. Run the query, then fetch its receipt with the "
+            "accel.receipts action."
         )
     return sql[match.end() :]

@@ -1,4 +1,4 @@
-"""What is noted of a query on its way through the gateway, and the receipt that it becomes."""
+"""Collects the facts about a query as it passes through the gateway, and builds its receipt."""
 
 from __future__ import annotations
 
@@ -25,24 +25,24 @@ from flightsql_gateway.observability.receipts import (
 )
 from flightsql_gateway.pipeline.requests.query import Query
 
-_REASON_WITH_ANSWER: Final = 500
-"""Characters of why an engine was asked."""
+_MAX_SUMMARY_REASON: Final = 500
+"""The maximum length of the fallback reason in the receipt that accompanies a result."""
 _LIMITS: Final = (
     "deadline_ms", "client_idle_ms", "max_cpu_ms", "max_result_rows", "max_result_bytes",
     "max_scan_rows", "max_scan_bytes", "max_cold_scan_bytes", "max_gather_rows", "max_gather_bytes",
 )  # fmt: skip
-"""Fields of a quota that bound one query."""
+"""The quota fields that limit a single query."""
 
 
 class BatchStream(Protocol):
-    """The batches of one answer, and where they come from."""
+    """The batches of one result, and their origin."""
 
     @property
     def plan(self) -> QueryPlan: ...
 
     @property
     def executor(self) -> ExecutorRoute | None:
-        """None: it is answered here."""
+        """The executor that produces the batches, or None if no executor is involved."""
         ...
 
     @property
@@ -53,22 +53,22 @@ class BatchStream(Protocol):
 
     @property
     def measured(self) -> Measured | None:
-        """What its executor measured, once it is complete."""
+        """The executor's measurements, available once the result is complete."""
         ...
 
     def read(self) -> pa.RecordBatch | None:
-        """The next batch; None: that was all."""
+        """Return the next batch, or None at the end of the result."""
         ...
 
     def cancel(self) -> None:
-        """End it from another thread; a blocked `read` fails."""
+        """Abort the stream from another thread. A blocked `read` then raises an error."""
         ...
 
     def close(self) -> None: ...
 
 
 class QueryRecord:
-    """Collects what the receipt will say."""
+    """The data for the receipt of one query, which the stages fill in."""
 
     def __init__(self, query: Query, observations: Observations) -> None:
         self.query_id: Final = secrets.token_hex(16)
@@ -76,7 +76,7 @@ class QueryRecord:
         self.stream: BatchStream | None = None
         self.fallback: FallbackNote | None = None
         self.note = ""
-        """What else there is to say of it."""
+        """An additional note for the receipt's reason."""
         self.plan_ms = query.translate_ms
         self.queue_ms = self.run_ms = 0.0
         self.rows = self.bytes = 0
@@ -93,7 +93,7 @@ class QueryRecord:
             observations.begin(self)
 
     def sample(self) -> QuerySample | None:
-        """The query as it stands, for another thread; None: it has ended."""
+        """Return the query's current state, or None if it has finished. Thread-safe."""
         if self._outcome:
             return None
         return QuerySample(
@@ -114,7 +114,7 @@ class QueryRecord:
         if isinstance(error, AccelError):
             self.error, self._reason = error, str(error)
         elif error is not None:
-            self._reason = "internal error"
+            self._reason = "Internal error."
         self._outcome = "OK" if error is None else getattr(error, "code", "ACCEL_ERROR")
         if not self._query.describe_only:
             if self.error is not None:
@@ -129,13 +129,13 @@ class QueryRecord:
         """
         if not self._outcome:
             return None
-        reason = self._full_reason()[:_REASON_WITH_ANSWER] if self.fallback else ""
+        reason = self._full_reason()[:_MAX_SUMMARY_REASON] if self.fallback else ""
         return self._build("", "", reason)
 
     def _observe(self) -> Receipt:
         """Count the shards that the query read, and return its full receipt."""
         query, stream = self._query, self.stream
-        # The plan of a fallback names no shards, so the plan for memory counts instead.
+        # A fallback plan lists no shards, so count the shards of the in-memory plan instead.
         plan = stream.plan if stream and not self.fallback else self.plan
         if plan is not None:
             executor, measured = (stream.executor, stream.measured) if stream else (None, None)
@@ -187,7 +187,7 @@ class QueryRecord:
         )
 
 
-# Of cached plans, which are asked for again and again.
+# These values repeat for every query that uses a cached plan.
 @lru_cache(maxsize=1000)
 def _verdict(verdict: Verdict) -> str:
     return str(verdict)
@@ -199,7 +199,7 @@ def _limits(quota: Quota) -> dict[str, int]:
 
 
 def _measured(plan: QueryPlan | None, measured: Measured | None) -> dict[str, Any]:
-    """The receipt's fields of that name."""
+    """Return the receipt fields that come from the executor's measurements."""
     if plan is None or measured is None:
         return {}
     peers = (executor for part in _parts(plan) for executor in part.candidates)
@@ -231,7 +231,7 @@ def _measured(plan: QueryPlan | None, measured: Measured | None) -> dict[str, An
 
 
 def _parts(plan: QueryPlan) -> list[Part]:
-    """Parts of the plan's fragment, which executors ask each other for."""
+    """Return the parts of the plan's fragment, which its executor requests from its peers."""
     return [part for source in plan.fragments[0].inputs for part in source.parts]
 
 
@@ -246,7 +246,7 @@ def _route(
     measured: Measured | None,
     fallback: FallbackNote | None,
 ) -> str:
-    """Where the rows came from, whoever stood in for whom; empty: from nowhere."""
+    """Return where the rows actually came from, or an empty string if the query has no route."""
     if fallback is not None:
         return FragmentKind.OLAP.value
     if plan is None or executor is None:
@@ -262,13 +262,15 @@ def _route(
 
 
 def _executors(plan: QueryPlan) -> int:
-    """The one that was asked and those that it asks."""
+    """Return the number of executors in `plan`: the coordinating executor and its peers."""
     peers = {part.candidates[0].address for part in _parts(plan)}
     return 1 + len(peers - {executor.address for executor in plan.fragments[0].candidates})
 
 
 def _datasets(plan: QueryPlan | None, executor: ExecutorRoute | None) -> tuple[DatasetReceipt, ...]:
-    stood_in = bool(plan and executor and executor.is_cold and not plan.fragments[0].inputs)
+    is_cold_substitute = bool(
+        plan and executor and executor.is_cold and not plan.fragments[0].inputs
+    )
     return tuple(
         DatasetReceipt(
             dataset=used.dataset_id.name,
@@ -278,7 +280,7 @@ def _datasets(plan: QueryPlan | None, executor: ExecutorRoute | None) -> tuple[D
             shards=used.shards,
             total_shards=used.total_shards,
             rollup=used.rollup,
-            cold_shards=used.shards if stood_in else used.cold_shards,
+            cold_shards=used.shards if is_cold_substitute else used.cold_shards,
         )
         for used in (plan.datasets if plan else ())
     )

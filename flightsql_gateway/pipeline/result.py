@@ -1,4 +1,4 @@
-"""A query's answer: batches from the executor, until they end, fail or are given up."""
+"""The result of a query: a stream of batches that completes, fails or is cancelled."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
 
 class QueryResult:
-    """A query's batches. Closing it frees its slot; it is closed at its end by itself."""
+    """The batches of one query. It closes itself after the last batch, which frees its slot."""
 
     def __init__(
         self, stream: BatchStream, scope: CancelScope, slot: Slot | None, record: QueryRecord
@@ -25,7 +25,7 @@ class QueryResult:
         self._slot = slot
         self._record = record
         self._is_closed = False
-        # A client that reads no more loses its slot when its time is over; its stream ends too.
+        # If the client stops reading, its timeout frees the slot and aborts the stream.
         scope.on_end(self._stop)
 
     @property
@@ -38,14 +38,14 @@ class QueryResult:
 
     @property
     def summary(self) -> Receipt | None:
-        """The answer's receipt, as `QueryRecord.summary`, once it is complete or has failed."""
+        """The short receipt (see `QueryRecord.summary`), or None until the query has finished."""
         return self._record.summary
 
     def read(self) -> pa.RecordBatch | None:
-        """The next batch; None: the answer is complete.
+        """Return the next batch, or None at the end of the result.
 
         Raises:
-            AccelError: it will not be complete.
+            AccelError: If the query fails, times out or is cancelled.
         """
         if self._is_closed:
             return None
@@ -64,12 +64,12 @@ class QueryResult:
         return batch
 
     def batches(self) -> Iterator[pa.RecordBatch]:
-        """All batches that are left."""
+        """Yield the remaining batches."""
         while (batch := self.read()) is not None:
             yield batch
 
     def _cause_of(self, error: BaseException) -> BaseException:
-        """Why the stream broke: the call's own end, if it has ended."""
+        """Return the scope's error if the scope has ended, otherwise `error`."""
         try:
             self._scope.check()
         except AccelError as ended:
@@ -82,10 +82,12 @@ class QueryResult:
         self._stream.cancel()
 
     def close(self) -> None:
-        """Give it up, if it is not complete."""
+        """Cancel the query if the result has not been read completely."""
         if not self._is_closed:
             self._close(
-                self._cause_of(QueryCancelled("the client did not read the answer to its end"))
+                self._cause_of(
+                    QueryCancelled("The client closed the result before reading all of it.")
+                )
             )
 
     def _close(self, error: BaseException | None) -> None:

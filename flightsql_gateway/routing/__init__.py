@@ -1,1 +1,1 @@
-"""Which executors have which epoch, as the store's watch tells. Entry: `cache`."""
+"""Tracks which executors serve which epochs, by watching the metastore. Start at `cache`."""

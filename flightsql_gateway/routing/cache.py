@@ -1,4 +1,4 @@
-"""The current routing table, fed by the store's watch. Queries read it, and wait for newer ones."""
+"""Caches the current routing table, which a watch on the metastore keeps up to date."""
 
 from __future__ import annotations
 
@@ -19,11 +19,12 @@ from flightsql_gateway.routing.last_known import LastKnown
 log = logging.getLogger(__name__)
 
 _HUNG_SECONDS: Final = 30.0
-"""A table is made within milliseconds; on a busy machine within seconds."""
+"""An update that lasts this long is considered hung. It takes milliseconds, or seconds under load.
+"""
 
 
 class RoutingCache:
-    """Publishes a routing table for every view. While the store is away the last one serves on."""
+    """Builds a routing table for each cluster view. The last table outlives a metastore outage."""
 
     def __init__(
         self,
@@ -32,12 +33,12 @@ class RoutingCache:
         frozen_serving_seconds: float,
         on_applied: Callable[[ClusterView], None] | None = None,
     ) -> None:
-        """`on_applied` is told of a view once every query from then on is routed by it."""
+        """Call `on_applied` with each view as soon as all new queries are routed by it."""
         self._frozen_serving_seconds = frozen_serving_seconds
         self._on_applied = on_applied
         self._changed = threading.Condition()
         self._building = threading.Lock()
-        """Held while a table is made, so that an older one never replaces a newer one."""
+        """Held while a table is built, so that an older table never replaces a newer one."""
         self._applying_since: float | None = None
         self._last_known = LastKnown()
         self._view = ClusterView(0, {})
@@ -46,19 +47,21 @@ class RoutingCache:
         self._mirror = Mirror(store, on_change=self._apply)
 
     def start(self, timeout_seconds: float = 30.0) -> None:
-        """Follow the store.
+        """Start watching the metastore, and wait for the first routing table.
 
         Raises:
-            StoreUnavailable: it gave no listing in time.
+            StoreUnavailable: If the metastore cannot be read within `timeout_seconds`.
         """
         deadline = time.monotonic() + timeout_seconds
         self._mirror.start(timeout_seconds)
-        with self._changed:  # the mirror has its view a moment before it tells
+        with self._changed:  # The mirror calls `_apply` shortly after it has started.
             is_routing = self._changed.wait_for(
                 lambda: self._view.revision > 0, max(deadline - time.monotonic(), 1.0)
             )
         if not is_routing:
-            raise StoreUnavailable("there is no routing table although the store was read")
+            raise StoreUnavailable(
+                "The metastore was read, but the routing table was not built in time."
+            )
 
     def _apply(self, view: ClusterView) -> None:
         self._applying_since = time.monotonic()
@@ -71,8 +74,11 @@ class RoutingCache:
             self._applying_since = None
 
     def is_progressing(self) -> bool:
-        """Whether newer views are still routed by. A gateway that hangs there must not seem to be
-        alive: replaced epochs would wait for it, and keep their memory, for ever."""
+        """Return False if an update of the routing table is hung.
+
+        A gateway in that state must not appear alive. Otherwise replaced epochs would wait for it
+        indefinitely and never free their memory.
+        """
         since = self._applying_since
         return since is None or time.monotonic() - since < _HUNG_SECONDS
 
@@ -82,44 +88,49 @@ class RoutingCache:
             self._table = table
             self._view = view
             self._changed.notify_all()
-        log.debug("routing by revision %d", table.revision)
+        log.debug("Routing by revision %d.", table.revision)
 
     def is_gone(self, address: str) -> None:
-        """An executor does not answer: it is used no more if the store does not know it either."""
+        """Stop routing to an unresponsive executor if it also has no record in the metastore."""
         if self._last_known.forget(address):
-            log.info("the executor at %s, which has no record any more, has ended", address)
+            log.info(
+                "Removed the executor at %s, which is unresponsive and no longer registered.",
+                address,
+            )
             with self._building:
                 self._route_by(self.view, self._last_known.lost())
 
     @property
     def view(self) -> ClusterView:
-        """The view that the table is of."""
+        """The cluster view that the current table was built from."""
         with self._changed:
             return self._view
 
     def current(self) -> RoutingTable:
-        """The newest table.
+        """Return the latest routing table.
 
         Raises:
-            StoreUnavailable: the store has been away for longer than `frozen_serving_seconds`.
+            StoreUnavailable: If the metastore has been unreachable for over
+                `frozen_serving_seconds`.
         """
         silence = time.monotonic() - self._mirror.last_contact
         if silence > self._frozen_serving_seconds:
             raise StoreUnavailable(
-                f"this gateway has not heard from the state store for {silence:.0f} s; it serves "
-                f"from its last routing table for at most {self._frozen_serving_seconds:.0f} s"
+                f"This gateway has not reached the metastore for {silence:.0f} s, which exceeds "
+                f"frozen_serving_seconds ({self._frozen_serving_seconds:.0f} s). Retry when the "
+                "metastore is available, or use another gateway."
             )
         return self._table
 
     def ticket_key(self) -> bytes:
-        """The cluster's key, which those that sign are derived from.
+        """Return the cluster key, from which the signing keys are derived.
 
         Raises:
-            Unauthenticated: the cluster has none yet, so nobody can be let in.
+            Unauthenticated: If the cluster has no key yet, so that no user can be authenticated.
         """
         key = self._table.ticket_key
         if not key:
-            raise Unauthenticated("the cluster is not set up yet")
+            raise Unauthenticated("The cluster has not been initialized yet.")
         return key
 
     def wait_newer(self, than: RoutingTable, timeout_seconds: float) -> None:

@@ -1,8 +1,8 @@
-"""Executors whose records have vanished while they may well be alive.
+"""Tracks executors whose records have expired but which may still be running.
 
-A store that is slow, not dead, lets leases run out again and again. An executor serves on without
-one for a while, and checks by itself what it may answer, ticket by ticket. So the last known one of
-a plan that still stands is used where nobody else has its shards, until it does not answer.
+A slow metastore can let leases expire repeatedly. An executor continues to serve for a while
+without a lease, and validates every ticket itself. As long as its executor plan exists, it is
+therefore still used for shards that no other executor has, until it stops responding.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ GRACE_SECONDS: Final = 300.0
 
 
 class LastKnown:
-    """Safe to use from several threads."""
+    """The last known records of executors that are no longer registered. Thread-safe."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -29,14 +29,14 @@ class LastKnown:
         self._lost: dict[Path, tuple[float, Executor]] = {}
 
     def follow(self, view: ClusterView) -> tuple[Executor, ...]:
-        """Take note of `view`; the executors that it has lost."""
+        """Apply `view` and return the executors whose records have disappeared."""
         now = self._clock()
         with self._lock:
-            for path, was, there in view.changes_since(self._view, Executor):
-                if there is not None:
+            for path, before, after in view.changes_since(self._view, Executor):
+                if after is not None:
                     self._lost.pop(path, None)
-                elif was is not None and was.record.state is ExecutorState.READY:
-                    self._lost[path] = (now, was.record)
+                elif before is not None and before.record.state is ExecutorState.READY:
+                    self._lost[path] = (now, before.record)
             self._view = view
             self._lost = {
                 path: (since, executor)
@@ -46,12 +46,12 @@ class LastKnown:
         return self.lost()
 
     def lost(self) -> tuple[Executor, ...]:
-        """Executors whose records had vanished when `follow` was last called."""
+        """Return the executors whose records were missing at the last call of `follow`."""
         with self._lock:
             return tuple(executor for _, executor in self._lost.values())
 
     def forget(self, address: str) -> bool:
-        """The executor at `address` does not answer; whether it was one of those."""
+        """Remove the unresponsive executor at `address`. Return whether it was being tracked."""
         with self._lock:
             gone = [path for path, (_, lost) in self._lost.items() if lost.address == address]
             for path in gone:

@@ -1,4 +1,4 @@
-"""Which epochs a query reads that names some, by `AS OF` or by a header. Pure."""
+"""Resolves the epochs that a query pins with `AS OF` or a header. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -16,23 +16,25 @@ from accel_dask.sql_text.tokens import tokens
 from flightsql_gateway.routing.transactions import Transaction
 
 Pins = tuple[tuple[str, int], ...]
-"""Dataset and epoch."""
+"""Pairs of a dataset name and an epoch number."""
 Wanted = Mapping[DatasetId, EpochNumber | str]
-"""The epoch to read, or why there is none."""
+"""The epoch to read for each dataset, or an error message if that epoch is unavailable."""
 
 _HAS_PIN: Final = re.compile(r"\w@\d")
 _CLAUSE: Final = re.compile(r"as of ((?:\w+ @ [0-9]{1,18} , )*\w+ @ [0-9]{1,18})(?: ;)*")
-_LONGEST: Final = 256 * 1024
-"""Characters; longer texts are refused further on."""
+_MAX_SQL_LENGTH: Final = 256 * 1024
+"""The maximum statement length in characters. A later stage rejects longer statements."""
 
 
 def split_as_of(sql: str) -> tuple[str, Pins]:
-    """`sql` without the `AS OF orders@12, lines@7` at its end, and what that names.
+    """Split a trailing clause such as `AS OF orders@12, lines@7` from `sql`.
+
+    Return the statement without the clause, and the pins.
 
     Raises:
-        InvalidQuery: the clause stands elsewhere, or is written wrongly.
+        InvalidQuery: If the clause is malformed or is not at the end of the statement.
     """
-    if "@" not in sql or len(sql) > _LONGEST or not _HAS_PIN.search(sql):  # as of most
+    if "@" not in sql or len(sql) > _MAX_SQL_LENGTH or not _HAS_PIN.search(sql):  # the common case
         return sql, ()
     words, starts, at = [], [], 0
     for kind, text in tokens(sql):
@@ -45,8 +47,8 @@ def split_as_of(sql: str) -> tuple[str, Pins]:
             clause = _CLAUSE.fullmatch(" ".join(words[index:]))
             if clause is None:
                 raise InvalidQuery(
-                    "AS OF stands at the very end of a statement and names datasets without "
-                    "their tenant: SELECT ... LIMIT 10 AS OF orders@12, lines@7"
+                    "AS OF must come at the end of the statement and name datasets without "
+                    "their tenant. Example: SELECT ... LIMIT 10 AS OF orders@12, lines@7"
                 )
             pairs = (pin.split(" @ ") for pin in clause[1].split(" , "))
             return sql[: starts[index]], tuple((name, int(number)) for name, number in pairs)
@@ -54,18 +56,27 @@ def split_as_of(sql: str) -> tuple[str, Pins]:
 
 
 def check_names(table: RoutingTable, tenant: TenantId, pins: Pins) -> None:
-    """Raise `UnknownTable` for a slip of the pen, with which the newest epoch would be read."""
+    """Raise `UnknownTable` if a pin names an unknown dataset.
+
+    Otherwise a misspelled pin would silently read the latest epoch.
+    """
     known = {folded(key.name) for key in (*table.declared.of(tenant), *table.datasets.of(tenant))}
     for name, _ in pins:
         if folded(name) not in known:
             hint = did_you_mean(name, known)
-            raise UnknownTable(f"AS OF: tenant {tenant} has no table {name[:64]!r}{hint}")
+            raise UnknownTable(
+                f"Invalid AS OF clause: tenant {tenant} has no table {name[:64]!r}{hint or '.'}"
+            )
 
 
 def seen_by(
     table: RoutingTable, tenant: TenantId, pins: Pins, transaction: Transaction | None
 ) -> tuple[RoutingTable, Wanted]:
-    """`table` as a query with `pins` finds it, and what they ask for. Raises as `_wanted`."""
+    """Return `table` at the epochs of `pins` and `transaction`, and the resolved pins.
+
+    Raises:
+        InvalidQuery: If a dataset is pinned to two epochs.
+    """
     if not pins:
         return table.at(transaction.epochs) if transaction else table, {}
     wanted = _wanted(table, tenant, pins)
@@ -74,10 +85,10 @@ def seen_by(
 
 
 def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
-    """For the datasets of `pins`, and for the others of their sets as they served beside them.
+    """Resolve `pins`, and pin the rest of each dataset's set to the epochs served with it.
 
     Raises:
-        InvalidQuery: a dataset is pinned to two epochs.
+        InvalidQuery: If a dataset is pinned to two epochs.
     """
     serving = table.datasets.of(tenant)
     by_name = {folded(key.name): key for key in serving} | {key.name: key for key in serving}
@@ -87,42 +98,52 @@ def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
         key = by_name.get(name) or by_name.get(folded(name))
         if key is None:
             continue
-        kept = (*table.retained(key), serving[key])
-        route = next((one for one in kept if one.has_rows_of(number)), None)
-        found = route.epoch if route else _gone(kept, number)
+        routes = (*table.retained(key), serving[key])
+        route = next((one for one in routes if one.has_rows_of(number)), None)
+        found = route.epoch if route else _unavailable_message(routes, number)
         if named.setdefault(key, found) != found:
-            raise InvalidQuery(f"{key} is pinned to two epochs")
+            raise InvalidQuery(f"Dataset {key} is pinned to two epochs. Specify only one.")
         for other in table.set_of(key):
-            beside = (
+            companion = (
                 table.served_before(other, route.served_until or sys.maxsize) if route else None
             )
-            gone = f"{other} is not in memory as it served beside {key.name}@{number}"
-            epoch = beside.epoch if beside else gone
+            message = (
+                f"The epoch of {other} that was served together with {key.name}@{number} is no "
+                "longer in memory."
+            )
+            epoch = companion.epoch if companion else message
             if implied.setdefault(other, epoch) != epoch:
-                implied[other] = f"{other} served two epochs beside the pinned ones; pin it too"
+                implied[other] = (
+                    f"The pinned epochs were served with different epochs of {other}. Pin that "
+                    "dataset too."
+                )
     return implied | named
 
 
-def _gone(kept: tuple[DatasetRoute, ...], number: int) -> str:
-    *retained, serving = kept
+def _unavailable_message(routes: tuple[DatasetRoute, ...], number: int) -> str:
+    *retained, serving = routes
     tenant, name = serving.dataset_id
     others = ", ".join(str(route.epoch) for route in retained) or "none; see retain_epochs"
     return (
-        f"{tenant}: the dataset {name} serves epoch {serving.epoch} by now; the query is pinned "
-        f"to {number} (retained: {others}). Take a new snapshot and ask again"
+        f"Epoch {number} of dataset {name} of tenant {tenant} is not in memory. The dataset now "
+        f"serves epoch {serving.epoch} (retained: {others}). Take a new snapshot and retry the "
+        "query."
     )
 
 
 def check_wanted(plan: QueryPlan, wanted: Wanted) -> None:
-    """Raise `EpochRetired` if `plan` reads a dataset whose wanted epoch is gone."""
+    """Raise `EpochRetired` if `plan` reads a dataset whose pinned epoch is unavailable."""
     for used in plan.datasets:
-        if isinstance(why := wanted.get(used.dataset_id), str):
-            raise EpochRetired(why)
+        if isinstance(target := wanted.get(used.dataset_id), str):
+            raise EpochRetired(target)
 
 
 def check_named(pins: Pins, wanted: Wanted) -> None:
-    """Raise `EpochRetired` if an epoch of `pins` is gone: a catalog tells of all datasets."""
+    """Raise `EpochRetired` if any epoch in `pins` is unavailable.
+
+    This applies to catalog queries, which describe all datasets.
+    """
     names = {folded(name) for name, _ in pins}
-    for dataset, why in wanted.items():
-        if isinstance(why, str) and folded(dataset.name) in names:
-            raise EpochRetired(why)
+    for dataset, target in wanted.items():
+        if isinstance(target, str) and folded(dataset.name) in names:
+            raise EpochRetired(target)

@@ -1,7 +1,7 @@
-"""Read-only transactions: each reads a dataset as it was when it first read it, or one of its set.
+"""Read-only transactions, which pin a dataset's epoch when they first read it or its set.
 
-The gateway's record names replaced epochs that a transaction still reads, and the master keeps
-them for up to the tenant's `transaction_hold_ms`. After that the transaction is refused.
+The gateway's record lists the replaced epochs that transactions still use, and the master retains
+them for up to the tenant's `transaction_hold_ms`. After that, queries that need them fail.
 """
 
 from __future__ import annotations
@@ -18,30 +18,33 @@ from flightsql_gateway.routing.cache import RoutingCache
 
 
 class Transaction:
-    """The epochs that one transaction has read. Safe to use from several threads."""
+    """The epochs that one transaction has pinned. Thread-safe."""
 
     def __init__(self, routing: RoutingCache, lock: threading.Lock) -> None:
         self._routing = routing
         self._lock = lock
         self.epochs: dict[DatasetId, EpochNumber] = {}
-        """Replaced, never changed."""
+        """The pinned epoch of each dataset. The dictionary is replaced, never mutated."""
 
     def pin(
         self, plan: QueryPlan, planned_on: RoutingTable, apart: Container[DatasetId] = ()
     ) -> bool:
-        """Keep to the epochs of `plan` from now on. False: one that is read for the first time was
-        replaced while it was planned; plan again. `apart`: the query has named their epochs.
+        """Pin the epochs of `plan` for the rest of the transaction.
+
+        Datasets in `apart` are skipped, because the query names their epochs explicitly. Return
+        False if an epoch that was not yet pinned was replaced during planning. The caller must then
+        replan.
 
         Raises:
-            EpochRetired: the transaction has read a dataset of it at another epoch.
+            EpochRetired: If the transaction has already read a dataset at a different epoch.
         """
         read = {
             used.dataset_id: used.epoch for used in plan.datasets if used.dataset_id not in apart
         }
         others = {other for dataset in read for other in planned_on.set_of(dataset)}
         read = {key: planned_on.datasets[key].epoch for key in others - self.epochs.keys()} | read
-        # Under the lock, so that an epoch which serves now is in `held` before the gateway tells
-        # the master that it has seen the switch.
+        # Hold the lock, so that a currently served epoch appears in `held` before the gateway
+        # acknowledges its replacement to the master.
         with self._lock:
             table = self._routing.current()
             for dataset, epoch in read.items():
@@ -55,17 +58,17 @@ class Transaction:
                     and not (route and route.epoch == epoch and route.has_rows_of(pinned))
                 ):
                     raise EpochRetired(
-                        f"this transaction has read {dataset} at epoch {pinned}, which epoch "
-                        f"{epoch} has replaced; memory keeps a replaced epoch for "
-                        f"{plan.limits.transaction_hold_ms} ms (transaction_hold_ms). ROLLBACK and "
-                        "ask again, or connect with autocommit"
+                        f"This transaction read {dataset} at epoch {pinned}, which has been "
+                        f"replaced by epoch {epoch}. Replaced epochs are retained for "
+                        f"{plan.limits.transaction_hold_ms} ms (transaction_hold_ms). Run "
+                        "ROLLBACK and retry, or connect with autocommit."
                     )
             self.epochs = self.epochs | read
         return True
 
 
 class Transactions:
-    """The open transactions of one gateway. Safe to use from several threads."""
+    """The open transactions of one gateway. Thread-safe."""
 
     def __init__(self, routing: RoutingCache) -> None:
         self._routing = routing
@@ -83,7 +86,7 @@ class Transactions:
             self._open.discard(transaction)
 
     def held(self) -> tuple[tuple[DatasetId, EpochNumber], ...]:
-        """Replaced epochs that transactions read."""
+        """Return the replaced epochs that open transactions have pinned."""
         with self._lock:
             read = {pin for transaction in self._open for pin in transaction.epochs.items()}
         return tuple(sorted(read & self._routing.current().retiring.keys())) if read else ()

@@ -120,7 +120,7 @@ def test_retired_pinned_epoch_raises_an_error() -> None:
             with session.snapshot():
                 assert df.version.max() == 1
                 made.serve("acme", {"flights": (2, [flights(2, 10)])}, generation=2)
-                with pytest.raises(EpochRetired, match=r"epoch 2 by now.*pinned to 1"):
+                with pytest.raises(EpochRetired, match=r"Epoch 1\b.*epoch 2\b"):
                     df.version.min()
             assert df.version.min() == 2
     finally:
@@ -138,7 +138,7 @@ def test_pins_ignore_the_case_of_dataset_names(pins: str) -> None:
         with (
             made.connect("acme", "secret-of-acme", **header) as connection,
             connection.cursor() as cursor,
-            pytest.raises(Exception, match=r"epoch 2 by now.*pinned to 1"),
+            pytest.raises(Exception, match=r"Epoch 1\b.*epoch 2\b"),
         ):
             cursor.execute("SELECT max(version) FROM flights")
     finally:

@@ -50,7 +50,7 @@ def test_shard_header_restricts_the_query_to_one_shard(session: Session) -> None
 
 def test_invalid_shard_header_is_rejected(session: Session) -> None:
     (one, *_) = shards(session)
-    with pytest.raises(InvalidQuery, match="must look like dataset@epoch/shard"):
+    with pytest.raises(InvalidQuery, match="dataset@epoch/shard"):
         count(session, "flights")
     with pytest.raises(InvalidQuery, match="has no shard"):
         count(session, "flights@1/0")

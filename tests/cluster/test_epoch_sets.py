@@ -123,7 +123,7 @@ def test_set_supports_as_of_and_rollback_without_source(
         with shop.connect(protocol) as reader:
             assert fetch_row(reader, JOIN) == (2, 2, ROWS)
             assert fetch_row(reader, f"{JOIN} AS OF orders@1;") == (1, 1, ROWS)
-            with pytest.raises(ERRORS, match=r"pinned to 9 \(retained: 1\)"):
+            with pytest.raises(ERRORS, match=r"Epoch 9\b.*\(retained: 1\)"):
                 fetch_row(reader, "SELECT batch FROM orders AS OF orders@9")
             with pytest.raises(ERRORS, match="no table 'oders'"):
                 fetch_row(reader, f"{JOIN} AS OF oders@1")

@@ -92,7 +92,7 @@ def test_a_wait_that_would_be_too_long_is_refused_at_once_and_told_when_to_come_
     admission.admit(ACME, PATIENT, open_call(watch))
     Waiting(admission, ACME, PATIENT, open_call(watch))
     started = time.monotonic()
-    with pytest.raises(ResourceExhausted, match=r"would wait about 8000 ms, beyond the") as told:
+    with pytest.raises(ResourceExhausted, match=r"\b8000 ms.*queue_wait_ms") as told:
         admission.admit(ACME, PATIENT, open_call(watch, 7))
     assert time.monotonic() - started < 1
     assert told.value.retry_after_ms == 8000
@@ -108,7 +108,7 @@ def test_a_tenant_whose_queries_were_slow_is_let_in_when_nothing_runs(watch: Can
 def test_a_deadline_that_passes_in_the_queue_is_told_as_overload(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     admission.admit(ACME, PATIENT, open_call(watch))
-    with pytest.raises(ResourceExhausted, match="all the time that the query has"):
+    with pytest.raises(ResourceExhausted, match="before the query's deadline"):
         admission.admit(ACME, PATIENT, open_call(watch, 0.03))
     assert admission.load(ACME) == (1, 0)
     assert admission.shed() == {(ACME, ShedReason.WAITED_TOO_LONG): 1}
@@ -180,7 +180,7 @@ def test_the_places_of_the_gateway_bound_all_tenants_together(watch: CancelMonit
     slot = admission.admit(ACME, PATIENT, open_call(watch))
     waiting = Waiting(admission, RIVAL, PATIENT, open_call(watch))
     assert admission.load(RIVAL) == (0, 1)
-    with pytest.raises(ResourceExhausted, match="all 1 slots of this gateway are taken"):
+    with pytest.raises(ResourceExhausted, match=r"gateway.*limit of 1\b"):
         admission.admit(RIVAL, Quota(queue_length=1), open_call(watch))
     slot.release()
     assert waiting.end().slot is not None

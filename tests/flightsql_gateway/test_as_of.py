@@ -36,5 +36,5 @@ def test_texts_names_and_comments_are_left_alone(sql: str) -> None:
     ],
 )
 def test_a_clause_out_of_place_says_where_it_belongs(sql: str) -> None:
-    with pytest.raises(InvalidQuery, match="very end"):
+    with pytest.raises(InvalidQuery, match="AS OF"):
         split_as_of(sql)

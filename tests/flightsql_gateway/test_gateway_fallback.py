@@ -349,7 +349,7 @@ def test_a_wait_that_would_be_too_long_is_spared_by_the_engine(
             receipt = world.receipt()
             assert (receipt.route, receipt.fallback) == ("olap", "overload")
             assert "RESOURCE_EXHAUSTED" in receipt.reason
-            assert "would wait about 60000 ms" in receipt.reason
+            assert "wait of 60000 ms" in receipt.reason
         finally:
             release.set()
         assert not difference(expected, running.result(20))

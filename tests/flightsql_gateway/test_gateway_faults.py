@@ -219,7 +219,7 @@ def test_an_answer_that_breaks_off_is_a_clear_error_and_soon(site: SpreadSite, h
         reader.read_all()
     error = from_flight(failed.value)
     assert isinstance(error, ExecutorUnavailable)
-    assert "in the middle of the answer; send the query again" in str(error)
+    assert "result was complete" in str(error)
     assert time.monotonic() - started < WELL_BEFORE_SECONDS
     client.close()
 

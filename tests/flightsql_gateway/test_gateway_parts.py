@@ -105,7 +105,7 @@ def test_a_full_queue_refuses_at_once_and_says_when_to_come_back(watch: CancelMo
     admission = AdmissionController()
     quota = Quota(concurrency=1, queue_length=0)
     admission.admit(ACME, quota, call(watch))
-    with pytest.raises(ResourceExhausted, match=r"acme may run 1 queries.*retry after 1000 ms"):
+    with pytest.raises(ResourceExhausted, match=r"acme.*\b1\b.*queue_length.*retry after 1000 ms"):
         admission.admit(ACME, quota, call(watch))
     assert admission.load(ACME) == (1, 0)
 

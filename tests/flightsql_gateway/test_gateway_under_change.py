@@ -239,7 +239,7 @@ def test_an_executor_that_dies_in_mid_stream_is_an_error_and_no_shorter_answer(
     executor.between = die
     client, options = world.client("acme", "secret-of-acme")
     reader = client.do_get(ticket("select * from big"), options)
-    with pytest.raises(flight.FlightUnavailableError, match="middle of the answer"):
+    with pytest.raises(flight.FlightUnavailableError, match="result was complete"):
         reader.read_all()
     client.close()
 
@@ -407,7 +407,7 @@ def test_a_gateway_cut_off_for_too_long_stops_serving(
 ) -> None:
     client, options = world.client("acme", "secret-of-acme")
     monkeypatch.setattr(world.app.routing, "_frozen_serving_seconds", -1.0)
-    with pytest.raises(flight.FlightUnavailableError, match="has not heard from the state store"):
+    with pytest.raises(flight.FlightUnavailableError, match="frozen_serving_seconds"):
         client.do_get(ticket("select 1"), options).read_all()
     client.close()
 

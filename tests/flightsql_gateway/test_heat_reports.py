@@ -13,7 +13,7 @@ from accel_dask.model.commit import fencing_token
 from accel_dask.model.heat import HeatReport, ShardReads
 from accel_dask.model.ids import DatasetId, GatewayId, ShardId, TenantId
 from accel_dask.model.member import Leader
-from flightsql_gateway.observability.heat import MOST_REPORTED, HeatCounter
+from flightsql_gateway.observability.heat import MAX_REPORTED, HeatCounter
 
 
 def reads(dataset: str = "sales", shards: int = 1) -> list[ShardReads]:
@@ -42,7 +42,7 @@ def test_datasets_that_do_not_fit_into_one_report_take_turns() -> None:
     sent: list[HeatReport] = []
     for second in range(4):
         for name in "ab":
-            counter.refused(reads(name, MOST_REPORTED + 1))
+            counter.refused(reads(name, MAX_REPORTED + 1))
         counter.report(second, sent.extend)
     assert [report.dataset_id.name for report in sent] == list("abab")
-    assert {len(report.reads) for report in sent} == {MOST_REPORTED}
+    assert {len(report.reads) for report in sent} == {MAX_REPORTED}

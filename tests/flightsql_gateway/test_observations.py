@@ -43,7 +43,7 @@ def test_an_observer_that_fails_keeps_nothing_from_the_others(
     observations.add(ANN, partial(receipt, 2))
     observations.flush()
     assert told == ["1", "2"]
-    assert "noting query 1 failed" in caplog.text
+    assert "query 1" in caplog.text
 
 
 def test_who_looks_waits_for_whoever_is_telling() -> None:

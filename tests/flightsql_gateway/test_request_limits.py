@@ -35,13 +35,13 @@ def test_of_two_values_the_lower_counts() -> None:
 
 @pytest.mark.parametrize("value", ["", "0", "-1", "1.5", "1e3", "ten", "9" * 19, "\u0665"])
 def test_what_is_no_limit_is_refused_and_named(value: str) -> None:
-    with pytest.raises(InvalidQuery, match="x-accel-max-result-rows must be a whole number"):
+    with pytest.raises(InvalidQuery, match=r"x-accel-max-result-rows.*integer"):
         read_limits({"x-accel-max-result-rows": [value]})
 
 
 @pytest.mark.parametrize("header", ["x-accel-max-rows", "x-accel-timeout-ms", "X-Accel-Max-"])
 def test_a_limit_that_there_is_not_is_refused_with_those_there_are(header: str) -> None:
-    with pytest.raises(InvalidQuery, match=r"unknown limit .*x-accel-max-result-rows"):
+    with pytest.raises(InvalidQuery, match=r"Unknown.*x-accel-max-result-rows"):
         read_limits({header: ["5"]})
 
 
@@ -72,11 +72,9 @@ def test_a_client_lowers_its_limits_and_never_raises_them() -> None:
     asked = (("deadline_ms", 5_000), ("max_result_rows", 3))
     own = lowered(quota, asked)
     assert (own.deadline_ms, own.max_result_rows) == (1_000, 3)
-    assert limit_origin(quota, asked, "deadline_ms", "acme") == (
-        "tenant acme's limit (deadline_ms); who runs the cluster can raise it: "
-        "accel-dask tenant quota acme deadline_ms=NUMBER"
-    )
-    assert limit_origin(quota, asked, "max_result_rows", "acme") == (
-        "the client's own limit (x-accel-max-result-rows)"
-    )
+    from_tenant = limit_origin(quota, asked, "deadline_ms", "acme")
+    assert "accel-dask tenant quota acme deadline_ms=NUMBER" in from_tenant
+    from_client = limit_origin(quota, asked, "max_result_rows", "acme")
+    assert "x-accel-max-result-rows" in from_client
+    assert "acme" not in from_client
     assert lowered(quota, ()) is quota

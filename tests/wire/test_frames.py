@@ -267,7 +267,7 @@ def test_restarted_executor_gets_a_new_connection() -> None:
             assert time.monotonic() < deadline
         here.server.close()
         here.pool.forget(here.address)
-        with pytest.raises(ExecutorUnavailable, match="no connection"):
+        with pytest.raises(ExecutorUnavailable, match="Cannot connect"):
             here.send()
 
 

@@ -57,7 +57,7 @@ def test_silence_is_measured_from_the_last_activity() -> None:
 def test_silent_executor_is_pinged_again_while_awaited(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(ticket_calls, "_AGAIN_SECONDS", 0.0)
+    monkeypatch.setattr(ticket_calls, "_REPING_SECONDS", 0.0)
     connections = Pinged(are_answered=False)
     long_ago = time.monotonic() - LONG
     for _ in range(3):

@@ -1,4 +1,4 @@
-"""The engine's types as MySQL's: for the translation, for metadata and on the wire."""
+"""Maps DuckDB's types to MySQL's, for translation, metadata and the wire protocol."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from accel_dask.sql_dialects.mysql.values import Kind, Type
 from accel_dask.wire.arrow_types import answer_type
 
 _TEXT_LENGTH: Final = 16_383
-"""Of MySQL's longest VARCHAR. Longer texts are sent whole; tools do not group by a LONGTEXT."""
+"""The length of MySQL's longest VARCHAR.
+
+Longer strings are still sent in full. LONGTEXT is avoided because tools do not group by it.
+"""
 _ANY_PLACES: Final = 31
 _INTEGERS: Final = {
     8: ("tinyint", ColumnType.TINY, 4),
@@ -27,10 +30,10 @@ _PLACES: Final = {"s": 0, "ms": 3, "us": 6, "ns": 6}
 
 class MySqlType(NamedTuple):
     name: str
-    """As in CREATE TABLE."""
+    """The type name as written in CREATE TABLE."""
     code: ColumnType
     length: int
-    """Characters of its longest value."""
+    """The length of the longest value, in characters."""
     kind: Kind
     places: int = 0
 
@@ -49,7 +52,10 @@ _PLAIN: Final = {
 
 @lru_cache(maxsize=1024)
 def mysql_type(arrow: pa.DataType, places: int | None = None) -> MySqlType:
-    """`places`: of seconds; None: those of the unit."""
+    """Return the MySQL type for an Arrow type.
+
+    `places` is the number of fractional digits of seconds. It defaults to that of the type's unit.
+    """
     if pa.types.is_integer(arrow):
         name, code, length = _INTEGERS[arrow.bit_width]
         sign = " unsigned" if pa.types.is_unsigned_integer(arrow) else ""
@@ -66,7 +72,7 @@ def mysql_type(arrow: pa.DataType, places: int | None = None) -> MySqlType:
         return MySqlType(
             f"datetime({places})", ColumnType.DATETIME, 19 + fraction, Kind.DATETIME, places
         )
-    if pa.types.is_nested(arrow):  # as MariaDB sends JSON, which every client can read
+    if pa.types.is_nested(arrow):  # MariaDB also sends JSON as a string.
         return MySqlType("json", ColumnType.VAR_STRING, _TEXT_LENGTH, Kind.NESTED)
     text = MySqlType(f"varchar({_TEXT_LENGTH})", ColumnType.VAR_STRING, _TEXT_LENGTH, Kind.TEXT)
     return _PLAIN.get(arrow, text)
@@ -74,14 +80,14 @@ def mysql_type(arrow: pa.DataType, places: int | None = None) -> MySqlType:
 
 @lru_cache(maxsize=1024)
 def sql_type(engine: str) -> Type:
-    """The type of a dataset's column in a translation."""
+    """Return the type that the translator uses for a column of the DuckDB type `engine`."""
     kind = mysql_type(answer_type(engine))
     return Type(kind.kind, engine, kind.places, kind.places if kind.kind is Kind.DECIMAL else 0)
 
 
 @lru_cache(maxsize=4096)
 def definition(name: str, kind: MySqlType, *, is_listed: bool = False) -> bytes:
-    """The packet that describes a column; `is_listed`: for COM_FIELD_LIST."""
+    """Return a column definition packet. `is_listed` selects the format of COM_FIELD_LIST."""
     is_text = kind.code is ColumnType.VAR_STRING
     flags = ColumnDefinition(0) if is_text else ColumnDefinition.BINARY_FLAG
     if kind.name.endswith("unsigned"):

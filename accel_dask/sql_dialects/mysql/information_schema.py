@@ -1,4 +1,4 @@
-"""MySQL's information_schema of one tenant, as the tenant's catalog process reads it."""
+"""MySQL's information_schema for one tenant, queried in the tenant's catalog process."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from accel_dask.sql_dialects.mysql.values import (
 from accel_dask.wire.arrow_types import answer_type
 
 Row = Mapping[str, Constant]
-"""By the column's name in lower case; those left out are NULL."""
+"""Values by lowercase column name. Omitted columns are NULL."""
 
-_SCHEMA: Final = 'accel."mysql metadata"'  # no tenant has such a name
+_SCHEMA: Final = 'accel."mysql metadata"'  # not a valid tenant name
 _TABLE: Final = "table_catalog table_schema table_name"
 _CONSTRAINT: Final = "constraint_catalog constraint_schema constraint_name"
 _TYPE: Final = """data_type character_maximum_length# character_octet_length# numeric_precision#
@@ -78,7 +78,7 @@ _COLUMNS: Final = {
         event_object_schema event_object_table action_statement action_timing created@ definer""",
     "views": f"{_TABLE} view_definition check_option is_updatable definer security_type",
 }
-"""`#` marks numbers and `@` datetimes."""
+"""The columns of each table. The suffix `#` marks a number and `@` a datetime."""
 _TYPES: Final = {"#": INTEGER, "@": datetime(0), "": replace(TEXT, ignores_case=True)}
 _TABLES: Final = {
     table: tuple(
@@ -103,15 +103,19 @@ _FIXED: Final[dict[str, list[Row]]] = {
 }  # fmt: skip
 
 
-def metadata_table(name: str, of_session: Iterable[Row]) -> Relation:
-    """The table `name`, in lower case. `of_session`: its rows, if they depend on the session."""
+def metadata_table(name: str, session_rows: Iterable[Row]) -> Relation:
+    """Return the information_schema table with the lowercase name `name`.
+
+    `session_rows` supplies the rows of a table whose contents depend on the session.
+    """
     if name not in _TABLES:
         raise UnknownTable(
-            f"information_schema has no {name[:64]!r} (tables: {', '.join(_TABLES)})"
+            f"Table {name[:64]!r} does not exist in information_schema. Available tables: "
+            f"{', '.join(_TABLES)}."
         )
     if name in {"schemata", "tables", "columns"}:
         return Relation(f"{_SCHEMA}.{quoted(name)}", _TABLES[name])
-    return Relation(f"({_select(name, _FIXED.get(name, of_session))})", _TABLES[name])
+    return Relation(f"({_select(name, _FIXED.get(name, session_rows))})", _TABLES[name])
 
 
 def _select(table: str, rows: Iterable[Row]) -> str:
@@ -124,7 +128,7 @@ def _select(table: str, rows: Iterable[Row]) -> str:
 
 
 def column_row(column: Column) -> Row:
-    """What information_schema.columns says of it, but for its table and position."""
+    """Return the row of information_schema.columns for `column`, without table and position."""
     kind = mysql_type(answer_type(column.type))
     row: dict[str, Constant] = {
         **dict.fromkeys(["column_key", "extra", "column_comment", "generation_expression"], ""),

@@ -1,4 +1,4 @@
-"""SHOW and DESCRIBE, rewritten as MySQL's own queries of information_schema."""
+"""Rewrites SHOW and DESCRIBE as queries of information_schema in MySQL's dialect."""
 
 from __future__ import annotations
 
@@ -44,7 +44,11 @@ _LISTS: Final = {
     "Table=event_object_table, Statement=action_statement, Timing=action_timing, Created, Definer",
     "VARIABLES": "{scope}_variables: Variable_name, Value=variable_value",
 }
-"""The table, and each heading with its column if that is named otherwise. `+`: under FULL only."""
+"""The information_schema table and the output columns of each SHOW statement.
+
+A column is written `Heading=column` if the two names differ. Columns marked `+` appear only with
+FULL.
+"""
 _SYNONYMS: Final = {
     "CHARSET": "CHARACTER SET", "FIELDS": "COLUMNS", "SCHEMAS": "DATABASES", "INDEXES": "INDEX",
     "KEYS": "INDEX", "FUNCTION STATUS": "PROCEDURE STATUS", "ERRORS": "WARNINGS",
@@ -65,27 +69,33 @@ def unquoted(name: str) -> str:
 
 
 def check_database(name: str, principal: Principal) -> None:
-    """Another tenant's is as unknown as one that nobody has."""
+    """Raise InvalidQuery unless `name` is the database of the principal's tenant.
+
+    Another tenant's database gives the same error as a database that does not exist.
+    """
     if folded(name) != folded(principal.tenant):
         raise InvalidQuery(
-            f"unknown database {name[:64]!r}; user {principal.user} has {principal.tenant}"
+            f"Unknown database {name[:64]!r}. The database of user {principal.user} is "
+            f"{principal.tenant}."
         )
 
 
 def as_select(
     statement: str, principal: Principal, route_of: Callable[[str, str], DatasetRoute]
 ) -> str:
-    """The query that answers a SHOW. `route_of` finds a table by its database and name.
+    """Return the SELECT equivalent of a SHOW statement.
+
+    `route_of` looks up a table by database and name.
 
     Raises:
-        QueryError: there is nothing of the kind to show.
+        QueryError: If the statement is not supported or names an unknown database or table.
     """
     show = _SHOW.fullmatch(statement)
     what = " ".join(show["what"].upper().split()) if show else ""
     if show is None or what not in _SUBJECTS:
         raise refused("this SHOW", f"SHOW {', '.join(sorted(_SUBJECTS))}")
     what, name = _SYNONYMS.get(what, what), unquoted(show["name"] or "")
-    if what == "WARNINGS":  # where MySQL would warn, the query fails
+    if what == "WARNINGS":  # Queries fail where MySQL would warn, so there are no warnings.
         return "SELECT '' AS Level, 0 AS Code, '' AS Message LIMIT 0"
     if what == "GRANTS":
         grant = f"GRANT SELECT ON {_name(principal.tenant)}.* TO {_name(principal.user)}@`%`"

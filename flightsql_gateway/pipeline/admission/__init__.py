@@ -1,1 +1,1 @@
-"""Who may run now, and who waits. Entry: `slots`."""
+"""The admission stage: decides which queries run and which wait. Start reading at `slots`."""

@@ -1,11 +1,13 @@
-"""Who may run next in a gateway: in order within a tenant, by weight between tenants. Without
-locks, threads or clocks; `slots.py` has those.
+"""Chooses the next query to run: first in, first out within a tenant, by weight across tenants.
 
-Between tenants it is start-time fair queueing (Goyal, Vin, Cheng 1996) of the time that queries
-hold their slots: each query moves its tenant's *finish* on by its time over the tenant's weight,
-and of all tenants who wait and may run one more, the one that is behind the most goes first. The
-time is predicted when a query begins, from those before it, and put right when it has ended. A
-tenant that was idle begins at the present virtual time: nobody saves up a claim.
+This module uses no locks, threads or clocks; `slots.py` adds them.
+
+Tenants are scheduled by start-time fair queueing (Goyal, Vin, Cheng 1996) on the time that queries
+hold their slots. Each query advances its tenant's virtual finish time by its duration divided by
+the tenant's weight. Among the waiting tenants that are below their limit, the tenant with the
+earliest finish time goes first. A query's duration is predicted from earlier queries when it
+starts, and corrected when it ends. An idle tenant resumes at the current virtual time, so it cannot
+accumulate credit.
 """
 
 from __future__ import annotations
@@ -21,19 +23,19 @@ from accel_dask.model.tenant import Quota
 
 W = TypeVar("W")
 
-_FIRST_SECONDS: Final = 0.01
-"""What a tenant's first query is taken to last."""
+_INITIAL_SECONDS: Final = 0.01
+"""The assumed duration of a tenant's first query."""
 _SMOOTHING: Final = 0.1
-"""How much a query's time moves the average of its tenant's."""
-_ENOUGH: Final = 5
-"""So many queries must have ended before a wait is predicted."""
+"""The weight of one query in its tenant's moving average duration."""
+_MIN_SAMPLES: Final = 5
+"""The number of queries that must finish before waits are predicted."""
 
 Limit = Callable[[TenantId, Quota], int]
-"""How many queries of a tenant may run here at the moment."""
+"""Returns the number of queries that a tenant may currently run in this gateway."""
 
 
 class ShedReason(StrEnum):
-    """Why a query was refused."""
+    """The reason for rejecting a query."""
 
     QUEUE_FULL = "queue_full"
     WAITED_TOO_LONG = "waited_too_long"
@@ -42,42 +44,42 @@ class ShedReason(StrEnum):
 
 @dataclass(slots=True)
 class Line(Generic[W]):
-    """One tenant's slots and queue."""
+    """The slots and the queue of one tenant."""
 
     tenant: TenantId
     quota: Quota = field(default_factory=Quota)
     running: int = 0
     peak: int = 0
-    """Most queries that ran or waited at once since it was last asked for."""
+    """The peak number of running and waiting queries since the last `take_peak`."""
     waiting: deque[W] = field(default_factory=deque)
     finish: float = 0.0
-    """Virtual time up to which it has had its share."""
-    mean_seconds: float = _FIRST_SECONDS
-    """That a query holds its slot."""
+    """The tenant's virtual finish time."""
+    mean_seconds: float = _INITIAL_SECONDS
+    """The moving average of the time that a query holds its slot."""
     ended: int = 0
     shed: Counter[ShedReason] = field(default_factory=Counter)
 
     def predicted_seconds(self, slots: int) -> float:
-        """Until one more query at the end of the queue would begin; 0: it cannot be told."""
-        if self.ended < _ENOUGH:
+        """Return the predicted wait of a newly queued query, or 0 if there are too few samples."""
+        if self.ended < _MIN_SAMPLES:
             return 0.0
         return self.mean_seconds * (len(self.waiting) + 1) / max(slots, 1)
 
     def take_peak(self) -> int:
-        """Most queries that ran or waited at once since the last call."""
+        """Return the peak number of running and waiting queries, and reset it."""
         now = self.running + len(self.waiting)
         peak, self.peak = max(self.peak, now), now
         return peak
 
     def measured(self, seconds: float) -> None:
-        """A query ended after `seconds`."""
+        """Add the duration of a finished query to the moving average."""
         self.ended += 1
         weight = max(_SMOOTHING, 1 / self.ended)
         self.mean_seconds += weight * (seconds - self.mean_seconds)
 
 
 class FairQueue(Generic[W]):
-    """Slots of one gateway. `W` is whoever waits for one."""
+    """The slots of one gateway. `W` is the type that represents a waiting query."""
 
     def __init__(self, slots: int, limit: Limit) -> None:
         self.slots: Final = slots
@@ -86,10 +88,10 @@ class FairQueue(Generic[W]):
         self._waiting: dict[TenantId, Line[W]] = {}
         self._limit = limit
         self._now = 0.0
-        """Virtual time: the start of the query that began last."""
+        """The current virtual time, which is the start time of the most recently started query."""
 
     def line(self, tenant: TenantId, quota: Quota) -> Line[W]:
-        """The tenant's, with its quota as it is now."""
+        """Return the tenant's line, creating it if necessary and updating its quota."""
         line = self.lines.get(tenant)
         if line is None:
             line = self.lines[tenant] = Line(tenant)
@@ -100,20 +102,22 @@ class FairQueue(Generic[W]):
         return self._limit(line.tenant, line.quota)
 
     def enter(self, line: Line[W]) -> float | None:
-        """Take a slot now: the seconds that it is predicted to be held. None: there is none, or
-        others wait."""
+        """Take a slot without waiting and return the query's predicted duration in seconds.
+
+        Return None if no slot is available or other queries of the tenant are waiting.
+        """
         if line.waiting or self.running >= self.slots or line.running >= self.limit_of(line):
             line.peak = max(line.peak, line.running + len(line.waiting) + 1)
             return None
         return self._begin(line)
 
     def join(self, line: Line[W], waiter: W) -> None:
-        """Stand at the end of the queue."""
+        """Append `waiter` to the tenant's queue."""
         line.waiting.append(waiter)
         self._waiting[line.tenant] = line
 
     def leave(self, line: Line[W], waiter: W) -> bool:
-        """Stop waiting; False: it does not wait (any more)."""
+        """Remove `waiter` from the tenant's queue. Return False if it was not queued."""
         try:
             line.waiting.remove(waiter)
         except ValueError:
@@ -123,8 +127,7 @@ class FairQueue(Generic[W]):
         return True
 
     def next(self) -> tuple[W, float] | None:
-        """Give a free slot to the next query: the query, and for how many seconds it is predicted
-        to hold the slot."""
+        """Assign a free slot to the next query, if any. Return it and its predicted seconds."""
         if not self._waiting or self.running >= self.slots:
             return None
         first: Line[W] | None = None
@@ -133,21 +136,21 @@ class FairQueue(Generic[W]):
             if is_behind and line.running < self.limit_of(line):
                 first = line
         if first is None:
-            return None  # who waits has all the slots that it may have
+            return None  # Every waiting tenant is at its limit.
         waiter = first.waiting.popleft()
         if not first.waiting:
             del self._waiting[first.tenant]
         return waiter, self._begin(first)
 
     def end(self, line: Line[W], predicted_seconds: float, seconds: float) -> None:
-        """A query gives its slot back after `seconds`."""
+        """Release a slot that was held for `seconds`, and correct the tenant's finish time."""
         self.running -= 1
         line.running -= 1
         line.finish += (seconds - predicted_seconds) / max(line.quota.cpu_weight, 1)
         line.measured(seconds)
 
     def forget(self, tenant: TenantId) -> tuple[W, ...]:
-        """The tenant is gone: whoever waited."""
+        """Remove a deleted tenant and return its waiting queries."""
         line = self.lines.pop(tenant, None)
         self._waiting.pop(tenant, None)
         if line is None:

@@ -1,12 +1,13 @@
-"""The shares that this gateway has of the tenants' concurrency, kept on a thread of its own; see
-`model/slot_shares.py`.
+"""Maintains this gateway's share of each tenant's concurrency, on a background thread.
 
-Queries look at a number in memory and at the lease's clock, nothing else. Past the time for which
-the lease surely lives the gateway runs nothing, with one exception: when the store leaves its
-renewals unanswered, it goes on with what it had, without a confirmed lease, for it may be that
-nobody reaches the store. Its tickets say so, and an executor whose own host has heard from the
-store refuses them: then it is this gateway alone that is cut off, and others may have its share by
-now.
+`model/slot_shares.py` defines how the shares are divided. A query only reads a number in memory and
+checks the lease's expiry time.
+
+Once the lease may have expired, the gateway admits no queries, with one exception. If the metastore
+does not respond to renewals, the gateway continues with its last shares, because the metastore may
+be down for the whole cluster. Its tickets are then flagged, and an executor whose host can reach
+the metastore rejects them: in that case only this gateway is partitioned, and other gateways may
+have taken over its shares.
 """
 
 from __future__ import annotations
@@ -38,44 +39,44 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 1.0
 _DRAIN_SECONDS: Final = 0.05
-"""How often running queries are counted while a share is to shrink."""
+"""The interval between counts of running queries while a share is shrinking."""
 _PAUSE_SECONDS: Final = 0.02
-"""Between two rounds, at least."""
-_REST: Final = 10
-"""So many times as long as a round took, too."""
-_MEMORY_SECONDS: Final = 2.0
-"""How long a tenant's most queries at once are remembered as what it wants."""
+"""The minimum pause between two rounds."""
+_PAUSE_FACTOR: Final = 10
+"""The pause also lasts at least this multiple of the CPU time of the last round."""
+_PEAK_SECONDS: Final = 2.0
+"""How long a tenant's peak concurrency counts as its demand."""
 
 
 @dataclass(slots=True)
-class _Wish:
-    """What a tenant wanted lately."""
+class _RecentPeak:
+    """The recent peak concurrency of one tenant."""
 
     count: int = 0
     until: float = 0.0
 
-    def seen(self, peak: int, now: float) -> int:
+    def update(self, peak: int, now: float) -> int:
         if peak >= self.count or now >= self.until:
-            self.count, self.until = peak, now + _MEMORY_SECONDS
+            self.count, self.until = peak, now + _PEAK_SECONDS
         return self.count
 
 
 class Shares:
-    """Safe to use from several threads."""
+    """This gateway's shares of the tenants' concurrency. Thread-safe."""
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
         self._gateway = GatewayId("")
         self._admission: AdmissionController | None = None
         self._lock = threading.Lock()
-        """Between a lease and what is held on it."""
+        """Keeps the lease consistent with the slots that are held under it."""
         self._lease: Lease | None = None
         self._held: dict[TenantId, int] = {}
-        """Slots that the store has confirmed on this lease and that were not given up."""
+        """The slots that the metastore confirmed under the current lease, less any released."""
         self._written: dict[TenantId, Revision] = {}
-        self._wishes: dict[TenantId, _Wish] = {}
+        self._recent_peaks: dict[TenantId, _RecentPeak] = {}
         self._unsettled: set[TenantId] = set()
-        """Tenants to look at again: something of theirs has changed, or is still to change."""
+        """The tenants to rebalance, because their state has changed or a change is pending."""
         self._followed: tuple[ClusterView, Lease | None] = (ClusterView(0, {}), None)
         self._view = ClusterView(0, {})
         self._wake = threading.Event()
@@ -83,10 +84,10 @@ class Shares:
         self._is_closing = False
         self._thread = threading.Thread(target=self._run, name="shares", daemon=True)
 
-    # Asked by every query
+    # Called by queries
 
     def limit(self, tenant: TenantId, quota: Quota) -> int:
-        """How many queries of `tenant` may run in this gateway now."""
+        """Return the number of queries that `tenant` may currently run in this gateway."""
         lease = self._lease
         if lease is None or lease.is_lost():
             return 0
@@ -96,38 +97,40 @@ class Shares:
         return max(min(held, quota.concurrency), 1) if lease.is_unanswered() else 0
 
     def store_unreachable(self) -> bool:
-        """Whether nobody vouches for the shares any more."""
+        """Return whether the shares are no longer backed by a valid lease."""
         lease = self._lease
         return lease is None or lease.is_lost() or time.monotonic() >= lease.valid_until()
 
     def wake(self) -> None:
-        """A query waits."""
+        """Trigger a round of rebalancing because a query is waiting."""
         self._wake.set()
 
-    # Told by the gateway
+    # Called by the gateway
 
     def serve(self, gateway: GatewayId, admission: AdmissionController) -> None:
-        """Whose shares they are."""
+        """Set the gateway and the admission controller that the shares belong to."""
         self._gateway, self._admission = gateway, admission
 
     def start(self, seconds: float) -> None:
-        """Begin; wait up to `seconds` for the first shares."""
+        """Start the background thread and wait up to `seconds` for the initial shares."""
         self._thread.start()
         if not self._is_ready.wait(seconds):
-            log.warning("%s begins without shares of the tenants' concurrency", self._gateway)
+            log.warning(
+                "Gateway %s is starting without shares of the tenants' concurrency.", self._gateway
+            )
 
     def applied(self, view: ClusterView) -> None:
-        """`view` is the newest."""
+        """Store the latest cluster view, and rebalance if gateways, quotas or shares changed."""
         old, self._view = self._view, view
         if old.names(Gateway) != view.names(Gateway) or _changed_tenants(old, view):
             self._wake.set()
 
     def leased(self, lease: Lease) -> None:
-        """The gateway's record is on `lease` from now on."""
+        """Switch to `lease`, under which the gateway is now registered."""
         with self._lock:
             if lease is self._lease:
                 return
-            self._held = {}  # before the lease: what was confirmed was on another
+            self._held = {}  # Clear first: these slots belong to the old lease.
             self._lease = lease
         self._wake.set()
 
@@ -146,58 +149,58 @@ class Shares:
             try:
                 pause = _DRAIN_SECONDS if self.decide() else _TICK_SECONDS
             except AccelError as error:
-                log.info("%s keeps its shares as they are: %s", self._gateway, error)
+                log.info("Gateway %s left its shares unchanged: %s", self._gateway, error)
                 pause = _TICK_SECONDS
-            except Exception:  # without the thread no share would ever change
-                log.exception("a round of %s's shares failed", self._gateway)
+            except Exception:  # If this thread died, the shares would never change again.
+                log.exception("Gateway %s failed to rebalance its shares.", self._gateway)
                 pause = _TICK_SECONDS
-            # However many tenants there are, and whatever happens: a small part of a core.
-            time.sleep(max(_PAUSE_SECONDS, _REST * (time.thread_time() - started)))
+            # Use only a fraction of a core, regardless of the number of tenants or events.
+            time.sleep(max(_PAUSE_SECONDS, _PAUSE_FACTOR * (time.thread_time() - started)))
 
     def decide(self) -> bool:
-        """Look at the tenants who ask or have changed; True: some share has still to shrink."""
+        """Rebalance the active and changed tenants. Return True if another round is needed soon."""
         view, lease = self._view, self._lease
         assert self._admission is not None
         if view.revision == 0 or lease is None or lease.is_lost():
             return False
         if view.find(Gateway, (Gateway.KIND, self._gateway)) is None:
-            # The mirror may take seconds after an outage.
+            # The mirror can lag by seconds after an outage.
             view = read_view(self._store, Share, Tenant, Gateway)
             if view.find(Gateway, (Gateway.KIND, self._gateway)) is None:
                 return True
         self._follow(view, lease)
-        self._admission.limits_changed()  # a lease that was renewed late
+        self._admission.limits_changed()  # The lease may have been renewed late.
         has_failed = False
-        self._unsettled |= self._admission.busy() | self._wishes.keys()
+        self._unsettled |= self._admission.busy() | self._recent_peaks.keys()
         for tenant in sorted(self._unsettled):
             try:
                 if view.tenant(tenant) is None:
                     self._drop(view, tenant)
-                elif self._look(view, lease, tenant, tuple(view.records(Share, tenant))):
+                elif self._rebalance(view, lease, tenant, tuple(view.records(Share, tenant))):
                     continue
                 self._unsettled.remove(tenant)
             except CommitConflict as error:
                 has_failed = True
-                log.debug("%s decides again: %s", self._gateway, error)
+                log.debug("Gateway %s will retry a change of its shares: %s", self._gateway, error)
         if not has_failed:
             self._is_ready.set()
         return bool(self._unsettled)
 
     def _follow(self, view: ClusterView, lease: Lease) -> None:
-        """Note the tenants whose division may have changed."""
+        """Mark the tenants whose shares may need to change."""
         old, old_lease = self._followed
         self._unsettled |= _changed_tenants(old, view)
         if lease is not old_lease or old.names(Gateway) != view.names(Gateway):
             self._unsettled.update(map(TenantId, view.names(Tenant)))
         self._followed = view, lease
 
-    def _look(
+    def _rebalance(
         self, view: ClusterView, lease: Lease, tenant: TenantId, shares: tuple[Share, ...]
     ) -> bool:
-        """One tenant; True: it must be looked at again, whatever happens."""
+        """Adjust the share of one tenant. Return True if it needs another round."""
         assert self._admission is not None
         if view.revision < self._written.get(tenant, 0):
-            return True  # the view does not have what was written last
+            return True  # The view does not yet include the last write.
         held = self._held.get(tenant, 0)
         holding = Holding(
             tenant=tenant,
@@ -208,7 +211,7 @@ class Shares:
         )
         target = aim(view, holding, shares)
         if target < held:
-            # First nobody new begins, then who runs is counted: see `AdmissionController.demand`.
+            # Lower the limit before counting running queries; see `AdmissionController.demand`.
             held = self._held[tenant] = target
         demand = self._admission.demand(tenant)
         holding = replace(holding, held=held, running=demand.running)
@@ -224,11 +227,12 @@ class Shares:
         demand = self._admission.demand(tenant)
         concurrency = concurrency_of(view, tenant)
         if concurrency < len(view.of(Gateway)):
-            return min(demand.present, concurrency)  # slots go round: only who needs one now
-        wish = self._wishes.setdefault(tenant, _Wish())
-        if not wish.seen(demand.peak, time.monotonic()):
-            del self._wishes[tenant]
-        return min(wish.count, concurrency)
+            # With fewer slots than gateways, only current demand counts.
+            return min(demand.present, concurrency)
+        recent = self._recent_peaks.setdefault(tenant, _RecentPeak())
+        if not recent.update(demand.peak, time.monotonic()):
+            del self._recent_peaks[tenant]
+        return min(recent.count, concurrency)
 
     def _write(self, view: ClusterView, lease: Lease, share: Share, target: int) -> None:
         commit = share_commit(view, share, lease.lease_id)
@@ -240,11 +244,11 @@ class Shares:
         self._admission.limits_changed()
 
     def _drop(self, view: ClusterView, tenant: TenantId) -> None:
-        """Forget a tenant that was deleted."""
+        """Remove the state and the share of a deleted tenant."""
         assert self._admission is not None
         self._admission.keep_only(map(TenantId, self._view.names(Tenant)))
-        for kept in (self._held, self._written, self._wishes):
-            kept.pop(tenant, None)
+        for state in (self._held, self._written, self._recent_peaks):
+            state.pop(tenant, None)
         path = (Share.KIND, tenant, self._gateway)
         if view.get(path) is not None:
             commit = Commit(
@@ -256,7 +260,7 @@ class Shares:
 
 
 def _changed_tenants(old: ClusterView, view: ClusterView) -> set[TenantId]:
-    """Tenants whose quotas or shares differ."""
+    """Return the tenants whose quotas or shares differ between the two views."""
     return {
         TenantId(path[1])
         for kind in (Tenant, Share)

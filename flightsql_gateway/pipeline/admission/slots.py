@@ -1,7 +1,7 @@
-"""Admission: so many queries of a tenant run at once, and so many of all; the others wait in order.
+"""Admission control: limits concurrent queries per tenant and per gateway, and queues the rest.
 
-A query that would wait for longer than it may is refused at once. Whatever is refused here is
-refused with `ResourceExhausted` and told when to come back.
+A query whose predicted wait exceeds its limit is rejected immediately. Every rejection is a
+`ResourceExhausted` error that includes a retry delay.
 """
 
 from __future__ import annotations
@@ -26,29 +26,29 @@ from accel_dask.model.tenant import Quota
 from flightsql_gateway.pipeline.admission.fair_queue import FairQueue, Limit, Line, ShedReason
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
-_LEAST_RETRY_MS: Final = 50
-_MOST_RETRY_MS: Final = 60_000
-_LOOK_SECONDS: Final = 0.1
-"""How often a waiting query looks whether a share changed by the clock alone."""
+_MIN_RETRY_MS: Final = 50
+_MAX_RETRY_MS: Final = 60_000
+_POLL_SECONDS: Final = 0.1
+"""How often a waiting query checks for a change of its limit that was not signaled."""
 DEFAULT_SLOTS: Final = 64
 
 
 class _Waiter:
-    """A query that waits for its turn."""
+    """A query that is waiting for a slot."""
 
     __slots__ = ("error", "predicted_seconds", "turn")
 
     def __init__(self) -> None:
         self.turn: Final = threading.Event()
-        """Set when it has a slot, and when its call has ended."""
+        """Set when the query gets a slot or its wait is aborted."""
         self.predicted_seconds: float | None = None
         """How long the query is predicted to hold its slot, once it has one."""
         self.error: AccelError | None = None
-        """The error that its wait ended with."""
+        """The error that aborted the wait, if any."""
 
 
 class Slot:
-    """The right to run one query, given back once."""
+    """The permission to run one query. Releasing it more than once has no effect."""
 
     __slots__ = ("_admission", "is_held", "line", "predicted_seconds", "queue_ms", "taken_at")
 
@@ -73,17 +73,17 @@ class Slot:
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """What a tenant would use here."""
+    """A tenant's demand for slots in this gateway."""
 
     running: int
     present: int
-    """Queries that run or wait."""
+    """The number of running and waiting queries."""
     peak: int
-    """Most queries that ran or waited at once since the last look."""
+    """The peak number of running and waiting queries since the demand was last read."""
 
 
 class AdmissionController:
-    """Hands out a gateway's slots. Safe to use from several threads."""
+    """Assigns the slots of one gateway to queries. Thread-safe."""
 
     def __init__(
         self,
@@ -91,18 +91,18 @@ class AdmissionController:
         limit: Limit = lambda _, quota: quota.concurrency,
         on_wait: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_wait` is called when a query begins to wait."""
+        """Create a controller that calls `on_wait` whenever a query starts to wait."""
         self._lock = threading.Lock()
         self._queue: FairQueue[_Waiter] = FairQueue(slots, limit)
         self._on_wait = on_wait
 
     def admit(self, tenant: TenantId, quota: Quota, scope: CancelScope) -> Slot:
-        """A slot for one query; waits for one if it must.
+        """Return a slot for one query, waiting for it if necessary.
 
         Raises:
-            ResourceExhausted: the queue is full, or no slot becomes free in time.
-            Unauthenticated: the tenant was deleted meanwhile.
-            QueryCancelled: the call ended meanwhile.
+            ResourceExhausted: If the queue is full or no slot becomes free in time.
+            Unauthenticated: If the tenant is deleted during the wait.
+            QueryCancelled: If the query is cancelled during the wait.
         """
         started = time.monotonic()
         with self._lock:
@@ -110,45 +110,50 @@ class AdmissionController:
             predicted = self._queue.enter(line)
             if predicted is not None:
                 return Slot(self, line, predicted, started, 0.0)
-            self._check_room(line, scope.deadline - started)
+            self._check_queue(line, scope.deadline - started)
             waiter = _Waiter()
             self._queue.join(line, waiter)
         until = min(started + quota.queue_wait_ms / 1000, scope.deadline)
         self._on_wait()
         scope.on_end(waiter.turn.set)
         try:
-            while not waiter.turn.wait(min(max(until - time.monotonic(), 0.0), _LOOK_SECONDS)):
+            while not waiter.turn.wait(min(max(until - time.monotonic(), 0.0), _POLL_SECONDS)):
                 if time.monotonic() >= until:
                     break
-                self.limits_changed()  # a lease's time passes without anybody's doing
+                self.limits_changed()  # The limit depends on the lease's expiry time.
         finally:
             scope.on_end(None)
             predicted = self._stop_waiting(line, waiter)
         if predicted is None:
-            raise self._why_none(line, waiter, scope)
+            raise self._wait_error(line, waiter, scope)
         now = time.monotonic()
         return Slot(self, line, predicted, now, (now - started) * 1000)
 
-    def _check_room(self, line: Line[_Waiter], seconds_left: float) -> None:
-        """
+    def _check_queue(self, line: Line[_Waiter], seconds_left: float) -> None:
+        """Check that the query may join the queue.
+
         Raises:
-            ResourceExhausted: the query would wait longer than it may.
+            ResourceExhausted: If the queue is full or the predicted wait is too long.
         """
         quota, waiting = line.quota, len(line.waiting)
         if waiting >= quota.queue_length:
-            raise self._shed(line, ShedReason.QUEUE_FULL, f"and {waiting} wait already")
+            raise self._shed(
+                line,
+                ShedReason.QUEUE_FULL,
+                f"The queue is full (queue_length is {quota.queue_length}).",
+            )
         wait = line.predicted_seconds(self._slots_of(line))
         allowed = min(quota.queue_wait_ms / 1000, seconds_left)
         if wait > allowed:
             raise self._shed(
                 line,
                 ShedReason.PREDICTED_WAIT,
-                f"and with {waiting} before it the query would wait about {wait * 1000:.0f} ms, "
-                f"beyond the {allowed * 1000:.0f} ms that it may",
+                f"With {waiting} queued, the expected wait of {wait * 1000:.0f} ms exceeds the "
+                f"{allowed * 1000:.0f} ms allowed by queue_wait_ms and the query's deadline.",
             )
 
     def _slots_of(self, line: Line[_Waiter]) -> int:
-        """How many of the tenant's queries are answered at a time, as things are."""
+        """Return how many of the tenant's queries can run concurrently under the current load."""
         is_full = self._queue.running >= self._queue.slots
         return line.running if is_full else self._queue.limit_of(line)
 
@@ -157,73 +162,84 @@ class AdmissionController:
             self._queue.leave(line, waiter)
             return waiter.predicted_seconds
 
-    def _why_none(self, line: Line[_Waiter], waiter: _Waiter, scope: CancelScope) -> AccelError:
-        """The error for a query that got no slot."""
+    def _wait_error(self, line: Line[_Waiter], waiter: _Waiter, scope: CancelScope) -> AccelError:
+        """Return the error for a query whose wait ended without a slot."""
         if waiter.error is not None:
             return waiter.error
-        because = f"and none ended within {line.quota.queue_wait_ms} ms"
+        detail = f"No slot became free within queue_wait_ms ({line.quota.queue_wait_ms} ms)."
         try:
             scope.check()
         except DeadlineExceeded:
-            because = "and none ended within all the time that the query has"
+            detail = "No slot became free before the query's deadline."
         except QueryCancelled as error:
             return error
         with self._lock:
-            return self._shed(line, ShedReason.WAITED_TOO_LONG, because)
+            return self._shed(line, ShedReason.WAITED_TOO_LONG, detail)
 
-    def _shed(self, line: Line[_Waiter], reason: ShedReason, because: str) -> ResourceExhausted:
-        """Called with the lock."""
+    def _shed(self, line: Line[_Waiter], reason: ShedReason, detail: str) -> ResourceExhausted:
+        """Count a rejection and return its error. The caller must hold the lock."""
         line.shed[reason] += 1
         limit = self._queue.limit_of(line)
         wait_ms = line.predicted_seconds(self._slots_of(line)) * 1000
         retry_ms = wait_ms or line.quota.queue_wait_ms / 2
-        retry_ms = math.ceil(min(max(retry_ms, _LEAST_RETRY_MS), _MOST_RETRY_MS))
+        retry_ms = math.ceil(min(max(retry_ms, _MIN_RETRY_MS), _MAX_RETRY_MS))
+        tenant, concurrency = line.tenant, line.quota.concurrency
         if self._queue.running >= self._queue.slots:
-            full = f"all {self._queue.slots} slots of this gateway are taken"
-        elif limit == 0:
-            full = (
-                "this gateway has none of these slots now: other gateways have them, for some "
-                "seconds also one that was killed"
+            cause = (
+                f"This gateway is at its limit of {self._queue.slots} concurrent queries, so a "
+                f"query of tenant {tenant} cannot start."
             )
+            remedy = "Use another gateway"
+        elif limit == 0:
+            cause = (
+                f"Tenant {tenant} has a limit of {concurrency} concurrent queries, and this "
+                "gateway currently has no share of it. A gateway that was killed holds its share "
+                "for a few seconds."
+            )
+            remedy = "Raise concurrency"
         else:
-            full = f"{line.running} of its queries run in this gateway, its share being {limit}"
-        return ResourceExhausted(
-            f"tenant {line.tenant} may run {line.quota.concurrency} queries at once; {full}, "
-            f"{because}; retry after {retry_ms} ms"
-        )
+            cause = (
+                f"Tenant {tenant} has a limit of {concurrency} concurrent queries. This gateway's "
+                f"share is {limit}, with {line.running} running."
+            )
+            remedy = "Raise concurrency"
+        return ResourceExhausted(f"{cause} {detail} {remedy}, or retry after {retry_ms} ms.")
 
     def end(self, slot: Slot) -> None:
-        """Take `slot` back, if it is not yet."""
+        """Release `slot`, unless it was already released."""
         seconds = time.monotonic() - slot.taken_at
         with self._lock:
             if slot.is_held:
                 slot.is_held = False
                 self._queue.end(slot.line, slot.predicted_seconds, seconds)
-                self._call_next()
+                self._admit_waiting()
 
     def limits_changed(self) -> None:
-        """Some tenant may run more queries than before."""
+        """Admit waiting queries after a tenant's limit may have increased."""
         with self._lock:
-            self._call_next()
+            self._admit_waiting()
 
-    def _call_next(self) -> None:
+    def _admit_waiting(self) -> None:
         while (next_query := self._queue.next()) is not None:
             waiter, predicted_seconds = next_query
             waiter.predicted_seconds = predicted_seconds
             waiter.turn.set()
 
     def keep_only(self, tenants: Iterable[TenantId]) -> None:
-        """Forget all other tenants: they were deleted."""
-        kept = set(tenants)
+        """Remove all tenants except `tenants`, and fail their waiting queries."""
+        existing = set(tenants)
         with self._lock:
-            for tenant in self._queue.lines.keys() - kept:
+            for tenant in self._queue.lines.keys() - existing:
                 for waiter in self._queue.forget(tenant):
-                    waiter.error = Unauthenticated(f"tenant {tenant} no longer exists")
+                    waiter.error = Unauthenticated(f"Tenant {tenant} no longer exists.")
                     waiter.turn.set()
 
     def demand(self, tenant: TenantId) -> Demand:
-        """The tenant's since the last call. Who was admitted by an earlier limit is counted: the
-        limit is looked at and the slot taken under the same lock."""
+        """Return the tenant's demand and reset its peak.
+
+        Queries admitted under an earlier limit are always counted, because checking the limit and
+        taking the slot happen under the same lock as this method.
+        """
         with self._lock:
             line = self._queue.lines.get(tenant)
             if line is None:
@@ -231,18 +247,18 @@ class AdmissionController:
             return Demand(line.running, line.running + len(line.waiting), line.take_peak())
 
     def busy(self) -> set[TenantId]:
-        """Tenants who have asked something since their `demand` was last looked at."""
+        """Return the tenants that have had queries since their `demand` was last read."""
         with self._lock:
             return {tenant for tenant, line in self._queue.lines.items() if line.peak}
 
     def load(self, tenant: TenantId) -> tuple[int, int]:
-        """Queries running and waiting."""
+        """Return the tenant's numbers of running and waiting queries."""
         with self._lock:
             line = self._queue.lines.get(tenant)
             return (line.running, len(line.waiting)) if line is not None else (0, 0)
 
     def shed(self) -> dict[tuple[TenantId, ShedReason], int]:
-        """Queries refused since the start."""
+        """Return the number of rejected queries since startup, by tenant and reason."""
         with self._lock:
             return {
                 (tenant, reason): count
@@ -251,7 +267,7 @@ class AdmissionController:
             }
 
     def forget(self, tenant: TenantId) -> bool:
-        """The tenant was deleted; False: queries of it run or wait, so that it cannot be yet."""
+        """Remove a deleted tenant. Return False if it still has running or waiting queries."""
         with self._lock:
             line = self._queue.lines.get(tenant)
             if line is not None and (line.running or line.waiting):
@@ -260,7 +276,7 @@ class AdmissionController:
             return True
 
     def loads(self) -> tuple[TenantLoad, ...]:
-        """Loads of all tenants that have asked something, in order of their names."""
+        """Return the load of every tenant that has sent a query, sorted by tenant."""
         with self._lock:
             return tuple(
                 TenantLoad(

@@ -1,1 +1,1 @@
-"""SQL about tables: information_schema, SHOW, DESCRIBE and their like. Begin at `processes`."""
+"""Catalog queries, such as information_schema, SHOW and DESCRIBE. Start reading at `processes`."""

@@ -1,7 +1,8 @@
-"""The catalog processes of one gateway: one per tenant that browses, started when it is needed.
+"""The catalog processes of one gateway: one per tenant, started on demand.
 
-No client's SQL runs in the gateway, which has the cluster's key. Executors will not do either: a
-tenant without data has none, and theirs know shards, not tables.
+Client SQL never runs in the gateway process, because the gateway holds the cluster key. Executors
+cannot run catalog queries either: a tenant without data has no executor, and executors contain
+shards rather than whole tables.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 
 MAX_PROCESSES: Final = 8
 _WAIT_SECONDS: Final = 0.05
-"""Between two looks at whether a waiting call is over."""
+"""The interval between cancellation checks while a query waits for a process."""
 _INHERITED: Final = ("PYTHONPATH", "PYTHONHOME", "PYTHONUSERBASE", "LD_LIBRARY_PATH")
-"""All that a process gets of the environment, which may have secrets."""
+"""The only environment variables that a process inherits. Others may contain secrets."""
 _LEAN: Final = {
     "ARROW_DEFAULT_MEMORY_POOL": "system", "MALLOC_ARENA_MAX": "1", "OPENBLAS_NUM_THREADS": "1",
 }  # fmt: skip
-"""Its memory is bounded by address space, which these libraries would reserve freely."""
+"""Settings that stop libraries from reserving address space, which is limited for the process."""
 
 
 class CatalogResult(NamedTuple):
@@ -44,16 +45,16 @@ class CatalogResult(NamedTuple):
 
 
 class _Process:
-    """Used by one thread at a time."""
+    """The catalog process of one tenant. Only one thread at a time may use it."""
 
     def __init__(self, tenant: TenantId) -> None:
-        self._connection, theirs = Pipe()
+        self._connection, child_end = Pipe()
         life_line, self._life_line = Pipe(duplex=False)
         self._basis: object = None
-        """What `_setup` was made of."""
+        """The catalog flavor and the tables that `_setup` was built from."""
         self._setup: tuple[str, ...] = ()
-        with theirs, life_line:
-            passed = theirs.fileno(), life_line.fileno()
+        with child_end, life_line:
+            passed = child_end.fileno(), life_line.fileno()
             module = "accel_dask.executor.catalog.main"
             self._child = subprocess.Popen(
                 [sys.executable, "-m", module, *map(str, passed), tenant],
@@ -67,8 +68,12 @@ class _Process:
     def execute(
         self, query: Query, flavor: CatalogFlavor, table: RoutingTable, scope: CancelScope
     ) -> Reply:
-        """Raises EOFError or OSError if the process has ended, as it does with `scope`."""
-        question = Question(
+        """Run `query` in the process. If `scope` ends, the process is killed.
+
+        Raises:
+            EOFError, OSError: If the process has exited.
+        """
+        request = Question(
             sql=query.sql,
             parameters=query.parameters,
             describe_only=query.describe_only,
@@ -76,7 +81,7 @@ class _Process:
         )
         scope.on_end(self._child.kill)
         try:
-            self._connection.send_bytes(encode(question))
+            self._connection.send_bytes(encode(request))
             return decode(self._connection.recv_bytes(2 * MAX_ANSWER_BYTES), Reply)
         finally:
             scope.on_end(None)
@@ -84,7 +89,7 @@ class _Process:
     def _new_setup(
         self, tenant: TenantId, flavor: CatalogFlavor, table: RoutingTable
     ) -> tuple[str, ...] | None:
-        # The engine cannot hold two names that differ in their case only.
+        # DuckDB cannot have two tables whose names differ only in case.
         routes = [
             route
             for route in visible_routes(table, tenant)
@@ -105,28 +110,27 @@ class _Process:
 
 
 class Catalogs:
-    """Answers SQL about tables, one statement of a tenant at a time. Safe to use from several
-    threads."""
+    """Runs catalog queries, one at a time per tenant. Thread-safe."""
 
     def __init__(self, max_processes: int = MAX_PROCESSES) -> None:
         self._max_processes = max_processes
         self._changed = threading.Condition()
         self._idle: dict[TenantId, _Process] = {}
-        """The one that was used longest ago first."""
+        """The idle processes, least recently used first."""
         self._busy: set[TenantId] = set()
 
     def execute(
         self, query: Query, flavor: CatalogFlavor, table: RoutingTable, scope: CancelScope
     ) -> CatalogResult:
-        """The answer to `query` about the tables that its tenant has in `table`.
+        """Run `query` against a catalog of the tenant's datasets in `table`.
 
         Raises:
-            QueryError: the statement is wrong, reads a dataset's rows, or takes too much.
-            QueryCancelled: the client went away.
-            ExecutorUnavailable: two processes in a row ended over it.
+            QueryError: If the statement is invalid, reads a dataset's rows or exceeds a limit.
+            QueryCancelled: If the client cancels or disconnects.
+            ExecutorUnavailable: If the process exits on both attempts.
         """
         tenant = query.principal.tenant
-        for _ in range(2):  # an idle process ends by itself
+        for _ in range(2):  # Retry once, because idle processes exit on their own.
             try:
                 with self._process_of(tenant, scope) as process:
                     reply = process.execute(query, flavor, table, scope)
@@ -137,8 +141,8 @@ class Catalogs:
                 raise error_class(reply.error_code)(reply.error_text)
             return CatalogResult(pa.ipc.open_stream(reply.rows).read_all(), reply.parameter_count)
         raise ExecutorUnavailable(
-            f"the catalog process of tenant {tenant} ended over this statement; the gateway's log "
-            "says why"
+            f"The catalog process of tenant {tenant} exited while running this statement. See "
+            "the gateway's log for the cause."
         )
 
     @contextmanager
@@ -166,7 +170,7 @@ class Catalogs:
                 self._changed.notify_all()
 
     def close(self) -> None:
-        """End the idle processes; busy ones end with the gateway."""
+        """Stop the idle processes. Busy processes exit together with the gateway."""
         with self._changed:
             while self._idle:
                 self._idle.popitem()[1].close()

@@ -1,4 +1,4 @@
-"""Tells DuckDB's statements about tables from those that read their rows."""
+"""Distinguishes catalog queries from queries of datasets in DuckDB's SQL."""
 
 from __future__ import annotations
 
@@ -27,20 +27,24 @@ _VIEW: Final = re.compile(
 
 
 def flavor_of(query: Query) -> CatalogFlavor | None:
-    """The catalog that answers `query`; None: it reads rows."""
+    """Return the catalog that `query` reads, or None if it is not a catalog query."""
     if query.catalog is not None or query.constants is not None:
         return query.catalog
     lowered = query.sql.lower()
-    has_hint = any(map(lowered.__contains__, _HINTS)) or _DESC.match(lowered)  # few have
+    has_hint = any(map(lowered.__contains__, _HINTS)) or _DESC.match(lowered)  # rarely true
     try:
         return DUCKDB if has_hint and _names_catalog(query.sql) else None
     except QueryError:
-        return None  # whoever plans it says why
+        return None  # The planner reports the error.
 
 
 @lru_cache(maxsize=256)
 def _names_catalog(sql: str) -> bool:
-    """Raises QueryError for a text that the gate would not read either; none of those is kept."""
+    """Return whether `sql` refers to the catalog.
+
+    Raises:
+        QueryError: If `sql` cannot be tokenized. Such statements are not cached.
+    """
     lexemes = tokenize(sql)[1]
     words = ["", "", *(lexeme.word or lexeme.text for lexeme in lexemes), ""]
     for at, lexeme in enumerate(lexemes):

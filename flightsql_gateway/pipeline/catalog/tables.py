@@ -14,7 +14,7 @@ from accel_dask.query_planner.plan import CATALOG
 
 
 def visible_routes(table: RoutingTable, tenant: TenantId) -> list[DatasetRoute]:
-    """Datasets that have a READY epoch, or an engine that answers until then; by name."""
+    """Return the datasets that have a READY epoch or can use a fallback engine, sorted by name."""
     routes = list(table.datasets_of(tenant))
     routes += [
         DatasetRoute(
@@ -29,7 +29,10 @@ def visible_routes(table: RoutingTable, tenant: TenantId) -> list[DatasetRoute]:
 
 
 def declarations(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
-    """Statements that make `routes` the empty tables of the current schema `accel.<tenant>`."""
+    """Yield statements that create `routes` as empty tables in the schema `accel.<tenant>`.
+
+    That schema also becomes the current schema.
+    """
     schema = f"{CATALOG}.{quoted(tenant)}"
     yield f"ATTACH ':memory:' AS {CATALOG}"
     yield f"CREATE SCHEMA IF NOT EXISTS {schema}"
@@ -37,7 +40,7 @@ def declarations(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[s
     yield "DETACH memory"
     for function in ("current_user", "current_role", "session_user"):
         yield f"CREATE TEMP MACRO {quoted(function)}() AS {quoted_text(tenant)}"
-    # The engine would count no rows.
+    # Hide the row estimates, which would be 0 for these empty tables.
     yield (
         "CREATE TEMP MACRO duckdb_tables() AS TABLE "
         "SELECT * REPLACE (NULL::BIGINT AS estimated_size) FROM system.main.duckdb_tables()"

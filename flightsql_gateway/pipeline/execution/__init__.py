@@ -1,1 +1,1 @@
-"""Running a plan on executors: tickets, retries, streams. Entry: `execute`."""
+"""The execution stage: runs a plan on executors, with retries. Start reading at `execute`."""

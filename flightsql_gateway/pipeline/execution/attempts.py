@@ -1,7 +1,7 @@
-"""Executors asked for the answer to one query. The first that gives its first batch is taken.
+"""Hedged requests: sends a query to one or more executors and uses the first to return a batch.
 
-One thread waits for all of them at once, so an executor that hangs holds up neither the query,
-which is asked of another one meanwhile, nor its deadline.
+One thread waits for all attempts at once. An executor that hangs therefore cannot block an attempt
+on another executor or delay the query's deadline.
 """
 
 from __future__ import annotations
@@ -22,65 +22,65 @@ from flightsql_gateway.pipeline.execution.streams import Stream
 
 
 class Attempt:
-    """One executor, asked once. Made by `HedgedRequest`."""
+    """One attempt to run a query on one executor. Created by `HedgedRequest`."""
 
     def __init__(self, plan: QueryPlan, route: ExecutorRoute) -> None:
         self.plan: Final = plan
         self.route: Final = route
         self.heard_at = time.monotonic()
-        """When the executor was last heard of."""
+        """The monotonic time when data last arrived from the executor."""
         self.failure: AccelError | None = None
         self.is_lost = False
-        """Whether the executor ended, or broke off, while it had the ticket."""
+        """Whether the executor exited or the connection broke after the ticket was sent."""
         self.call: TicketCall | None = None
-        """None: it could not be asked."""
-        self._answer = Incoming()
+        """The call, or None if the ticket could not be sent."""
+        self._response = Incoming()
         self._first: pa.RecordBatch | None = None
 
     @property
     def has_ended(self) -> bool:
-        return self._first is not None or self._answer.is_whole or self.failure is not None
+        return self._first is not None or self._response.is_whole or self.failure is not None
 
     def advance(self) -> None:
-        """Take what is here of the answer, up to its first batch."""
+        """Read the frames that have arrived, up to the first batch."""
         assert self.call is not None
         try:
             while not self.has_ended and (found := self.call.poll()) is not None:
-                self._first = self._answer.take(found)
+                self._first = self._response.take(found)
         except (AccelError, pa.ArrowException) as error:
-            self.is_lost = not self._answer.has_told
+            self.is_lost = not self._response.has_told
             self.failure = (
                 error
                 if isinstance(error, AccelError)
-                else ExecutorUnavailable(f"the executor's answer cannot be read: {error}")
+                else ExecutorUnavailable(f"Cannot read the executor's response: {error}")
             )
 
     def stream(self, clients: ExecutorClients) -> Stream:
-        """The stream of an attempt that has ended well."""
+        """Return the result stream of a successful attempt."""
         assert self.call is not None
-        return Stream(self.plan, self.route, self.call, self._answer, self._first, clients)
+        return Stream(self.plan, self.route, self.call, self._response, self._first, clients)
 
     def close(self) -> None:
-        """Nobody wants its answer any more."""
+        """Close the call and discard its response."""
         if self.call is not None:
             self.call.close()
 
 
 class HedgedRequest:
-    """The attempts of one query. Used by one thread; `wake` by any."""
+    """The attempts of one query. Only `wake` may be called from other threads."""
 
     def __init__(self, query_id: str, clients: ExecutorClients) -> None:
         self.query_id: Final = query_id
         self.open: Final[list[Attempt]] = []
-        """Attempts that have not ended."""
+        """The attempts in progress."""
         self.sent_count = 0
         self._clients = clients
         self._failed: list[Attempt] = []
-        """Attempts whose executor could not be asked."""
+        """The attempts whose ticket could not be sent."""
         self._is_woken = False
 
     def send(self, plan: QueryPlan, route: ExecutorRoute, ticket: bytes) -> None:
-        """Ask one more executor."""
+        """Start an attempt on the executor at `route`."""
         attempt = Attempt(plan, route)
         self.sent_count += 1
         try:
@@ -93,7 +93,7 @@ class HedgedRequest:
         self.open.append(attempt)
 
     def next_ended(self, timeout_seconds: float) -> Attempt | None:
-        """The next attempt that ended, well or not; None: none did in time, or `wake`."""
+        """Return the next attempt that succeeds or fails, or None on timeout or after `wake`."""
         if self._failed:
             return self._failed.pop()
         if self._is_woken:
@@ -115,33 +115,33 @@ class HedgedRequest:
                 return attempt
         return None
 
-    def taken(self, attempt: Attempt) -> Stream:
-        """The stream of an attempt that has ended well."""
+    def stream_of(self, attempt: Attempt) -> Stream:
+        """Return the result stream of a successful attempt."""
         return attempt.stream(self._clients)
 
     def wake(self) -> None:
-        """The query is over: have `next_ended` return."""
+        """Cancel all attempts, so that `next_ended` returns."""
         self._is_woken = True
         for attempt in tuple(self.open):
             if attempt.call is not None:
                 attempt.call.cancel()
 
     def silent(self, seconds: float) -> list[Attempt]:
-        """Attempts whose executor has been asked in vain, and not heard of for so long."""
+        """Return the attempts whose executor has been unresponsive for more than `seconds`."""
         return [
             attempt
             for attempt in self.open
             if self._clients.silence(attempt.route.address, attempt.heard_at) > seconds
         ]
 
-    def give_up(self, attempt: Attempt) -> None:
+    def abandon(self, attempt: Attempt) -> None:
         self.open.remove(attempt)
         self._end(attempt)
 
     def end(self) -> None:
-        """Give up all attempts that have not ended."""
+        """Abandon all attempts in progress."""
         for attempt in tuple(self.open):
-            self.give_up(attempt)
+            self.abandon(attempt)
 
     def _end(self, attempt: Attempt) -> None:
         attempt.close()

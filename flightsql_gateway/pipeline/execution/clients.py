@@ -1,4 +1,4 @@
-"""Executors as a gateway knows them: its connections to them, and how busy it keeps each."""
+"""A gateway's connections to executors, and its number of queries in flight on each."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from accel_dask.wire.ticket_calls import Connections
 
 
 class ExecutorClients(Connections):
-    """Safe to use from several threads."""
+    """A connection pool that also counts the queries in flight. Thread-safe."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -28,5 +28,5 @@ class ExecutorClients(Connections):
                 self._in_flight.pop(address, None)
 
     def in_flight(self, address: str) -> int:
-        """Queries of this gateway that the executor at `address` is answering."""
+        """Return the number of this gateway's queries in flight on the executor at `address`."""
         return self._in_flight.get(address, 0)

@@ -1,8 +1,8 @@
-"""Runs a plan's fragment on an executor, and on others until the first batch is here.
+"""Runs a plan on an executor, retrying on other executors until the first batch arrives.
 
-Up to the first batch any failure of an executor is retried, on another one or by a newer plan,
-and an executor that hangs is overtaken by another; after it a failure is the client's to see,
-because answers are never spliced.
+Before the first batch, an executor's failure is retried on another executor or with a newer plan,
+and the query is also sent to another executor if the first is unresponsive. After the first batch,
+failures are reported to the client, because results from different attempts are never combined.
 """
 
 from __future__ import annotations
@@ -37,19 +37,19 @@ from flightsql_gateway.routing.cache import RoutingCache
 log = logging.getLogger(__name__)
 
 MAX_LOST: Final = 3
-"""A query whose executors end while they work on it is not given to more than these."""
+"""Retries stop once this many executors have been lost while running the query."""
 _FIRST_PAUSE_SECONDS: Final = 0.01
 _MAX_PAUSE_SECONDS: Final = 0.1
-_TURN_SECONDS: Final = 0.1
+_POLL_SECONDS: Final = 0.1
 
-_ELSEWHERE: Final = (StaleEpoch, ExecutorUnavailable, ResourceExhausted, ColdReadFailed)
-"""What another executor with the same data may do better."""
+_RETRYABLE: Final = (StaleEpoch, ExecutorUnavailable, ResourceExhausted, ColdReadFailed)
+"""The errors after which another executor with the same data may succeed."""
 _Candidate = tuple[QueryPlan, ExecutorRoute]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Order:
-    """One query on its way to an executor."""
+    """A request to execute one query."""
 
     query_id: str
     parameters: bytes
@@ -58,11 +58,11 @@ class Order:
     """The plan on the routing table `planned_on`, or None if there was none."""
     planned_on: RoutingTable
     replan: Callable[[RoutingTable, frozenset[str]], QueryPlan]
-    """The query's plan on a routing table, without executors at some addresses if it can be."""
+    """Plans the query on a routing table, avoiding the given executor addresses if possible."""
 
 
 class Execution:
-    """Sends orders to executors. Safe to use from several threads."""
+    """Runs queries on executors. Thread-safe."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Execution:
         store_unreachable: Callable[[], bool] = lambda: False,
         retry_seconds: float = 5.0,
     ) -> None:
-        """`store_unreachable`: see `Ticket.store_unreachable`."""
+        """Create the stage. `store_unreachable` supplies `Ticket.store_unreachable`."""
         self.retry_seconds = retry_seconds
         """How long a query waits for an executor to become available, within its deadline."""
         self._store_unreachable = store_unreachable
@@ -79,13 +79,13 @@ class Execution:
         self._clients = clients
 
     def start(self, order: Order, scope: CancelScope) -> Stream:
-        """The stream of `order`, with its first batch computed.
+        """Run `order` and return its result stream once the first batch has arrived.
 
         Raises:
-            QueryError: the query's own fault; not tried again.
-            NotResident, StaleEpoch, ExecutorUnavailable, ResourceExhausted: nobody could run it
-                within `retry_seconds` and the call's deadline.
-            DeadlineExceeded, QueryCancelled: the call ended.
+            QueryError: If the query itself is at fault. It is not retried.
+            NotResident, StaleEpoch, ExecutorUnavailable, ResourceExhausted: If no executor could
+                run the query within `retry_seconds` and its deadline.
+            DeadlineExceeded, QueryCancelled: If `scope` has ended.
         """
         context = TicketContext(
             query_id=order.query_id,
@@ -105,16 +105,16 @@ class Execution:
             except (NotResident, StaleEpoch, ExecutorUnavailable) as error:
                 if time.monotonic() + pause >= give_up_at or run.lost >= MAX_LOST:
                     raise
-                log.info("query %s waits for an executor: %s", order.query_id, error)
-                waits_for = error
+                log.info("Query %s is waiting for an executor: %s", order.query_id, error)
+                last_error = error
             self._routing.wait_newer(table, pause)
-            if time.monotonic() >= give_up_at:  # woken late: this says more than the deadline
-                raise waits_for
+            if time.monotonic() >= give_up_at:  # This error is more useful than DeadlineExceeded.
+                raise last_error
             pause = min(2 * pause, _MAX_PAUSE_SECONDS)
 
 
 class _Run:
-    """One order, until its first batch is here."""
+    """The state of one order until its first batch arrives."""
 
     def __init__(
         self,
@@ -125,8 +125,8 @@ class _Run:
         on_gone: Callable[[str], None],
     ) -> None:
         self.lost = 0
-        """Executors that ended while they worked on it."""
-        self._dead_store: ColdStoreUnavailable | None = None
+        """The number of executors that were lost while running the query."""
+        self._store_error: ColdStoreUnavailable | None = None
         self._on_gone = on_gone
         self._clients = clients
         self._order = order
@@ -136,78 +136,86 @@ class _Run:
         self._avoid: frozenset[str] = frozenset()
 
     def attempt(self, table: RoutingTable) -> Stream:
-        """The first stream that any executor of the plan on `table` gives.
+        """Plan the query on `table` and return the stream of the first executor that succeeds.
 
         Raises:
-            AccelError: as `Execution.start`, for all that can run it now.
+            AccelError: If all available executors fail; see `Execution.start`.
         """
         candidates = self._candidates(table)
         first = next(candidates, None)
         if first is None:
-            raise NotResident("the tenant has no executor at the moment")
+            raise NotResident("The tenant currently has no executor. Retry the query later.")
         self._scope.on_end(self._race.wake)
         try:
             return self._first_of(first, candidates)
         except BaseException as error:
             self._scope.on_end(None)
-            if isinstance(error, DeadlineExceeded) and self._dead_store is not None:
-                raise self._dead_store from error  # what the time went into
+            if isinstance(error, DeadlineExceeded) and self._store_error is not None:
+                raise self._store_error from error  # This failure caused the timeout.
             raise
         finally:
             self._race.end()
 
     def _first_of(self, first: _Candidate, others: Iterator[_Candidate]) -> Stream:
         race = self._race
-        self._ask(first)
-        overtaken: set[int] = set()
+        self._send(first)
+        hedged: set[int] = set()
         while True:
-            ended = race.next_ended(_TURN_SECONDS)
+            ended = race.next_ended(_POLL_SECONDS)
             if ended is not None and ended.failure is None:
-                return self._taken(ended)
+                return self._accept(ended)
             self._scope.check()
             if ended is not None:
                 assert ended.failure is not None
                 failure = self._failed(ended, ended.failure)
-                if not isinstance(failure, _ELSEWHERE):
+                if not isinstance(failure, _RETRYABLE):
                     raise failure
-                if not self._ask_next(others) and not race.open:
+                if not self._send_to_next(others) and not race.open:
                     raise failure
             for attempt in race.silent(PATIENCE_SECONDS):
-                if id(attempt) not in overtaken:
-                    overtaken.add(id(attempt))
-                    self._ask_next(others)
-            self._give_up_silent()
+                if id(attempt) not in hedged:
+                    hedged.add(id(attempt))
+                    self._send_to_next(others)
+            self._abandon_unresponsive()
 
-    def _give_up_silent(self) -> None:
-        """
+    def _abandon_unresponsive(self) -> None:
+        """Abandon the attempts whose executors have been unresponsive for `LOST_SECONDS`.
+
         Raises:
-            ExecutorUnavailable: nobody else is at work on it.
+            ExecutorUnavailable: If no other attempt remains.
         """
         race = self._race
         for attempt in race.silent(LOST_SECONDS):
-            log.warning("query %s: %s is silent", self._order.query_id, attempt.route.address)
+            log.warning(
+                "Query %s: the executor at %s is not responding.",
+                self._order.query_id,
+                attempt.route.address,
+            )
             self._avoid |= {attempt.route.address}
-            race.give_up(attempt)
+            race.abandon(attempt)
             self._on_gone(attempt.route.address)
             if not race.open:
                 raise _unavailable(attempt.route)
 
-    def _taken(self, ended: Attempt) -> Stream:
-        stream = self._race.taken(ended)
+    def _accept(self, ended: Attempt) -> Stream:
+        stream = self._race.stream_of(ended)
         stream.retries = self._race.sent_count - 1
         self._scope.on_end(stream.cancel)
         return stream
 
     def _candidates(self, table: RoutingTable) -> Iterator[_Candidate]:
-        """Who can run the query, best first. The plan of a spread query names one executor to
-        ask; after it comes whoever can take its place in another plan."""
+        """Yield the executors that can run the query, best first.
+
+        The plan of a distributed query names one coordinating executor. Further candidates come
+        from replanning without the executors that were already tried.
+        """
         plan = self._order.plan
         if plan is None or table is not self._order.planned_on or self._avoid:
             plan = self._order.replan(table, self._avoid)
         seen: set[str] = set()
         while True:
             fragment = plan.fragments[0]
-            # Stable: executors that are equally busy are asked in the plan's order.
+            # The sort is stable, so equally busy executors are tried in the plan's order.
             routes = fragment.candidates
             if len(routes) > 1:
                 routes = tuple(sorted(routes, key=self._rank))
@@ -218,42 +226,48 @@ class _Run:
                 seen.add(route.address)
                 yield plan, route
             if not fragment.inputs and not any(used.rollup for used in plan.datasets):
-                return  # else there is another plan: rollups are on hot executors alone
+                # Replanning helps only distributed queries and rollups, which cold executors lack.
+                return
             try:
                 plan = self._order.replan(table, self._avoid | seen)
             except AccelError as error:
-                log.info("query %s has no other plan: %s", self._order.query_id, error.for_logs())
+                log.info(
+                    "Query %s has no alternative plan: %s", self._order.query_id, error.for_logs()
+                )
                 return
 
     def _rank(self, route: ExecutorRoute) -> tuple[bool, bool, int]:
         clients, address = self._clients, route.address
         return clients.was_silent(address), route.is_cold, clients.in_flight(address)
 
-    def _ask(self, candidate: _Candidate) -> None:
+    def _send(self, candidate: _Candidate) -> None:
         plan, route = candidate
         scope = self._scope
         ticket = ticket_of(plan, plan.fragments[0], self._context, scope.remaining())
         self._race.send(plan, route, ticket)
 
-    def _ask_next(self, others: Iterator[_Candidate]) -> bool:
+    def _send_to_next(self, others: Iterator[_Candidate]) -> bool:
         candidate = next(others, None) if self.lost < MAX_LOST else None
         if candidate is not None:
-            self._ask(candidate)
+            self._send(candidate)
         return candidate is not None
 
     def _failed(self, attempt: Attempt, error: AccelError) -> AccelError:
         route = attempt.route
         log.info(
-            "query %s of tenant %s: executor %s/%d at %s: %s",
+            "Query %s of tenant %s failed on executor %s/%d at %s: %s",
             self._order.query_id, route.tenant, route.worker, route.generation, route.address,
             error.for_logs(),
         )  # fmt: skip
         if isinstance(error, ColdStoreUnavailable):
-            self._dead_store = error
+            self._store_error = error
         if isinstance(error, AuthError):
-            # Our signature, not the user's: the cluster's key changed, or another listens there.
-            log.warning("executor at %s refused the ticket: %s", route.address, error)
-            return ExecutorUnavailable("the executor did not accept the ticket")
+            # The gateway's signature was rejected, not the user's credentials. Either the cluster
+            # key changed or a different process listens at that address.
+            log.warning("The executor at %s rejected the ticket: %s", route.address, error)
+            return ExecutorUnavailable(
+                "The executor rejected the gateway's ticket. Retry the query."
+            )
         if isinstance(error, ExecutorUnavailable):
             self._avoid |= {route.address} if attempt.plan.fragments[0].inputs else set()
             self.lost += attempt.is_lost
@@ -266,6 +280,6 @@ class _Run:
 
 def _unavailable(route: ExecutorRoute) -> ExecutorUnavailable:
     return ExecutorUnavailable(
-        f"the executor of tenant {route.tenant} on {route.worker} does not answer at the "
-        "moment; send the query again"
+        f"The executor of tenant {route.tenant} on {route.worker} is not responding. Retry the "
+        "query."
     )

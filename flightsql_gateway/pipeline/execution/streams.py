@@ -1,4 +1,4 @@
-"""The stream of an answer after its first batch."""
+"""Streams a result from an executor once its first batch has arrived."""
 
 from __future__ import annotations
 
@@ -19,38 +19,38 @@ from flightsql_gateway.pipeline.execution.clients import ExecutorClients
 
 log = logging.getLogger(__name__)
 
-_TURN_SECONDS: Final = 0.1
+_POLL_SECONDS: Final = 0.1
 
 
 class Stream:
-    """The batches of one executor, the first of them already here."""
+    """The result batches from one executor. The first batch has already been received."""
 
     def __init__(
         self,
         plan: QueryPlan,
         executor: ExecutorRoute,
         call: TicketCall,
-        answer: Incoming,
+        response: Incoming,
         first: pa.RecordBatch | None,
         clients: ExecutorClients,
     ) -> None:
         self.plan: Final = plan
         self.executor: Final = executor
-        self.schema: Final = answer.schema
+        self.schema: Final = response.schema
         self.retries = 0
         self._call = call
-        self._answer = answer
+        self._response = response
         self._first = first
         self._clients = clients
         self._is_lost = False
-        self._is_done = answer.is_whole
+        self._is_done = response.is_whole
         self._is_closed = False
 
     def read(self) -> pa.RecordBatch | None:
-        """The next batch; None: that was all.
+        """Return the next batch, or None at the end of the result.
 
         Raises:
-            AccelError: the executor failed in the middle of its answer.
+            AccelError: If the executor fails before the result is complete.
         """
         if self._first is not None:
             first, self._first = self._first, None
@@ -58,51 +58,53 @@ class Stream:
         if self._is_done:
             return None
         try:
-            batch = self._answer.take(self._next())
+            batch = self._response.take(self._next())
         except (AccelError, pa.ArrowException) as error:
             self._is_done = True
-            raise self._in_the_middle(error) from error
+            raise self._stream_error(error) from error
         self._is_done = batch is None
         return batch
 
     def _next(self) -> Frame:
-        """The next frame; waits for it.
+        """Wait for the next frame and return it.
 
         Raises:
-            ExecutorUnavailable: the executor has ended, or answers nothing any more.
+            ExecutorUnavailable: If the executor has exited or stopped responding.
         """
         since = time.monotonic()
         while (found := self._call.poll()) is None:
-            if self._call.wait(_TURN_SECONDS):
+            if self._call.wait(_POLL_SECONDS):
                 continue
             silent = self._clients.silence(self.executor.address, since)
             if silent > LOST_SECONDS:
                 self._is_lost = True
-                raise ExecutorUnavailable(f"no answer to pings for {silent:.1f} s")
+                raise ExecutorUnavailable(f"No response to pings for {silent:.1f} s.")
         return found
 
     @property
     def measured(self) -> Measured | None:
-        """What the executor measured, once all has been read; None: it did not tell."""
-        return self._answer.measured()
+        """The executor's measurements once the result is complete, or None if it sent none."""
+        return self._response.measured()
 
     def cancel(self) -> None:
-        """End it from another thread; a blocked `read` fails."""
+        """Abort the stream from another thread. A blocked `read` then raises an error."""
         self._call.cancel()
 
     def close(self) -> None:
-        """Stop the executor if it has not given all."""
+        """Release the connection. If the result is incomplete, the executor stops the query."""
         if not self._is_closed:
             self._is_closed = True
             self._call.close()
             self._clients.ended(self.executor.address)
 
-    def _in_the_middle(self, error: AccelError | pa.ArrowException) -> AccelError:
+    def _stream_error(self, error: AccelError | pa.ArrowException) -> AccelError:
         if isinstance(error, AccelError) and not isinstance(error, ExecutorUnavailable):
             return error
-        log.warning("the executor at %s: %s", self.executor.address, error)
-        happened = "stopped answering" if self._is_lost else "went away"
+        log.warning(
+            "The result stream from the executor at %s failed: %s", self.executor.address, error
+        )
+        happened = "stopped responding" if self._is_lost else "disconnected"
         return ExecutorUnavailable(
-            f"the executor of tenant {self.plan.tenant} {happened} in the middle of the "
-            "answer; send the query again"
+            f"The executor of tenant {self.plan.tenant} {happened} before the result was "
+            "complete. Retry the query."
         )

@@ -1,4 +1,4 @@
-"""Signed tickets of a plan: the fragment's own, and those of the parts that it asks peers for."""
+"""Builds the signed tickets of a plan: one for the fragment and one for each of its parts."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ from accel_dask.query_planner.plan import Fragment, Part, PartInput, QueryPlan
 
 TICKET_VERSION: Final = 1
 COUNTED_ROWS: Final = 5_000_000
-"""The cost of a query that reads as many is counted by the engine."""
+"""The estimated number of rows per executor from which DuckDB counts the rows it scans."""
 _SPARE_MS: Final = 1000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TicketContext:
-    """What the tickets of one query have in common."""
+    """The fields that all tickets of one query share."""
 
     query_id: str
     parameters: bytes
     describe_only: bool
     key: bytes
-    """The cluster's; tickets are signed with the tenant's."""
+    """The cluster key. Tickets are signed with a tenant key that is derived from it."""
     store_unreachable: bool = False
 
 
 def ticket_of(
     plan: QueryPlan, fragment: Fragment, context: TicketContext, remaining_seconds: float
 ) -> bytes:
-    """The signed ticket of `fragment`, to be run within `remaining_seconds`."""
+    """Return the signed ticket for `fragment`, with a timeout of `remaining_seconds`."""
     timeout_ms = max(int(remaining_seconds * 1000), 1)
     ticket = Ticket(
         version=TICKET_VERSION,
@@ -69,22 +69,24 @@ def ticket_of(
 
 
 def is_worth_counting(plan: QueryPlan) -> bool:
-    """Whether the engines should count what they read: not for short queries, which would feel
-    it, each engine by a third of a millisecond."""
+    """Return whether DuckDB should count the rows that it scans.
+
+    Counting costs about 0.3 ms per executor, so it is disabled for short queries.
+    """
     rows = plan.verdict.scan_rows
     engines = 1 + sum(len(source.parts) for source in plan.fragments[0].inputs)
     return rows is None or rows >= COUNTED_ROWS * engines
 
 
-def _piece(ticket: Ticket, of: PartInput, part: Part, context: TicketContext) -> Piece:
-    """The order for a peer's share, with the query's own deadline."""
+def _piece(ticket: Ticket, source: PartInput, part: Part, context: TicketContext) -> Piece:
+    """Return the signed request for one part, which has the same deadline as the query."""
     own = replace(
         ticket,
         sql=part.sql,
         parameters=select_parameters(context.parameters, part.parameters),
         tokens=part.tokens,
-        max_result_rows=of.max_rows,
-        max_result_bytes=of.max_bytes,
+        max_result_rows=source.max_rows,
+        max_result_bytes=source.max_bytes,
         is_part=True,
         store_unreachable=False,
     )
@@ -97,7 +99,10 @@ def _piece(ticket: Ticket, of: PartInput, part: Part, context: TicketContext) ->
 
 
 def select_parameters(parameters: bytes, wanted: tuple[int, ...] | None) -> bytes:
-    """The columns `wanted` of `parameters`, an Arrow IPC stream of one row; None: all."""
+    """Select the columns `wanted` from `parameters`, an Arrow IPC stream with one row.
+
+    If `wanted` is None, return all columns.
+    """
     if not parameters or wanted is None:
         return parameters
     if not wanted:

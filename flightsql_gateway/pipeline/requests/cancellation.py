@@ -1,9 +1,9 @@
-"""Calls under way: noticing that a client went away or a deadline passed, while others block.
+"""Detects client disconnects and expired deadlines while the threads of queries are blocked.
 
-Flight tells a handler of neither. One thread looks at every open call every few milliseconds, and
-runs what the call has registered for its end. Asking Flight whether a client is still there takes
-a tenth of a millisecond, so that is done less often for calls that last: many long queries of one
-tenant must not take the gateway's time from the short ones of another.
+Flight notifies a handler of neither event. One thread therefore polls every open scope every few
+milliseconds, and runs the scope's callback when it ends. Checking with Flight whether a client is
+still connected takes 0.1 ms, so older scopes are checked less often. Otherwise many long queries of
+one tenant would slow down the short queries of another.
 """
 
 from __future__ import annotations
@@ -22,60 +22,65 @@ from accel_dask.model.principal import Principal
 log = logging.getLogger(__name__)
 
 _POLL_SECONDS: Final = 0.01
-_MAX_ASK_SECONDS: Final = 0.05
-"""A client is asked after at least this often."""
-_ASKS_PER_AGE: Final = 8
-"""Before that, so often in the time that the call has lasted."""
+_MAX_CHECK_SECONDS: Final = 0.05
+"""The maximum interval between two checks of a client's connection."""
+_CHECKS_PER_AGE: Final = 8
+"""Below that maximum, the interval is the age of the scope divided by this number."""
 _LINGER_SECONDS: Final = 1.0
-"""The thread keeps looking this long after the last call, to spare each call a wake-up."""
+"""How long the thread keeps polling after the last scope closes, to avoid a wake-up per query."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientLimit:
-    """How long a client may leave what it could read."""
+    """How long a client may leave an available batch unread."""
 
     seconds: float
     message: str
-    """To the client, when that is over."""
+    """The error message for a client that exceeds the limit."""
 
 
-_PATIENT: Final = ClientLimit(60.0, "the client read nothing of the answer for 60 s")
+_DEFAULT_CLIENT_LIMIT: Final = ClientLimit(60.0, "The client did not read the result for 60 s.")
 
 
 class CancelScope:
-    """One call of a client. Closed by its handler before Flight takes its context away."""
+    """The deadline and the cancellation state of one query.
+
+    The handler must close the scope before Flight invalidates the call's context.
+    """
 
     def __init__(
         self,
-        watch: CancelMonitor,
+        monitor: CancelMonitor,
         is_cancelled: Callable[[], bool],
         deadline: float,
         deadline_text: str,
         client_limit: ClientLimit,
     ) -> None:
         self.deadline = deadline
-        """Monotonic seconds. It moves on while the client reads."""
-        self._clock = watch.clock
+        """The deadline in monotonic seconds. Time spent waiting for the client extends it."""
+        self._clock = monitor.clock
         self._client_limit = client_limit
         self._client_until: float | None = None
-        """While the client has something to read: when it must have taken it."""
-        self._watch = watch
+        """While paused, the time by which the client must request the next batch."""
+        self._monitor = monitor
         self.is_cancelled: Final = is_cancelled
         self._deadline_text = deadline_text
         self._lock = threading.Lock()
         self._opened_at = self._clock()
-        self._ask_at = self._opened_at + _POLL_SECONDS
-        self._handed_over_at = 0.0
+        self._next_check = self._opened_at + _POLL_SECONDS
+        self._paused_at = 0.0
         self._ended: AccelError | None = None
         self._on_end: Callable[[], None] | None = None
         self._is_closed = False
 
     def remaining(self) -> float:
-        """Seconds left of the deadline. Whether the client is still there is not asked, which
-        takes a tenth of a millisecond: the watch does so all the time.
+        """Return the seconds until the deadline.
+
+        This does not check the client's connection, which takes 0.1 ms and is left to the monitor.
 
         Raises:
-            DeadlineExceeded, QueryCancelled: none, or the call is known to be over.
+            DeadlineExceeded, QueryCancelled: If no time is left or the scope is known to have
+                ended.
         """
         left = self.deadline - self._clock()
         if self._ended is not None or left <= 0:
@@ -83,23 +88,24 @@ class CancelScope:
         return left
 
     def check(self) -> None:
-        """Raise if the call is over."""
+        """Raise DeadlineExceeded or QueryCancelled if the scope has ended."""
         error = self._poll()
         if error is not None:
             raise type(error)(str(error))
 
-    # Of one thread, and in an order in which `_poll` may see them half done: no lock is needed.
+    # `pause` and `resume` need no lock: only one thread calls them, and their writes are ordered so
+    # that `_poll` can safely see an intermediate state.
 
     def pause(self) -> None:
-        """The client has something to read: the call's own time stands still until `resume`."""
-        self._handed_over_at = now = self._clock()
+        """Suspend the deadline while the client reads a batch, until `resume` is called."""
+        self._paused_at = now = self._clock()
         self._client_until = now + self._client_limit.seconds
 
     def resume(self) -> None:
-        """The client wants more.
+        """Resume the deadline when the client requests the next batch.
 
         Raises:
-            DeadlineExceeded, QueryCancelled: the call is known to be over.
+            DeadlineExceeded, QueryCancelled: If the scope is known to have ended.
         """
         until = self._client_until
         if until is None:
@@ -107,32 +113,34 @@ class CancelScope:
         now = self._clock()
         if self._ended is not None or now >= until:
             self.check()
-        self.deadline += now - self._handed_over_at
+        self.deadline += now - self._paused_at
         self._client_until = None
 
     def has_ended(self) -> bool:
         return self._poll() is not None
 
     def on_end(self, action: Callable[[], None] | None) -> None:
-        """Run `action`, once and on another thread, if the call ends before it is closed. It
-        replaces the one before; None: nothing is to be done any more."""
+        """Run `action` once, on the monitor's thread, if the scope ends before it is closed.
+
+        This replaces the previous action. Pass None to remove it.
+        """
         with self._lock:
             self._on_end = action
 
     def close(self) -> None:
-        """The handler is done: never look at the client again."""
+        """Stop monitoring. `is_cancelled` is never called after this method returns."""
         with self._lock:
             self._is_closed = True
             self._on_end = None
-        self._watch.remove(self)
+        self._monitor.remove(self)
 
-    def _poll(self, *, asks: bool = True) -> AccelError | None:
+    def _poll(self, *, checks_client: bool = True) -> AccelError | None:
         with self._lock:
-            until = self._client_until  # `resume` may take it away in this moment
+            until = self._client_until  # `resume` may clear the attribute concurrently.
             if self._ended is None and not self._is_closed:
-                # Under the lock, so that `close` never returns during a look at the context.
-                if asks and self.is_cancelled():
-                    self._ended = QueryCancelled("the client went away or cancelled")
+                # Hold the lock, so that `close` cannot return while the call's context is in use.
+                if checks_client and self.is_cancelled():
+                    self._ended = QueryCancelled("The client cancelled the query or disconnected.")
                 elif until is not None:
                     if self._clock() >= until:
                         self._ended = DeadlineExceeded(self._client_limit.message)
@@ -141,12 +149,12 @@ class CancelScope:
             return self._ended
 
     def poll(self) -> bool:
-        """Look once, and act on an end. True: it has ended."""
+        """Return whether the scope has ended, and run its callback if so."""
         now = self._clock()
-        asks = now >= self._ask_at
-        if asks:
-            self._ask_at = now + client_check_interval(now - self._opened_at)
-        if self._poll(asks=asks) is None:
+        checks_client = now >= self._next_check
+        if checks_client:
+            self._next_check = now + client_check_interval(now - self._opened_at)
+        if self._poll(checks_client=checks_client) is None:
             return False
         with self._lock:
             action, self._on_end = self._on_end, None
@@ -156,20 +164,23 @@ class CancelScope:
 
 
 def client_check_interval(age_seconds: float) -> float:
-    """Seconds until the client of a call that has lasted for so long is asked after again."""
-    return min(max(age_seconds / _ASKS_PER_AGE, _POLL_SECONDS), _MAX_ASK_SECONDS)
+    """Return the seconds until the next check of the client, for a scope of the given age."""
+    return min(max(age_seconds / _CHECKS_PER_AGE, _POLL_SECONDS), _MAX_CHECK_SECONDS)
 
 
 class CancelMonitor:
-    """Polls the open calls on one thread."""
+    """Polls all open scopes on one thread."""
 
     def __init__(
         self,
         on_turn: Callable[[], None] = lambda: None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`on_turn`: what else is done there, every few milliseconds while there are calls, and
-        before the thread rests."""
+        """Start the monitor's thread.
+
+        The thread calls `on_turn` every few milliseconds while scopes are open, and before it goes
+        idle.
+        """
         self.clock: Final = clock
         self._on_turn = on_turn
         self._changed = threading.Condition()
@@ -184,9 +195,9 @@ class CancelMonitor:
         is_cancelled: Callable[[], bool],
         deadline: float,
         deadline_text: str,
-        client_limit: ClientLimit = _PATIENT,
+        client_limit: ClientLimit = _DEFAULT_CLIENT_LIMIT,
     ) -> CancelScope:
-        """A new call, watched until it is closed."""
+        """Return a new scope, which is monitored until it is closed."""
         scope = CancelScope(self, is_cancelled, deadline, deadline_text, client_limit)
         with self._changed:
             self._open.add(scope)
@@ -209,7 +220,7 @@ class CancelMonitor:
             try:
                 self._on_turn()
             except Exception:
-                log.exception("a clean-up after a call failed")
+                log.exception("The periodic task of the cancellation monitor failed.")
             with self._changed:
                 if not self._open and time.monotonic() - busy_at > _LINGER_SECONDS:
                     self._is_parked = True
@@ -222,19 +233,19 @@ class CancelMonitor:
                 busy_at = time.monotonic()
                 try:
                     scope.poll()
-                except Exception:  # the thread must go on for the other calls
-                    log.exception("ending a call failed")
+                except Exception:  # The other scopes still need this thread.
+                    log.exception("Failed to cancel a query.")
             time.sleep(_POLL_SECONDS)
 
 
 class _Flag:
-    """Whether a call was cancelled by its name."""
+    """Whether a query was cancelled by name."""
 
     is_set = False
 
 
 class NamedQueries:
-    """Calls that can be cancelled by their names, each by the user who made it."""
+    """Lets users cancel their own queries by name."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -245,8 +256,10 @@ class NamedQueries:
     def watched(
         self, principal: Principal, name: str, is_cancelled: Callable[[], bool]
     ) -> Callable[[], bool]:
-        """`is_cancelled`, also true once `cancel` was called with that name. The name is known
-        for as long as the result is kept."""
+        """Return a function like `is_cancelled` that is also true after `cancel` of `name`.
+
+        The name stays registered as long as the returned function is referenced.
+        """
         if not name:
             return is_cancelled
         flag = _Flag()
@@ -255,7 +268,7 @@ class NamedQueries:
         return lambda: flag.is_set or is_cancelled()
 
     def cancel(self, principal: Principal, name: str) -> bool:
-        """Cancel the call; False: there is none (any more)."""
+        """Cancel the principal's query named `name`. Return False if there is no such query."""
         with self._lock:
             flag = self._flags.get((principal, name))
         if flag is None:

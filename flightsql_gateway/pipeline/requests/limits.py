@@ -1,4 +1,4 @@
-"""Limits that a client sets for one call, in headers. They lower the tenant's, never raise them."""
+"""Limits that a client sets in request headers. They can only lower the tenant's limits."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.tenant import Quota
 
 RequestedLimits = tuple[tuple[str, int], ...]
-"""Names of `Quota`'s fields, in their order here, and the values asked for."""
+"""Pairs of a `Quota` field name and the requested value, in the order of `LIMITS`."""
 
 PREFIX: Final = "x-accel-"
 LIMITS: Final = (
@@ -29,40 +29,42 @@ _MAX_DIGITS: Final = 18
 
 
 def read_limits(headers: Mapping[str, Iterable[str]]) -> RequestedLimits:
-    """The limits in a call's headers.
+    """Parse the limits in the headers of a request.
 
     Raises:
-        InvalidQuery: a limit that there is not, or a value that is none.
+        InvalidQuery: If a limit is unknown or its value is not a positive integer.
     """
-    asked: dict[str, int] = {}
+    requested: dict[str, int] = {}
     for header, values in headers.items():
         key = header.lower()
         name = _BY_HEADER.get(key)
         if name is not None:
             for value in values:
-                asked[name] = min(_number(key, value), asked.get(name, 10**_MAX_DIGITS))
+                requested[name] = min(_number(key, value), requested.get(name, 10**_MAX_DIGITS))
         elif key.startswith(_LIMITING):
-            raise InvalidQuery(f"unknown limit {key[:60]}; known limits: {', '.join(_BY_HEADER)}")
-    return tuple((name, asked[name]) for name in LIMITS if name in asked)
+            raise InvalidQuery(
+                f"Unknown limit {key[:60]}. Supported limits: {', '.join(_BY_HEADER)}."
+            )
+    return tuple((name, requested[name]) for name in LIMITS if name in requested)
 
 
 def _number(key: str, value: str) -> int:
     if not (value.isascii() and value.isdecimal() and len(value) <= _MAX_DIGITS and int(value)):
-        raise InvalidQuery(f"{key} must be a whole number of at least 1, not {value[:30]!r}")
+        raise InvalidQuery(f"Header {key} must be a positive integer, not {value[:30]!r}.")
     return int(value)
 
 
-def lowered(quota: Quota, asked: RequestedLimits) -> Quota:
-    """`quota` with what was asked for where that is less."""
-    if not asked:
+def lowered(quota: Quota, requested: RequestedLimits) -> Quota:
+    """Return `quota` with each limit reduced to the requested value, if that is lower."""
+    if not requested:
         return quota
-    lower = {name: value for name, value in asked if value < getattr(quota, name)}
+    lower = {name: value for name, value in requested if value < getattr(quota, name)}
     return replace(quota, **lower)
 
 
-def lowered_at_engine(quota: Quota, asked: RequestedLimits) -> Quota:
-    """`quota` with the limits of a fallback's answer, where less was asked for."""
-    wanted, rows, size = dict(asked), quota.fallback_max_rows, quota.fallback_max_bytes
+def lowered_at_engine(quota: Quota, requested: RequestedLimits) -> Quota:
+    """Return `quota` with the fallback result limits reduced to the requested result limits."""
+    wanted, rows, size = dict(requested), quota.fallback_max_rows, quota.fallback_max_bytes
     return replace(
         quota,
         fallback_max_rows=min(rows, wanted.get("max_result_rows", rows)),
@@ -70,12 +72,12 @@ def lowered_at_engine(quota: Quota, asked: RequestedLimits) -> Quota:
     )
 
 
-def limit_origin(quota: Quota, asked: RequestedLimits, name: str, tenant: str) -> str:
-    """Who set the limit `name`, for people."""
-    value = dict(asked).get(name)
+def limit_origin(quota: Quota, requested: RequestedLimits, name: str, tenant: str) -> str:
+    """Describe who set the limit `name`, as the end of an error message with its full stop."""
+    value = dict(requested).get(name)
     if value is not None and value < getattr(quota, name):
-        return f"the client's own limit ({PREFIX}{name.replace('_', '-')})"
+        return f"the limit that the client set ({PREFIX}{name.replace('_', '-')})."
     return (
-        f"tenant {tenant}'s limit ({name}); who runs the cluster can raise it: "
-        f"accel-dask tenant quota {tenant} {name}=NUMBER"
+        f"the limit of tenant {tenant} ({name}). An administrator can raise it with `accel-dask "
+        f"tenant quota {tenant} {name}=NUMBER`."
     )

@@ -1,5 +1,7 @@
-"""What a client says of one call in its headers: its own limits, the epochs or the one shard that
-it must read, whether an engine may be asked, and a name to cancel it by.
+"""The options that a client sets in request headers.
+
+They include limits, the epochs or the shard to read, whether fallback is allowed, and a name by
+which the query can be cancelled.
 """
 
 from __future__ import annotations
@@ -15,13 +17,13 @@ from flightsql_gateway.pipeline.requests.limits import PREFIX, RequestedLimits, 
 from flightsql_gateway.routing.pins import Pins
 
 EPOCHS: Final = "x-accel-epochs"
-"""Epochs that the call must read, as in `flights@12,airlines@3`; else `EPOCH_RETIRED`."""
+"""The epochs to read, as in `flights@12,airlines@3`. An unavailable epoch gives `EPOCH_RETIRED`."""
 SHARD: Final = "x-accel-shard"
-"""The one shard that the call reads, as in `flights@12/<shard id>`; `accel.shards` lists them."""
+"""The only shard to read, as in `flights@12/<shard id>`. The `accel.shards` action lists shards."""
 FALLBACK: Final = "x-accel-fallback"
-"""`forbid`: no OLAP engine is asked. `allow`, the default: the dataset's policy says."""
+"""`forbid` disables the fallback engine. `allow`, the default, follows the dataset's policy."""
 REQUEST: Final = "x-accel-request"
-"""A name for the call, 8 to 64 letters, digits or dashes: to cancel it or find its receipt by."""
+"""A name of 8 to 64 letters, digits or dashes, used to cancel the query or find its receipt."""
 _PIN: Final = re.compile(r"([^@,]{1,200})@(\d{1,18})")
 _SHARD: Final = re.compile(r"([^@,]{1,200})@(\d{1,18})/([0-9A-Za-z]{1,64})")
 _NAME: Final = re.compile(r"[0-9A-Za-z-]{8,64}")
@@ -29,29 +31,29 @@ _NAME: Final = re.compile(r"[0-9A-Za-z-]{8,64}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """What a client says of one call."""
+    """The options of one request."""
 
     limits: RequestedLimits = ()
     pins: Pins = ()
-    """Epochs that it must read."""
+    """The epochs that the query must read."""
     shard: ShardRef | None = None
-    """The one shard of its dataset that it is narrowed to. It has its dataset's pin, too."""
+    """The only shard to read, if any. Its epoch is also included in `pins`."""
     may_fall_back: bool = True
-    """Whether the engine behind memory may be asked."""
+    """Whether the query may run on the fallback engine."""
     name: str = ""
-    """What its user can cancel it by."""
+    """The name by which the user can cancel the query, or empty."""
 
 
 DEFAULTS: Final = Options()
 
 
 def read_options(headers: Mapping[str, Iterable[str]], tenant: str) -> Options:
-    """The options in a call's headers, whose names are in lower case.
+    """Parse the options in the headers of a request. Header names must be lowercase.
 
     Raises:
-        InvalidQuery: a header says what it cannot.
+        InvalidQuery: If a header has an invalid value.
     """
-    if not any(name.startswith(PREFIX) for name in headers):  # as of most
+    if not any(name.startswith(PREFIX) for name in headers):  # the common case
         return DEFAULTS
     text = ",".join(headers.get(SHARD, ())).strip()
     shard = parse_shard(text, tenant) if text else None
@@ -59,10 +61,10 @@ def read_options(headers: Mapping[str, Iterable[str]], tenant: str) -> Options:
     pins = _pins(",".join(headers.get(EPOCHS, ())))
     fallback = ",".join(headers.get(FALLBACK, ())).strip()
     if fallback not in {"", "allow", "forbid"}:
-        raise InvalidQuery(f"{FALLBACK} must be allow or forbid, not {fallback[:30]!r}")
+        raise InvalidQuery(f"Header {FALLBACK} must be allow or forbid, not {fallback[:30]!r}.")
     name = ",".join(headers.get(REQUEST, ()))
     if name and not _NAME.fullmatch(name):
-        raise InvalidQuery(f"{REQUEST} must be 8 to 64 letters, digits or dashes")
+        raise InvalidQuery(f"Header {REQUEST} must consist of 8 to 64 letters, digits or dashes.")
     return Options(
         limits=limits,
         pins=(*pins, *pin_of(shard)),
@@ -73,28 +75,33 @@ def read_options(headers: Mapping[str, Iterable[str]], tenant: str) -> Options:
 
 
 def _pins(text: str) -> Pins:
-    """Epochs that `flights@12,airlines@3` names."""
+    """Parse a list of pins such as `flights@12,airlines@3`."""
     pins: dict[str, int] = {}
     for pin in filter(None, text.split(",")):
         match = _PIN.fullmatch(pin.strip())
         if match is None:
-            raise InvalidQuery(f"{EPOCHS}: {pin[:60]!r} must look like dataset@epoch")
+            raise InvalidQuery(
+                f"Invalid entry {pin[:60]!r} in header {EPOCHS}. Use the form dataset@epoch."
+            )
         if pins.setdefault(match[1], int(match[2])) != int(match[2]):
-            raise InvalidQuery(f"{EPOCHS}: {match[1]!r} is pinned to two epochs")
+            raise InvalidQuery(
+                f"Header {EPOCHS} pins dataset {match[1]!r} to two epochs. Specify only one."
+            )
     return tuple(pins.items())
 
 
 def parse_shard(text: str, tenant: str) -> ShardRef:
-    """
+    """Parse a shard reference of the form `dataset@epoch/shard`.
+
     Raises:
-        InvalidQuery: `text` names no shard.
+        InvalidQuery: If `text` does not have that form.
     """
     match = _SHARD.fullmatch(text)
     if match is None:
-        raise InvalidQuery(f"{text[:60]!r} must look like dataset@epoch/shard")
+        raise InvalidQuery(f"Invalid shard {text[:60]!r}. Use the form dataset@epoch/shard.")
     return ShardRef(tenant, match[1], int(match[2]), match[3])
 
 
 def pin_of(shard: ShardRef | None) -> Pins:
-    """The epoch that a call is pinned to by the shard it is narrowed to."""
+    """Return the epoch pin that reading `shard` implies."""
     return () if shard is None else ((shard.dataset, shard.epoch),)

@@ -17,22 +17,24 @@ from flightsql_gateway.routing.transactions import Transaction
 
 @dataclass(frozen=True, slots=True)
 class CatalogFlavor:
-    """What the clients of one protocol expect in a catalog, beyond DuckDB's own."""
+    """The catalog objects that a protocol's clients expect in addition to DuckDB's."""
 
     name: str
     setup: Callable[[TenantId, Sequence[DatasetRoute]], Iterable[str]]
-    """Statements that make it for a tenant's tables. They make no table in the tenant's schema,
-    and leave that the current one."""
+    """Returns the statements that create these objects for a tenant's tables.
+
+    The statements must not create tables in the tenant's schema or change the current schema.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """A statement in DuckDB's SQL, and who runs it."""
+    """A statement in DuckDB's SQL, with its principal, parameters and options."""
 
     sql: str
     principal: Principal
     parameters: bytes = b""
-    """Arrow IPC stream with one row; empty: none."""
+    """The parameter values as an Arrow IPC stream with one row, or empty."""
     parameter_count: int = 0
     options: Options = DEFAULTS
     describe_only: bool = False
