@@ -169,7 +169,7 @@ def test_a_snapshot_has_the_columns_of_its_retained_epoch(
         for orders in (notebook.table("orders"), notebook.sql("FROM orders"), before):
             assert orders[orders.id < 3].batch.sum() == 4.5
         assert before.to_dask_dataframe().batch.max().compute(scheduler="sync") == 1.5
-    with shop.connect() as reader, pytest.raises(ERRORS, match="pinned to 9"):
+    with shop.connect() as reader, pytest.raises(ERRORS, match="Epoch 9 "):
         fetch_row(reader, "DESCRIBE orders AS OF orders@9")
 
 

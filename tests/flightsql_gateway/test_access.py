@@ -1,4 +1,4 @@
-"""Who may read the operators' pages and metrics, and who may ask for a publish."""
+"""Access control for the operator pages, the metrics and the publish webhook."""
 
 from __future__ import annotations
 
@@ -22,22 +22,22 @@ HERE = {"peer": "127.0.0.1", "host": "127.0.0.1:8787"}
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1:8787", "localhost:8787", "[::1]:8787"])
-def test_without_a_token_whoever_is_on_this_machine_may_read(host: str) -> None:
+def test_local_clients_can_read_without_token(host: str) -> None:
     for peer in ("127.0.0.1", "::1", "::ffff:127.0.0.1"):
         assert why_not_read(WebRequest(peer=peer, host=host), "") == ""
 
 
-def test_without_a_token_nobody_else_may() -> None:
+def test_remote_clients_cannot_read_without_token() -> None:
     elsewhere = WebRequest(peer="192.0.2.7", host="192.0.2.1:8787")
     assert "[web] token_file" in why_not_read(elsewhere, "")
 
 
-def test_a_name_that_points_to_this_machine_does_not_open_its_pages() -> None:
+def test_dns_rebinding_is_rejected() -> None:
     rebound = WebRequest(peer="127.0.0.1", host="pages.example:8787")
     assert "pages.example" in why_not_read(rebound, "")
 
 
-def test_pages_of_other_sites_may_not_ask_even_with_the_cookie() -> None:
+def test_cross_origin_request_is_rejected_despite_cookie() -> None:
     sent = {**HERE, "cookie": cookie_of(TOKEN)}
     assert why_not_read(WebRequest(**sent, origin="http://127.0.0.1:8787"), TOKEN) == ""
     for origin in ("http://127.0.0.1:9999", "https://pages.example", "null"):
@@ -45,7 +45,7 @@ def test_pages_of_other_sites_may_not_ask_even_with_the_cookie() -> None:
         assert "Cross-site" in why_not_read(WebRequest(**HERE, origin=origin), "")
 
 
-def test_with_a_token_it_is_asked_of_everybody() -> None:
+def test_configured_token_is_required_from_all_clients() -> None:
     for peer in ("127.0.0.1", "192.0.2.7"):
         assert why_not_read(WebRequest(peer=peer), TOKEN) != ""
         assert why_not_read(WebRequest(peer=peer, authorization="Bearer wrong"), TOKEN) != ""
@@ -55,7 +55,7 @@ def test_with_a_token_it_is_asked_of_everybody() -> None:
         assert why_not_read(WebRequest(peer=peer, cookie=cookie_of(TOKEN)), TOKEN) == ""
 
 
-def test_a_token_is_read_from_its_file(tmp_path: Path) -> None:
+def test_token_is_read_from_file(tmp_path: Path) -> None:
     file = tmp_path / "token"
     with pytest.raises(ConfigError, match="No such file"):
         read_token(str(file))
@@ -67,7 +67,7 @@ def test_a_token_is_read_from_its_file(tmp_path: Path) -> None:
     assert read_token("") == ""
 
 
-def test_a_dask_process_that_runs_anybodys_code_says_so(caplog: pytest.LogCaptureFixture) -> None:
+def test_unauthenticated_dask_process_logs_warning(caplog: pytest.LogCaptureFixture) -> None:
     log = logging.getLogger("accel_dask.tests")
     for closed in ("tls://0.0.0.0:8786", "tcp://127.0.0.1:8786", "tcp://[::1]:8786"):
         warn_if_open(closed, log)
@@ -88,7 +88,7 @@ def post(**headers: str) -> HTTPServerRequest:
     )
 
 
-def test_the_webhook_takes_json_with_its_token_and_nothing_else() -> None:
+def test_webhook_requires_json_and_its_token() -> None:
     shown = {"Authorization": f"Bearer {TOKEN}", "Content_Type": "application/json"}
     assert why_not_publish(post(**shown), TOKEN) is None
     assert why_not_publish(post(**shown, Origin="http://master:8787"), TOKEN) is None
@@ -112,14 +112,14 @@ def test_the_webhook_takes_json_with_its_token_and_nothing_else() -> None:
             assert answer[0] == status
 
 
-def test_there_is_no_webhook_until_it_has_a_token() -> None:
+def test_webhook_is_disabled_without_token() -> None:
     answer = why_not_publish(post(Authorization="Bearer ", Content_Type="application/json"), "")
     assert answer is not None
     assert answer[0] == 403
     assert "publish_token_file" in answer[1]
 
 
-def test_a_gateways_metrics_ask_for_the_token(unused_port: int) -> None:
+def test_gateway_metrics_require_token(unused_port: int) -> None:
     registry = CollectorRegistry()
     Gauge("told", "What is told", registry=registry).set(7)
     serve_metrics(registry, "127.0.0.1", unused_port, TOKEN)

@@ -1,4 +1,4 @@
-"""What a gateway's record tells operators of queries, and what it keeps to itself."""
+"""The query activity that a gateway reports to operators, and the data that it omits."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def receipt(tenant: str, total_ms: float, outcome: str = "OK", sql: str = "SELEC
     )  # fmt: skip
 
 
-def test_load_figures_count_and_measure() -> None:
+def test_load_statistics_report_counts_and_latencies() -> None:
     figures = LoadStatistics()
     fresh = figures.shown_in(RECORD)
     assert fresh == replace(RECORD, started_ns=fresh.started_ns) != RECORD
@@ -47,7 +47,7 @@ def test_load_figures_count_and_measure() -> None:
     assert [(one.p50_ms, one.p99_ms) for one in shown.latencies] == [(45, 89), (95, 99)]
 
 
-def test_a_noisy_tenant_does_not_hide_a_quiet_one() -> None:
+def test_noisy_tenant_does_not_hide_quiet_tenant() -> None:
     tenants = TenantStates()
     recent = RecentQueries(tenants=tenants)
     recent.add(receipt("quiet", 1))
@@ -59,7 +59,7 @@ def test_a_noisy_tenant_does_not_hide_a_quiet_one() -> None:
     assert [one.tenant for one in recent.activity(()).slowest] == ["quiet"]
 
 
-def test_failures_are_counted_for_some_minutes() -> None:
+def test_failure_counts_expire() -> None:
     now = 0
     recent = RecentQueries(lambda: now)
     for now in (0, 1, 200):
@@ -72,7 +72,7 @@ def test_failures_are_counted_for_some_minutes() -> None:
     assert recent.activity(()) == Activity()
 
 
-def test_failures_of_the_cluster_are_reported_by_dataset_until_they_are_over() -> None:
+def test_cluster_failures_are_reported_by_dataset_until_resolved() -> None:
     now = 0
     recent = RecentQueries(lambda: now)
 
@@ -95,7 +95,7 @@ def test_failures_of_the_cluster_are_reported_by_dataset_until_they_are_over() -
     assert after("OK", "b") == []
 
 
-def test_the_record_stays_small_whatever_is_asked() -> None:
+def test_gateway_record_size_is_bounded() -> None:
     recent, sql = RecentQueries(), "SELECT " + "列, " * 600
     for number in range(5000):
         recent.add(receipt(f"tenant-{number % 500}", number, f"CODE_{number % 7}", sql))
@@ -116,17 +116,17 @@ def test_the_record_stays_small_whatever_is_asked() -> None:
     ],
     ids=ascii,
 )
-def test_an_outline_has_no_values_and_no_comments(sql: str, shown: str) -> None:
+def test_outline_omits_literals_and_comments(sql: str, shown: str) -> None:
     assert outline(sql, 200) == shown
 
 
 @given(st.text("'\"$e\\-/*?1 \n"))
-def test_tokens_are_all_of_the_text(sql: str) -> None:
+def test_tokens_cover_the_entire_text(sql: str) -> None:
     assert "".join(text for _, text in tokens(sql)) == sql
 
 
 @pytest.mark.conformance
-def test_the_store_learns_of_queries_but_not_of_their_values(world: World) -> None:
+def test_metastore_receives_queries_without_literals(world: World) -> None:
     def activity() -> Any:
         return (world.gateway_record() or RECORD).activity
 

@@ -1,4 +1,4 @@
-"""Slots in a gateway: whom the gateway refuses at once, whom it lets wait, and who comes next."""
+"""Admission control: which queries are rejected, which wait, and in what order they run."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def until(condition: Callable[[], bool], seconds: float = 5.0) -> None:
 
 
 class Waiting:
-    """A query that is admitted on a thread of its own."""
+    """A query that waits for admission on a separate thread."""
 
     def __init__(
         self, admission: AdmissionController, tenant: TenantId, quota: Quota, call: CancelScope
@@ -72,7 +72,7 @@ class Waiting:
 
 
 def measured(queue: FairQueue[str], seconds: float, count: int = 10) -> None:
-    """Teach `queue` how long acme's queries hold their slots."""
+    """Record `count` queries of the given duration for tenant acme."""
     line = queue.line(ACME, PATIENT)
     for _ in range(count):
         predicted = queue.enter(line)
@@ -80,32 +80,32 @@ def measured(queue: FairQueue[str], seconds: float, count: int = 10) -> None:
         queue.end(line, predicted, seconds)
 
 
-def taught(admission: AdmissionController, seconds: float) -> AdmissionController:
+def with_history(admission: AdmissionController, seconds: float) -> AdmissionController:
     measured(admission._queue, seconds)  # type: ignore[arg-type]
     return admission
 
 
-def test_a_wait_that_would_be_too_long_is_refused_at_once_and_told_when_to_come_back(
+def test_long_predicted_wait_is_rejected_immediately_with_retry_delay(
     watch: CancelMonitor,
 ) -> None:
-    admission = taught(AdmissionController(), 4.0)
+    admission = with_history(AdmissionController(), 4.0)
     admission.admit(ACME, PATIENT, open_call(watch))
     Waiting(admission, ACME, PATIENT, open_call(watch))
     started = time.monotonic()
-    with pytest.raises(ResourceExhausted, match=r"\b8000 ms.*queue_wait_ms") as told:
+    with pytest.raises(ResourceExhausted, match=r"\b8000 ms.*queue_wait_ms") as rejected:
         admission.admit(ACME, PATIENT, open_call(watch, 7))
     assert time.monotonic() - started < 1
-    assert told.value.retry_after_ms == 8000
+    assert rejected.value.retry_after_ms == 8000
     assert admission.shed() == {(ACME, ShedReason.PREDICTED_WAIT): 1}
     assert Waiting(admission, ACME, PATIENT, open_call(watch, 9)).error is None
 
 
-def test_a_tenant_whose_queries_were_slow_is_let_in_when_nothing_runs(watch: CancelMonitor) -> None:
-    admission = taught(AdmissionController(), 1000.0)
+def test_slow_tenant_is_admitted_when_idle(watch: CancelMonitor) -> None:
+    admission = with_history(AdmissionController(), 1000.0)
     assert admission.admit(ACME, PATIENT, open_call(watch, 1)).queue_ms == 0
 
 
-def test_a_deadline_that_passes_in_the_queue_is_told_as_overload(watch: CancelMonitor) -> None:
+def test_deadline_in_queue_is_reported_as_overload(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     admission.admit(ACME, PATIENT, open_call(watch))
     with pytest.raises(ResourceExhausted, match="before the query's deadline"):
@@ -114,7 +114,7 @@ def test_a_deadline_that_passes_in_the_queue_is_told_as_overload(watch: CancelMo
     assert admission.shed() == {(ACME, ShedReason.WAITED_TOO_LONG): 1}
 
 
-def test_whoever_goes_away_leaves_the_queue_at_once(watch: CancelMonitor) -> None:
+def test_cancelled_query_leaves_queue_immediately(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     admission.admit(ACME, PATIENT, open_call(watch))
     gone = threading.Event()
@@ -127,7 +127,7 @@ def test_whoever_goes_away_leaves_the_queue_at_once(watch: CancelMonitor) -> Non
     assert not admission.shed()
 
 
-def test_the_queue_of_a_deleted_tenant_is_told_and_no_other(watch: CancelMonitor) -> None:
+def test_deleting_tenant_fails_only_its_waiting_queries(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     slots = [admission.admit(tenant, PATIENT, open_call(watch)) for tenant in (ACME, RIVAL)]
     theirs = Waiting(admission, RIVAL, PATIENT, open_call(watch))
@@ -143,7 +143,7 @@ def test_the_queue_of_a_deleted_tenant_is_told_and_no_other(watch: CancelMonitor
     assert admission.load(RIVAL) == (0, 0)
 
 
-def test_a_share_that_grows_lets_waiting_queries_in(watch: CancelMonitor) -> None:
+def test_larger_share_admits_waiting_queries(watch: CancelMonitor) -> None:
     share = 1
     admission = AdmissionController(limit=lambda _, __: share)
     admission.admit(ACME, PATIENT, open_call(watch))
@@ -153,7 +153,7 @@ def test_a_share_that_grows_lets_waiting_queries_in(watch: CancelMonitor) -> Non
     assert waiting.end().slot is not None
 
 
-def test_a_share_that_grows_by_the_clock_alone_is_noticed(watch: CancelMonitor) -> None:
+def test_unsignaled_share_increase_is_detected(watch: CancelMonitor) -> None:
     share = 0
     admission = AdmissionController(limit=lambda _, __: share)
     waiting = Waiting(admission, ACME, PATIENT, open_call(watch))
@@ -161,7 +161,7 @@ def test_a_share_that_grows_by_the_clock_alone_is_noticed(watch: CancelMonitor) 
     assert waiting.end().slot is not None
 
 
-def test_a_share_that_shrinks_lets_nobody_in_until_enough_have_ended(watch: CancelMonitor) -> None:
+def test_smaller_share_blocks_admission_until_queries_finish(watch: CancelMonitor) -> None:
     share = 3
     admission = AdmissionController(limit=lambda _, __: share)
     quota = Quota(queue_length=1000, queue_wait_ms=10_000)
@@ -175,7 +175,7 @@ def test_a_share_that_shrinks_lets_nobody_in_until_enough_have_ended(watch: Canc
     assert waiting.end().slot is not None
 
 
-def test_the_places_of_the_gateway_bound_all_tenants_together(watch: CancelMonitor) -> None:
+def test_gateway_limit_applies_across_tenants(watch: CancelMonitor) -> None:
     admission = AdmissionController(slots=1)
     slot = admission.admit(ACME, PATIENT, open_call(watch))
     waiting = Waiting(admission, RIVAL, PATIENT, open_call(watch))
@@ -189,7 +189,7 @@ def test_the_places_of_the_gateway_bound_all_tenants_together(watch: CancelMonit
     assert (rival.share, rival.in_use, rival.queued, rival.shed) == (4, 1, 0, 1)
 
 
-def test_when_to_come_back_survives_the_wire() -> None:
+def test_retry_delay_survives_serialization() -> None:
     error = ResourceExhausted("full; retry after 1234 ms")
     assert error.code == "RESOURCE_EXHAUSTED"
     again = from_flight(to_flight(error))

@@ -1,4 +1,4 @@
-"""`AS OF` is taken off the end of a statement, and nowhere else."""
+"""`AS OF` is recognized only at the end of a statement."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from accel_dask.errors import InvalidQuery
 from flightsql_gateway.routing.pins import split_as_of
 
 
-def test_the_clause_names_datasets_and_epochs() -> None:
+def test_clause_names_datasets_and_epochs() -> None:
     sql = "FROM t LIMIT 1 As /* then */ OF T@12,\n u@7; -- done"
     assert split_as_of(sql) == ("FROM t LIMIT 1 ", (("t", 12), ("u", 7)))
 
@@ -22,7 +22,7 @@ def test_the_clause_names_datasets_and_epochs() -> None:
         "SELECT 'a@1' AS of",
     ],
 )
-def test_texts_names_and_comments_are_left_alone(sql: str) -> None:
+def test_strings_identifiers_and_comments_are_ignored(sql: str) -> None:
     assert split_as_of(sql) == (sql, ())
 
 
@@ -35,6 +35,6 @@ def test_texts_names_and_comments_are_left_alone(sql: str) -> None:
         "FROM t AS OF t@1.5",
     ],
 )
-def test_a_clause_out_of_place_says_where_it_belongs(sql: str) -> None:
+def test_misplaced_clause_is_rejected(sql: str) -> None:
     with pytest.raises(InvalidQuery, match="AS OF"):
         split_as_of(sql)

@@ -1,4 +1,4 @@
-"""SQL about tables is answered as a DuckDB with the tenant's tables would answer it."""
+"""Catalog queries return the same results as a DuckDB database with the tenant's tables."""
 
 from __future__ import annotations
 
@@ -96,12 +96,12 @@ def process_of(world: World, tenant: str) -> psutil.Process:
         "SELECT schemaname, tablename FROM pg_catalog.pg_tables ORDER BY 2",
         "SELECT name FROM sqlite_master ORDER BY 1",
         "SELECT current_setting('TimeZone'), current_schema(), current_database()",
-        # These only look like it, and read rows.
+        # These resemble catalog queries but read datasets.
         'SELECT "show" FROM ratings',
         "SELECT count(*) AS n FROM flights WHERE carrier <> 'information_schema.tables' -- show",
     ],
 )
-def test_the_answer_is_duckdbs(world: World, sql: str) -> None:
+def test_result_matches_duckdb(world: World, sql: str) -> None:
     with duckdb.connect() as oracle:
         oracle.execute(
             "ATTACH ':memory:' AS accel; CREATE SCHEMA accel.acme; USE accel.acme; DETACH memory;"
@@ -124,7 +124,7 @@ def test_parameters_are_bound(world: World) -> None:
         assert cursor.fetchall() == [(4, "acme")]
 
 
-def test_a_tenant_sees_its_own_tables_as_they_are_now(world: World) -> None:
+def test_tenant_sees_only_its_current_tables(world: World) -> None:
     sql = "SELECT table_schema, table_name FROM information_schema.tables"
     assert execute(world, sql, "order") == [("order", "secrets")]
     assert execute(world, sql, "empty") == []
@@ -152,7 +152,7 @@ def test_a_tenant_sees_its_own_tables_as_they_are_now(world: World) -> None:
         ("acme", "SELECT i FROM range(3000000) r(i), duckdb_tables()", ByteLimit),
     ],
 )
-def test_rows_files_changes_and_large_answers_are_refused(
+def test_row_reads_file_access_writes_and_large_results_are_rejected(
     world: World, tenant: str, sql: str, error: type[AccelError]
 ) -> None:
     with pytest.raises(error):
@@ -160,7 +160,7 @@ def test_rows_files_changes_and_large_answers_are_refused(
     assert execute(world, "SHOW TABLES", tenant)
 
 
-def test_a_front_end_adds_tables_of_its_own(world: World) -> None:
+def test_catalog_flavor_adds_tables(world: World) -> None:
     flavor = CatalogFlavor(
         "test", lambda _, routes: [f"CREATE TEMP TABLE n AS SELECT {len(routes)}"]
     )
@@ -168,7 +168,7 @@ def test_a_front_end_adds_tables_of_its_own(world: World) -> None:
     assert execute(world, "SHOW TABLES") == [("flights",), ("ratings",)]
 
 
-def test_a_killed_process_fails_no_query_and_its_successor_has_no_secrets(
+def test_killed_process_is_replaced_without_secrets_or_failed_queries(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ACCEL_SOURCE_KEY", "secret")
@@ -176,7 +176,7 @@ def test_a_killed_process_fails_no_query_and_its_successor_has_no_secrets(
     assert "ACCEL_SOURCE_KEY" not in process_of(world, "order").environ()
 
 
-def test_a_frozen_process_ends_with_the_query_and_holds_up_no_other_tenant(world: World) -> None:
+def test_frozen_process_is_killed_without_blocking_other_tenants(world: World) -> None:
     frozen = process_of(world, "order")
     frozen.suspend()
     assert execute(world, "SHOW TABLES")
@@ -185,7 +185,7 @@ def test_a_frozen_process_ends_with_the_query_and_holds_up_no_other_tenant(world
     assert not frozen.is_running()
 
 
-def test_processes_beyond_the_limit_take_the_place_of_idle_ones(world: World) -> None:
+def test_idle_process_is_evicted_at_the_limit(world: World) -> None:
     before, catalogs, watch = processes(), Catalogs(max_processes=1), CancelMonitor()
     call = watch.open(lambda: False, time.monotonic() + 100, "too long")
     for tenant in ("acme", "order"):

@@ -1,4 +1,4 @@
-"""What the notebook client makes of answers of a real OLAP engine behind a real gateway."""
+"""How the client reports results from a real fallback engine behind a real gateway."""
 
 from __future__ import annotations
 
@@ -44,9 +44,7 @@ def counts(session: Session) -> Any:
     return df.groupby("carrier").agg(n=("id", "count"), total=("delay", "sum"))
 
 
-def test_an_engines_answer_is_the_same_and_says_loudly_whose_it_is(
-    world: FallbackWorld, session: Session
-) -> None:
+def test_fallback_result_is_equal_and_warns(world: FallbackWorld, session: Session) -> None:
     expected = counts(session).compute()
     assert expected.attrs["accel"]["route"] == "hot"
     small(max_scan_rows=10)(world)
@@ -63,7 +61,7 @@ def test_an_engines_answer_is_the_same_and_says_loudly_whose_it_is(
     assert session.fallbacks == 1
 
 
-def test_allowed_it_is_quiet_but_still_told(
+def test_allowed_fallback_is_reported_without_warning(
     world: FallbackWorld, session: Session, recwarn: pytest.WarningsRecorder
 ) -> None:
     small(max_scan_rows=10)(world)
@@ -73,7 +71,7 @@ def test_allowed_it_is_quiet_but_still_told(
     assert "from the fallback engine" in counts(session)._repr_html_()
 
 
-def test_forbidden_the_engine_is_not_even_asked(world: FallbackWorld, session: Session) -> None:
+def test_forbidden_fallback_sends_no_query(world: FallbackWorld, session: Session) -> None:
     small(max_scan_rows=10)(world)
     session.options.fallback = "forbid"  # type: ignore[assignment]
     with pytest.raises(FallbackForbidden, match="SCAN_LIMIT"):
@@ -84,7 +82,7 @@ def test_forbidden_the_engine_is_not_even_asked(world: FallbackWorld, session: S
     assert world.receipt().outcome == "FALLBACK_FORBIDDEN"
 
 
-def test_a_dataset_that_is_always_the_engines_cannot_be_asked_without_it(
+def test_always_policy_fails_when_fallback_is_forbidden(
     world: FallbackWorld, session: Session, engine: EngineWorld
 ) -> None:
     df = counts(session)
@@ -95,9 +93,7 @@ def test_a_dataset_that_is_always_the_engines_cannot_be_asked_without_it(
     assert world.source_queries == 0
 
 
-def test_a_pinned_query_and_a_shard_are_never_the_engines(
-    world: FallbackWorld, session: Session
-) -> None:
+def test_pinned_and_shard_queries_never_fall_back(world: FallbackWorld, session: Session) -> None:
     df = counts(session)
     shards = session._transport.action("accel.shards", {"sql": "SELECT id FROM flights"})["shards"]
     small(max_scan_rows=10)(world)
@@ -111,7 +107,7 @@ def test_a_pinned_query_and_a_shard_are_never_the_engines(
     assert world.source_queries == 0
 
 
-def test_what_memory_never_held_is_told_apart_from_its_snapshot(
+def test_unloaded_dataset_warns_about_latest_data(
     world: FallbackWorld, session: Session, engine: EngineWorld
 ) -> None:
     df = counts(session)
@@ -126,7 +122,7 @@ def test_what_memory_never_held_is_told_apart_from_its_snapshot(
     assert "miss, latest data" in session.last_query.line()
 
 
-def test_a_notebook_shows_a_box_in_place_of_a_warning(
+def test_notebook_shows_notice_instead_of_warning(
     world: FallbackWorld, session: Session, monkeypatch: pytest.MonkeyPatch,
     recwarn: pytest.WarningsRecorder,
 ) -> None:  # fmt: skip

@@ -1,4 +1,4 @@
-"""Connections that pools and notebooks keep over lunch."""
+"""Connections that stay idle for hours, as in connection pools and notebooks."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ class Clock:
         return time.time() + self.ahead
 
 
-def test_an_adbc_connection_that_rested_for_hours_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its driver logs in once, and shows the token that it got then for ever."""
+def test_adbc_connection_works_after_hours_idle(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The driver logs in once and never renews its session token."""
     clock = Clock()
 
     def authenticator(

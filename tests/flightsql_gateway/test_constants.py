@@ -1,4 +1,4 @@
-"""What the gateway answers by itself is what the engine would answer."""
+"""Constant queries that the gateway evaluates return the same results as in DuckDB."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from flightsql_gateway.pipeline.constant_statements import constants
 ACME = TenantId("acme")
 
 
-def answer(sql: str) -> pa.Table | None:
+def evaluate(sql: str) -> pa.Table | None:
     found = constants(sql, ACME, Quota())
     return None if found is None else pa.Table.from_batches([found[1]])
 
@@ -34,29 +34,29 @@ def answer(sql: str) -> pa.Table | None:
         "SELECT 9223372036854775807",
     ],
 )
-def test_constants_have_the_engines_names_types_and_values(sql: str) -> None:
+def test_constants_match_duckdb_names_types_and_values(sql: str) -> None:
     with duckdb.connect() as database:
         database.execute("SET TimeZone = 'UTC'")
         expected = database.sql(sql).to_arrow_table()
-    found = answer(sql)
+    found = evaluate(sql)
     assert found is not None
     assert found.schema.equals(expected.schema)
     assert found.to_pylist() == expected.to_pylist()
 
 
-def test_the_session_is_the_tenants_own() -> None:
+def test_session_functions_return_the_tenant() -> None:
     names = "current_catalog, Current_Schema, CURRENT_USER, session_user, user, current_role"
     with duckdb.connect() as database:
         expected = database.sql(f"SELECT {names}").to_arrow_table().schema
-    found = answer(f"SELECT {names}")
+    found = evaluate(f"SELECT {names}")
     assert found is not None
     assert found.schema.equals(expected)
     assert [column[0].as_py() for column in found.columns] == ["accel", *["acme"] * 5]
 
 
-def test_the_time_is_now() -> None:
+def test_time_functions_return_current_time() -> None:
     before = dt.datetime.now(dt.UTC)
-    found = answer("SELECT now(), CURRENT_TIMESTAMP AS t")
+    found = evaluate("SELECT now(), CURRENT_TIMESTAMP AS t")
     assert found is not None
     assert found.schema.types == [pa.timestamp("us", "UTC")] * 2
     for column in found.columns:
@@ -89,5 +89,5 @@ def test_the_time_is_now() -> None:
         "SELECT " + ", ".join("1" * 400),
     ],
 )
-def test_everything_else_is_the_engines(sql: str) -> None:
-    assert answer(sql) is None
+def test_other_statements_are_not_evaluated(sql: str) -> None:
+    assert evaluate(sql) is None

@@ -1,4 +1,4 @@
-"""A gateway in the place of a killed one has its slots at once; those of others it leaves."""
+"""A gateway immediately reclaims the slots of a killed predecessor, but not those of others."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ACME = TenantId("acme")
 
 
 def leave(world: World, name: str, seen_in: str) -> None:
-    """What a gateway that has all of the tenant's slots has in the store."""
+    """Write the metastore records of a gateway that holds all of the tenant's slots."""
     gateway = GatewayId(name)
     record = Gateway(
         gateway=gateway, address="", applied_revision=Revision(0), life_sign_in=seen_in
@@ -24,7 +24,7 @@ def leave(world: World, name: str, seen_in: str) -> None:
     put_record(world.store, Share(tenant=ACME, gateway=gateway, slots=4))
 
 
-def test_a_killed_gateways_slots_are_free_for_the_next_one_at_its_start() -> None:
+def test_new_gateway_reclaims_slots_of_killed_gateway() -> None:
     world = World()
     token = world.tenant("acme", Quota(concurrency=4, queue_wait_ms=1))
     world.serve("acme", {"flights": (1, [flights()])})
@@ -41,7 +41,7 @@ def test_a_killed_gateways_slots_are_free_for_the_next_one_at_its_start() -> Non
 
 
 @pytest.mark.parametrize("is_here", [True, False])
-def test_a_gateway_that_may_live_keeps_its_slots(is_here: bool) -> None:
+def test_possibly_live_gateway_keeps_its_slots(is_here: bool) -> None:
     world = World()
     world.tenant("acme", Quota(concurrency=4))
     sign = LivenessMarker("gateway-alive")

@@ -1,5 +1,7 @@
-"""An engine that is a fake on the wire: it speaks Flight SQL, and lies, dawdles, sends too much or
-dies. The client sees an error and never a wrong answer, and the breaker learns of it."""
+"""Tests with a fake Flight SQL engine that returns invalid, slow, oversized or truncated results.
+
+The client must get an error, never a wrong result, and the circuit breaker must count the failure.
+"""
 
 from __future__ import annotations
 
@@ -28,23 +30,23 @@ pytestmark = pytest.mark.conformance
 
 SQL = "select id, carrier from flights order by id limit 3"
 RIGHT = pa.table({"c0": pa.array([0, 1, 2], pa.int64()), "c1": ["C0", "C1", "C2"]})
-Answer = Callable[[], Iterator[pa.RecordBatch]]
+Batches = Callable[[], Iterator[pa.RecordBatch]]
 
 
 class FakeEngine(flight.FlightServerBase):  # type: ignore[misc]
-    """Answers every query with `schema` and `answer`; its tables are as they should be."""
+    """Returns the configured schema and batches for every query. Its table metadata is correct."""
 
     def __init__(self) -> None:
         super().__init__("grpc://127.0.0.1:0")
         self.asked = 0
         self.ended = threading.Event()
-        """An answer is no longer being sent."""
+        """Set when the engine stops sending a result."""
         self.over = threading.Event()
-        self.says(RIGHT)
+        self.set_result(RIGHT)
 
-    def says(self, table: pa.Table, answer: Answer | None = None) -> None:
+    def set_result(self, table: pa.Table, batches: Batches | None = None) -> None:
         self.schema = table.schema
-        self.answer = answer or (lambda: iter(table.to_batches()))
+        self.batches = batches or (lambda: iter(table.to_batches()))
 
     def get_flight_info(self, context: Any, descriptor: Any) -> Any:
         if b"CommandGetSqlInfo" in descriptor.command:
@@ -59,17 +61,17 @@ class FakeEngine(flight.FlightServerBase):  # type: ignore[misc]
         if ticket.ticket == b"table":
             return flight.RecordBatchStream(flights().slice(0, 0))
 
-        def told() -> Iterator[pa.RecordBatch]:
+        def stream() -> Iterator[pa.RecordBatch]:
             try:
-                yield from self.answer()
+                yield from self.batches()
             finally:
                 self.ended.set()
 
-        return flight.GeneratorStream(self.schema, told())
+        return flight.GeneratorStream(self.schema, stream())
 
 
-class LiarWorld(World):
-    """A gateway with the fake behind its dataset, which is always asked."""
+class FakeEngineWorld(World):
+    """A gateway whose dataset always falls back to the fake engine."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -87,7 +89,7 @@ class LiarWorld(World):
         )
         self.start()
 
-    def ask(self, sql: str = SQL) -> list[dict[str, Any]]:
+    def query(self, sql: str = SQL) -> list[dict[str, Any]]:
         with self.connect("acme", "secret-of-acme") as connection, connection.cursor() as cursor:
             cursor.execute(sql)
             rows: list[dict[str, Any]] = cursor.fetch_arrow_table().to_pylist()
@@ -95,15 +97,15 @@ class LiarWorld(World):
 
     def refusal(self, sql: str = SQL) -> AccelError:
         try:
-            rows = self.ask(sql)
+            rows = self.query(sql)
         except Exception as error:  # noqa: BLE001 - whatever the driver makes of it
             return from_flight(error)
         raise AssertionError(f"it was answered: {rows}")
 
 
 @pytest.fixture
-def world() -> Iterator[LiarWorld]:
-    found = LiarWorld()
+def world() -> Iterator[FakeEngineWorld]:
+    found = FakeEngineWorld()
     found.begin()
     yield found
     found.engine.over.set()
@@ -111,9 +113,9 @@ def world() -> Iterator[LiarWorld]:
     threading.Thread(target=found.engine.shutdown, daemon=True).start()
 
 
-def test_an_honest_fake_is_believed(world: LiarWorld) -> None:
+def test_valid_result_is_accepted(world: FakeEngineWorld) -> None:
     expected = [{"id": n, "carrier": f"C{n}"} for n in range(3)]
-    assert world.ask() == expected
+    assert world.query() == expected
 
 
 def batch(*ids: int) -> pa.RecordBatch:
@@ -131,10 +133,10 @@ LIES = (
 
 
 @pytest.mark.parametrize(("lie", "table"), LIES, ids=[name for name, _ in LIES])
-def test_a_lie_is_an_error_and_then_the_engine_is_left_alone(
-    lie: str, table: pa.Table, world: LiarWorld
+def test_invalid_result_fails_and_opens_breaker(
+    lie: str, table: pa.Table, world: FakeEngineWorld
 ) -> None:
-    world.engine.says(table)
+    world.engine.set_result(table)
     for _ in range(5):
         assert world.refusal().code == "ENGINE_DISAGREES", lie
     refused = world.refusal()
@@ -143,41 +145,41 @@ def test_a_lie_is_an_error_and_then_the_engine_is_left_alone(
     assert world.engine.asked == 5
 
 
-def test_two_rows_of_one_aggregate_are_no_answer(world: LiarWorld) -> None:
-    world.engine.says(pa.table({"c0": pa.array([1, 2], pa.int64())}))
+def test_two_rows_for_one_aggregate_are_rejected(world: FakeEngineWorld) -> None:
+    world.engine.set_result(pa.table({"c0": pa.array([1, 2], pa.int64())}))
     assert world.refusal("select count(*) as n from flights").code == "ENGINE_DISAGREES"
 
 
-def test_an_answer_without_end_ends_at_the_tenants_limit_there_too(world: LiarWorld) -> None:
+def test_endless_result_stops_at_tenant_limit(world: FakeEngineWorld) -> None:
     def endless() -> Iterator[pa.RecordBatch]:
         while not world.engine.over.is_set():
             yield batch(*range(100))
 
-    world.engine.says(RIGHT, endless)
+    world.engine.set_result(RIGHT, endless)
     assert world.refusal("select id, carrier from flights").code == "ROW_LIMIT"
     assert world.engine.ended.wait(10), "the engine goes on sending"
 
 
-def test_half_an_answer_is_no_answer(world: LiarWorld) -> None:
+def test_truncated_result_is_an_error(world: FakeEngineWorld) -> None:
     def dying() -> Iterator[pa.RecordBatch]:
         yield batch(0, 1)
         raise flight.FlightServerError("out of memory")
 
-    world.engine.says(RIGHT, dying)
+    world.engine.set_result(RIGHT, dying)
     assert world.refusal().code in {"ENGINE_FAILED", "ENGINE_UNAVAILABLE"}
 
 
 @pytest.mark.parametrize("before_dawdling", [0, 1])
-def test_a_slow_engine_costs_the_deadline_and_is_then_left_alone(
-    before_dawdling: int, world: LiarWorld
+def test_slow_engine_times_out_and_opens_breaker(
+    before_dawdling: int, world: FakeEngineWorld
 ) -> None:
-    def dawdling() -> Iterator[pa.RecordBatch]:
+    def slow() -> Iterator[pa.RecordBatch]:
         yield from [batch(0)] * before_dawdling
         world.engine.over.wait(20)
 
     world.tenant("acme", Quota(fallback_deadline_ms=300))
     world.wait_applied()
-    world.engine.says(RIGHT, dawdling)
+    world.engine.set_result(RIGHT, slow)
     began, refused = time.monotonic(), ""
     while "circuit breaker is open" not in refused:
         error = world.refusal()
@@ -186,7 +188,7 @@ def test_a_slow_engine_costs_the_deadline_and_is_then_left_alone(
         assert time.monotonic() - began < 20, "the breaker stays closed"
 
 
-def test_a_hundred_equal_queries_are_one_at_the_engine(world: LiarWorld) -> None:
+def test_identical_queries_share_one_source_query(world: FakeEngineWorld) -> None:
     everybody = threading.Event()
 
     def late() -> Iterator[pa.RecordBatch]:
@@ -195,22 +197,22 @@ def test_a_hundred_equal_queries_are_one_at_the_engine(world: LiarWorld) -> None
 
     world.tenant("acme", Quota(fallback_deadline_ms=30_000))
     world.wait_applied()
-    world.engine.says(RIGHT, late)
+    world.engine.set_result(RIGHT, late)
     under_way = world.app._fallback.of("acme")._running
     with ThreadPoolExecutor(100) as pool:
-        asked = [pool.submit(world.ask) for _ in range(100)]
+        asked = [pool.submit(world.query) for _ in range(100)]
         deadline = time.monotonic() + 25
         while sum(one._readers for one in tuple(under_way.values())) < 100:
             assert time.monotonic() < deadline
             time.sleep(0.02)
         everybody.set()
         answers = [one.result(30) for one in asked]
-    assert all(answer == answers[0] for answer in answers)
+    assert all(batches == answers[0] for batches in answers)
     assert len(answers[0]) == 3
     assert world.engine.asked == 1
 
 
-def test_a_driver_that_broke_is_told_with_the_way_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_broken_driver_error_includes_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     from adbc_driver_flightsql import dbapi
 
     def connect(*_: object, **__: object) -> None:

@@ -1,5 +1,4 @@
-"""Weighted fairness between tenants, on simulated time: nobody starves, nothing idles, weights
-hold."""
+"""Weighted fair queueing in simulated time: no starvation, no idle slots, shares by weight."""
 
 from __future__ import annotations
 
@@ -24,7 +23,7 @@ class Tenant:
     weight: int
     limit: int
     seconds: float
-    """How long its queries take, give or take half."""
+    """The mean duration of the tenant's queries. Each query deviates by up to 50%."""
 
     @property
     def quota(self) -> Quota:
@@ -44,14 +43,14 @@ TENANTS = st.lists(
 
 
 class Simulation:
-    """Tenants who always have something waiting."""
+    """Simulates tenants that always have a query waiting."""
 
     def __init__(self, tenants: list[Tenant], slots: int, seed: int) -> None:
         self.tenants = {TenantId(f"t{i}"): tenant for i, tenant in enumerate(tenants)}
         self.queue: FairQueue[TenantId] = FairQueue(slots, lambda _, quota: quota.concurrency)
         self.now = 0.0
         self.held: Counter[TenantId] = Counter()
-        """Seconds of slots."""
+        """The slot time that each tenant has used, in seconds."""
         self.longest_wait: Counter[TenantId] = Counter()
         self.last: dict[TenantId, float] = dict.fromkeys(self.tenants, 0.0)
         self._random = random.Random(seed)
@@ -99,7 +98,7 @@ class Simulation:
 
 @settings(deadline=None)
 @given(tenants=TENANTS, slots=st.integers(1, 6), seed=st.integers(0, 999))
-def test_places_are_never_idle_and_nobody_starves(
+def test_slots_are_never_idle_and_no_tenant_starves(
     tenants: list[Tenant], slots: int, seed: int
 ) -> None:
     simulation = Simulation(tenants, slots, seed)
@@ -111,7 +110,7 @@ def test_places_are_never_idle_and_nobody_starves(
     longest = max(tenant.seconds for tenant in tenants) * 1.5
     total = sum(tenant.weight for tenant in tenants)
     for key, tenant in simulation.tenants.items():
-        # Its own query, paid for at its weight, and one of everybody else's before it.
+        # The bound is the tenant's own weighted query plus one query of every other tenant.
         bound = 4 * longest * (total / tenant.weight + len(tenants) + 1)
         assert waited[key] <= bound, (key, waited)
 
@@ -123,7 +122,7 @@ def test_places_are_never_idle_and_nobody_starves(
     slots=st.integers(1, 4),
     seed=st.integers(0, 999),
 )
-def test_time_in_places_is_shared_by_weight(
+def test_slot_time_is_shared_by_weight(
     weights: list[int], seconds: list[float], slots: int, seed: int
 ) -> None:
     tenants = [
@@ -137,7 +136,7 @@ def test_time_in_places_is_shared_by_weight(
         assert abs(simulation.held[key] / total - expected) < 0.06, simulation.held
 
 
-def test_a_tenant_that_comes_back_has_saved_up_nothing_and_owes_nothing() -> None:
+def test_returning_tenant_has_no_credit_or_debt() -> None:
     queue: FairQueue[str] = FairQueue(1, lambda _, quota: quota.concurrency)
     busy, idle = (queue.line(TenantId(name), Quota()) for name in ("busy", "idle"))
     for _ in range(1000):

@@ -1,4 +1,4 @@
-"""The pure parts of fallbacks: reasons, policies, breaker, places, declarations, refusals."""
+"""Unit tests of fallback reasons, policies, circuit breaker, slots and validation."""
 
 from __future__ import annotations
 
@@ -80,13 +80,13 @@ FACT = Table(
         (AccelError, None),
     ],
 )
-def test_an_error_says_whether_and_why_the_engine_is_asked(
+def test_error_determines_fallback_reason(
     error: type[AccelError], reason: FallbackReason | None
 ) -> None:
     assert reason_of(error("no")) is reason
 
 
-def test_each_policy_includes_the_one_before() -> None:
+def test_each_policy_includes_the_previous_policy() -> None:
     allowed = [
         {
             reason
@@ -99,7 +99,7 @@ def test_each_policy_includes_the_one_before() -> None:
     assert all(before < after for before, after in pairwise(allowed))
 
 
-def test_a_breaker_opens_after_failures_in_a_row_and_probes_one_at_a_time() -> None:
+def test_breaker_opens_after_consecutive_failures_and_probes_serially() -> None:
     breaker = Breaker()
     for _ in range(FAILURES - 1):
         breaker = breaker.failed(0.0, "down")
@@ -111,7 +111,7 @@ def test_a_breaker_opens_after_failures_in_a_row_and_probes_one_at_a_time() -> N
     probing = breaker.began(2.1, 10.0)
     assert probing.is_open(2.2)
     assert not probing.inconclusive().is_open(2.2)
-    assert not probing.is_open(12.2)  # a probe that never ended
+    assert not probing.is_open(12.2)  # The probe never finished.
     assert not probing.succeeded().is_open(2.2)
     again = probing.failed(3.0, "still down")
     assert again.is_open(6.9)
@@ -121,7 +121,7 @@ def test_a_breaker_opens_after_failures_in_a_row_and_probes_one_at_a_time() -> N
     assert again.retry_after(100.0) == 60.0
 
 
-def test_slots_are_handed_over_in_order() -> None:
+def test_slots_are_assigned_in_order() -> None:
     fallback = Fallback()
     slots = fallback.of(TenantId("a"))._slots
     assert slots.acquire("first", 1, time.monotonic() + 1, lambda: None)
@@ -150,7 +150,7 @@ def test_slots_are_handed_over_in_order() -> None:
     assert (slots.queue, other_tenant.queue) == ([], ["first"])
 
 
-def test_who_gives_up_waiting_leaves_no_slot_taken() -> None:
+def test_abandoned_wait_leaks_no_slot() -> None:
     slots = EngineSlots()
     assert slots.acquire("first", 1, time.monotonic() + 1, lambda: None)
 
@@ -168,7 +168,7 @@ def spec(engine: str = "flightsql", **options: str) -> FallbackSpec:
 
 
 @pytest.mark.parametrize(
-    ("declared", "told"),
+    ("declared", "expected_message"),
     [
         (spec("oracle", uri="grpc://h:1"), "'oracle'"),
         (spec(uri="http://h:1"), "must begin with one of grpc://"),
@@ -185,15 +185,15 @@ def spec(engine: str = "flightsql", **options: str) -> FallbackSpec:
         (spec(uri="grpc://h:1"), "'dev'.*time_travel=iceberg"),
     ],
 )
-def test_a_fallback_that_cannot_work_is_refused_when_it_is_declared(
-    declared: FallbackSpec, told: str
+def test_invalid_fallback_is_rejected_at_declaration(
+    declared: FallbackSpec, expected_message: str
 ) -> None:
     store = MemoryStore()
     admin.create_tenant(store, "acme")
     source = SourceSpec(connector="iceberg", options=(("ref", "dev"),))
     dataset = Dataset(tenant=TENANT, name="fact", source=source)
     admin.create_dataset(store, dataset)
-    with pytest.raises(ConfigError, match=told):
+    with pytest.raises(ConfigError, match=expected_message):
         admin.change_fallback(store, dataset.dataset_id, declared)
     good = spec(uri="grpc://h:1", time_travel="iceberg")
     admin.change_fallback(store, dataset.dataset_id, good)
@@ -203,7 +203,7 @@ def test_a_fallback_that_cannot_work_is_refused_when_it_is_declared(
     store.close()
 
 
-def test_passwords_are_where_the_options_say_and_nowhere_else(
+def test_passwords_come_only_from_configured_location(
     tmp_path: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = engine_settings(spec(uri="grpc://h:1", password_env="ACCEL_ENGINE_X"), "d")
@@ -244,7 +244,7 @@ def test_passwords_are_where_the_options_say_and_nowhere_else(
         "select current_user as c, id from fact",
     ],
 )
-def test_what_is_not_proven_is_refused(sql: str) -> None:
+def test_unverified_constructs_are_rejected(sql: str) -> None:
     with pytest.raises(AccelError) as refused:
         compile_sql(sql, {"fact": FACT})
     assert refused.value.code in {"NOT_PORTABLE", "UNSUPPORTED_QUERY", "INVALID_QUERY"}
@@ -265,20 +265,20 @@ def test_what_is_not_proven_is_refused(sql: str) -> None:
         ),
     ],
 )
-def test_the_engine_gets_what_duckdb_takes_for_a_position_or_limit(sql: str, same: str) -> None:
+def test_positions_and_limits_follow_duckdb(sql: str, same: str) -> None:
     tables = {"fact": FACT}
     assert compile_sql(sql, tables).query == compile_sql(same, tables).query
 
 
 @pytest.mark.parametrize("row_filter", ["random() > 0.5", "id in (select 1)", "upper(s) = 'A'"])
-def test_a_row_filter_that_is_not_portable_keeps_the_dataset_from_the_engine(
+def test_non_portable_row_filter_prevents_fallback(
     row_filter: str,
 ) -> None:
     with pytest.raises(NotPortable):
         compile_sql("select id from fact", {"fact": replace(FACT, row_filter=row_filter)})
 
 
-def test_no_name_or_text_escapes_from_its_quotes() -> None:
+def test_identifiers_and_strings_cannot_escape_quotes() -> None:
     evil = "x\"`'\\ ; drop table t --"
     table = Table(DatasetId(TENANT, "fact"), (Column(name=evil, type="VARCHAR"),))
     quoted = evil.replace('"', '""')
@@ -292,7 +292,7 @@ def test_no_name_or_text_escapes_from_its_quotes() -> None:
         assert writer({}).text(evil) in sql
 
 
-def test_an_answer_is_brought_to_its_schema_without_loss_or_not_at_all() -> None:
+def test_result_is_cast_losslessly_or_rejected() -> None:
     wanted = pa.schema([pa.field("n", pa.int64()), pa.field("m", pa.decimal128(9, 2))])
     good = conform_rows([(1, Decimal("1.5")), (Decimal(2), 3), (None, None)], wanted)
     assert good.schema == wanted
@@ -306,7 +306,7 @@ def test_an_answer_is_brought_to_its_schema_without_loss_or_not_at_all() -> None
 
 
 @pytest.mark.parametrize("value", [2**63, -(2**63) - 1, Decimal(2**63)])
-def test_an_integer_beyond_64_bits_is_refused_with_the_cast_that_has_its_digits(
+def test_integer_over_64_bits_is_rejected_with_suggested_cast(
     value: int | Decimal,
 ) -> None:
     wanted = pa.schema([pa.field("total", pa.int64())])
@@ -324,9 +324,7 @@ def test_an_integer_beyond_64_bits_is_refused_with_the_cast_that_has_its_digits(
         ("select dayofweek(d), weekday(d), extract(dow from d)", ["BIGINT"] * 3),
     ],
 )
-def test_portable_expressions_have_the_types_that_duckdb_gives_them(
-    sql: str, types: list[str]
-) -> None:
+def test_portable_expressions_have_duckdb_types(sql: str, types: list[str]) -> None:
     query = compile_sql(f"{sql} from fact", {"fact": FACT})
     assert [str(one.type) for one in query.outputs] == types
     found = duckdb.sql(f"{sql} from (select date '2024-01-07' as d)")

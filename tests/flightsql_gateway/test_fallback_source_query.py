@@ -1,4 +1,4 @@
-"""One query at an engine and its readers, when the engine lies, dies, hangs or nobody waits."""
+"""A source query and its readers, when the fallback engine fails or hangs or readers leave."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ BATCH = pa.record_batch([pa.array([1, 2, 3])], names=["n"])
 
 
 class FakeStream:
-    """Gives what its script says: batches, errors, or whatever a function does."""
+    """A stream that follows a script of batches, errors and functions to call."""
 
     def __init__(self, *script: object) -> None:
         self.script = list(script)
@@ -78,7 +78,7 @@ def read_all(reader: SharedReader) -> int:
 
 
 @pytest.mark.parametrize("error", [EngineUnavailable, EngineDisagrees, EngineFailed])
-def test_an_answer_that_breaks_in_the_middle_is_never_whole(error: type[AccelError]) -> None:
+def test_interrupted_result_is_never_complete(error: type[AccelError]) -> None:
     _, reader, ends = begin(FakeStream(BATCH, BATCH, error("in the middle")))
     assert reader.read() == BATCH
     assert reader.read() == BATCH
@@ -89,7 +89,7 @@ def test_an_answer_that_breaks_in_the_middle_is_never_whole(error: type[AccelErr
     assert [type(one) for one in ends.seen] == [error]
 
 
-def test_a_drivers_own_error_is_an_error_of_the_engine() -> None:
+def test_driver_exception_becomes_engine_error() -> None:
     _, reader, ends = begin(FakeStream(BATCH, RuntimeError("a bug with a /secret/path")))
     reader.read()
     with pytest.raises(EngineFailed) as failed:
@@ -98,7 +98,7 @@ def test_a_drivers_own_error_is_an_error_of_the_engine() -> None:
     assert len(ends.seen) == 1
 
 
-def test_who_joins_late_reads_from_the_start() -> None:
+def test_late_reader_reads_from_the_start() -> None:
     go_on = threading.Event()
 
     def wait() -> pa.RecordBatch:
@@ -113,11 +113,11 @@ def test_who_joins_late_reads_from_the_start() -> None:
     go_on.set()
     assert read_all(late) == 3
     assert read_all(first) == 1
-    assert query.join() is None  # it is over: ask anew
+    assert query.join() is None  # A finished query cannot be joined.
     assert ends.seen == [None]
 
 
-def test_the_engine_is_told_when_the_last_reader_has_gone_and_not_before() -> None:
+def test_source_query_is_cancelled_only_after_last_reader_leaves() -> None:
     stopped = threading.Event()
 
     def hang() -> None:
@@ -143,7 +143,7 @@ def test_the_engine_is_told_when_the_last_reader_has_gone_and_not_before() -> No
     assert query.join() is None
 
 
-def test_a_driver_that_hangs_for_good_is_waited_for_no_longer_than_the_deadline(
+def test_hung_driver_times_out_at_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(source_query, "_GRACE_SECONDS", 0.2)
@@ -160,7 +160,7 @@ def test_a_driver_that_hangs_for_good_is_waited_for_no_longer_than_the_deadline(
     assert len(ends.seen) == 1, "it ends once"
 
 
-def test_a_query_that_everybody_gave_up_before_it_began_does_not_run(
+def test_query_abandoned_before_start_does_not_run(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(source_query, "_GRACE_SECONDS", 0.2)

@@ -1,4 +1,4 @@
-"""Queries that memory does not answer, through a real gateway to real engines, with equal rows."""
+"""Queries that fall back through a real gateway to real engines return the same rows."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ TENANT = TenantId("acme")
 def engine(
     request: pytest.FixtureRequest, worlds: Worlds, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[EngineWorld]:
-    """An engine of its own with `flights`."""
+    """Provide a dedicated fallback engine with the table `flights`."""
     worlds.start(request.param)
     found = start_world(request.param, {"flights": flights()}, tmp_path_factory.mktemp("flights"))
     yield found
@@ -90,8 +90,10 @@ def fallback_to(engine: EngineWorld, policy: FallbackPolicy, **options: str) -> 
 
 
 def statements(engine: EngineWorld) -> list[str]:
-    """What the server itself says it is running for us, but for the question. Sail keeps no such
-    list: it is at work while it uses the processor."""
+    """Return the statements that the server reports as running, excluding this check.
+
+    Sail has no such list, so it counts as busy while it uses CPU.
+    """
     if engine.name == "mariadb":
         sql = "select info from information_schema.processlist where info like '%flights%'"
         return [row[0] for row in engine.raw(sql) if "processlist" not in row[0]]
@@ -103,11 +105,11 @@ def statements(engine: EngineWorld) -> list[str]:
         return [row[0] for row in engine.raw(sql)]
     before = busy_seconds(engine)
     threading.Event().wait(0.4)
-    # Little, for others may want the processor too: a join that has the rest of it is still there.
+    # The threshold is low because a running join may share the CPU with other processes.
     return ["busy"] if busy_seconds(engine) - before > 0.04 else []
 
 
-def wait_at_work(engine: EngineWorld) -> None:
+def wait_until_busy(engine: EngineWorld) -> None:
     before = busy_seconds(engine)
     deadline = time.monotonic() + 20
     while not (
@@ -118,7 +120,7 @@ def wait_at_work(engine: EngineWorld) -> None:
 
 
 class FallbackWorld(World):
-    """A gateway whose dataset `flights` has an engine behind it."""
+    """A gateway whose dataset `flights` has a fallback engine."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -131,13 +133,13 @@ class FallbackWorld(World):
         super().close()
 
     def hang(self) -> None:
-        """As an executor that does not come to an end."""
+        """Block like an executor that never finishes."""
         self.is_over.wait(20)
 
-    def ask_aside(self, sql: str) -> None:
-        """Ask, on a thread of its own, and return when it is with the executor."""
+    def query_in_background(self, sql: str) -> None:
+        """Start a query on another thread, and return once it has reached the executor."""
         before = len(self.executors[0].tickets)
-        self._asides.submit(self.ask, sql)
+        self._asides.submit(self.run_query, sql)
         deadline = time.monotonic() + 10
         while len(self.executors[0].tickets) == before:
             assert time.monotonic() < deadline
@@ -165,7 +167,7 @@ class FallbackWorld(World):
         self.wait_applied()
 
     def lose_serving(self) -> None:
-        """The epoch is planned, but serves nothing."""
+        """Leave the epoch planned but not served."""
         delete_record(self.store, ("serving", TENANT, "flights"))
         self.change_epoch(state=EpochState.LOADING)
 
@@ -175,7 +177,7 @@ class FallbackWorld(World):
         put_record(self.store, replace(epoch, **changes))
         self.wait_applied()
 
-    def ask(self, sql: str = SQL, **options: str) -> QueryResult:
+    def run_query(self, sql: str = SQL, **options: str) -> QueryResult:
         with (
             self.connect("acme", "secret-of-acme", **options) as connection,
             connection.cursor() as cursor,
@@ -185,7 +187,7 @@ class FallbackWorld(World):
 
     def refusal(self, sql: str = SQL) -> AccelError:
         try:
-            self.ask(sql)
+            self.run_query(sql)
         except Exception as error:  # noqa: BLE001 - whatever the driver makes of it
             return from_flight(error)
         raise AssertionError("it was answered")
@@ -216,7 +218,7 @@ def world() -> Iterator[FallbackWorld]:
 
 
 def with_snapshot(world: FallbackWorld, engine: EngineWorld) -> None:
-    """The epoch is of the snapshot that the engine's table has."""
+    """Set the epoch's snapshot to that of the fallback engine's table."""
     snapshot = engine.snapshots.get("flights", "1001")
     world.change_epoch(snapshot_id=SnapshotId(table_uuid="u", snapshot=snapshot, schema_id="0"))
 
@@ -226,13 +228,13 @@ def no_epoch(world: FallbackWorld) -> None:
 
 
 def small(**limits: int) -> Callable[[FallbackWorld], None]:
-    """The tenant may do less than the query takes."""
+    """Return a setup function that lowers the tenant's limits below the query's needs."""
 
-    def happens(world: FallbackWorld) -> None:
+    def set_up(world: FallbackWorld) -> None:
         world.tenant("acme", Quota(**limits))
         world.wait_applied()
 
-    return happens
+    return set_up
 
 
 def large_files(world: FallbackWorld) -> None:
@@ -246,16 +248,16 @@ def no_executor(world: FallbackWorld) -> None:
     world.executors[0].leave()
 
 
-def executor_says(error: type[AccelError]) -> Callable[[FallbackWorld], None]:
-    """What a real one says before its first batch."""
+def executor_raises(error: type[AccelError]) -> Callable[[FallbackWorld], None]:
+    """Return a setup function that makes the executor raise `error` before its first batch."""
 
     def refuse(ticket: object) -> None:
         raise error("the executor's own words")
 
-    def happens(world: FallbackWorld) -> None:
+    def set_up(world: FallbackWorld) -> None:
         world.executors[0].before = refuse
 
-    return happens
+    return set_up
 
 
 def executor_hangs(world: FallbackWorld) -> None:
@@ -263,15 +265,15 @@ def executor_hangs(world: FallbackWorld) -> None:
     world.executors[0].before = lambda ticket: world.hang()
 
 
-def no_place(world: FallbackWorld) -> None:
-    """Another query has the tenant's only place, and nobody may wait for long."""
+def no_slot(world: FallbackWorld) -> None:
+    """Occupy the tenant's only slot, and allow only a short queue wait."""
     small(concurrency=1, queue_wait_ms=50)(world)
     world.executors[0].before = lambda ticket: world.hang()
-    world.ask_aside("select count(*) as n from flights where id < 0")
+    world.query_in_background("select count(*) as n from flights where id < 0")
 
 
 def nothing(world: FallbackWorld) -> None:
-    """Memory would answer."""
+    """Change nothing, so that the query could run in memory."""
 
 
 MISS, BREACH, ERROR = FallbackPolicy.ON_MISS, FallbackPolicy.ON_BREACH, FallbackPolicy.ON_ERROR
@@ -281,38 +283,38 @@ REASONS: tuple[tuple[FallbackPolicy, str, str, Callable[[FallbackWorld], None]],
     (BREACH, "breach", "SCAN_LIMIT", large_files),
     (BREACH, "breach", "DEADLINE_EXCEEDED", executor_hangs),
     *(
-        (BREACH, "breach", error.code, executor_says(error))
+        (BREACH, "breach", error.code, executor_raises(error))
         for error in (CpuLimit, MemoryLimit, RowLimit, ByteLimit, ScanLimit, DeadlineExceeded)
     ),
-    (BREACH, "overload", "RESOURCE_EXHAUSTED", no_place),
-    (BREACH, "overload", "RESOURCE_EXHAUSTED", executor_says(ResourceExhausted)),
+    (BREACH, "overload", "RESOURCE_EXHAUSTED", no_slot),
+    (BREACH, "overload", "RESOURCE_EXHAUSTED", executor_raises(ResourceExhausted)),
     (ERROR, "error", "EXECUTOR_UNAVAILABLE", no_executor),
     *(
-        (ERROR, "error", error.code, executor_says(error))
+        (ERROR, "error", error.code, executor_raises(error))
         for error in (ExecutorUnavailable, ColdReadFailed, StaleEpoch)
     ),
     (FallbackPolicy.ALWAYS, "policy", "", nothing),
 )
-"""Policy, reason, the error that memory gave, and how it comes to it."""
+"""The policy, the fallback reason, the error from memory, and the setup that causes it."""
 
 
 @pytest.mark.parametrize(
-    ("policy", "reason", "code", "happens"), REASONS, ids=[f"{r[1]}-{r[2]}" for r in REASONS]
+    ("policy", "reason", "code", "set_up"), REASONS, ids=[f"{r[1]}-{r[2]}" for r in REASONS]
 )
-def test_an_engine_answers_as_memory_does_and_the_receipt_says_why(
+def test_fallback_matches_memory_and_receipt_has_reason(
     policy: FallbackPolicy,
     reason: str,
     code: str,
-    happens: Callable[[FallbackWorld], None],
+    set_up: Callable[[FallbackWorld], None],
     world: FallbackWorld,
     engine: EngineWorld,
 ) -> None:
-    expected = world.ask()
+    expected = world.run_query()
     assert world.receipt().route == "hot"
     with_snapshot(world, engine)
     world.declare_fallback(fallback_to(engine, policy))
-    happens(world)
-    found = world.ask()
+    set_up(world)
+    found = world.run_query()
     assert not difference(expected, found)
     assert expected.rows == found.rows
     receipt = world.receipt()
@@ -324,10 +326,8 @@ def test_an_engine_answers_as_memory_does_and_the_receipt_says_why(
     assert code in receipt.reason
 
 
-def test_a_wait_that_would_be_too_long_is_spared_by_the_engine(
-    world: FallbackWorld, engine: EngineWorld
-) -> None:
-    expected = world.ask()
+def test_long_predicted_wait_falls_back(world: FallbackWorld, engine: EngineWorld) -> None:
+    expected = world.run_query()
     with_snapshot(world, engine)
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ON_BREACH))
     world.tenant("acme", Quota(concurrency=1))
@@ -340,12 +340,12 @@ def test_a_wait_that_would_be_too_long_is_spared_by_the_engine(
 
     world.executors[0].before = block
     with ThreadPoolExecutor(1) as pool:
-        running = pool.submit(world.ask)
+        running = pool.submit(world.run_query)
         try:
             assert is_running.wait(10)
             line = world.app._admission._queue.lines[TENANT]
             line.ended, line.mean_seconds = 100, 60.0
-            assert not difference(expected, world.ask())
+            assert not difference(expected, world.run_query())
             receipt = world.receipt()
             assert (receipt.route, receipt.fallback) == ("olap", "overload")
             assert "RESOURCE_EXHAUSTED" in receipt.reason
@@ -355,7 +355,7 @@ def test_a_wait_that_would_be_too_long_is_spared_by_the_engine(
         assert not difference(expected, running.result(20))
 
 
-def test_a_lower_policy_does_not_ask_the_engine(world: FallbackWorld, engine: EngineWorld) -> None:
+def test_lower_policy_does_not_fall_back(world: FallbackWorld, engine: EngineWorld) -> None:
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ON_MISS))
     small(max_scan_rows=10)(world)
     assert world.refusal().code == "SCAN_LIMIT"
@@ -365,7 +365,7 @@ def test_a_lower_policy_does_not_ask_the_engine(world: FallbackWorld, engine: En
     assert world.source_queries == 0
 
 
-def test_row_filter_and_columns_of_the_epoch_hold_at_the_engine(
+def test_fallback_applies_row_filter_and_columns_of_epoch(
     world: FallbackWorld, engine: EngineWorld
 ) -> None:
     with_snapshot(world, engine)
@@ -375,12 +375,12 @@ def test_row_filter_and_columns_of_the_epoch_hold_at_the_engine(
     world.change_epoch(columns=kept, row_filter="id >= 10 and carrier <> 'C1'")
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ALWAYS))
     expected = [(i, f"C{i % 3}") for i in range(10, 100) if i % 3 != 1]
-    assert list(world.ask("select * from flights order by id").rows) == expected
+    assert list(world.run_query("select * from flights order by id").rows) == expected
     refused = world.refusal("select delay from flights")
     assert "delay" in str(refused)
 
 
-def test_parameters_reach_the_engine(world: FallbackWorld, engine: EngineWorld) -> None:
+def test_parameters_reach_the_fallback_engine(world: FallbackWorld, engine: EngineWorld) -> None:
     with_snapshot(world, engine)
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ALWAYS))
     sql = "select id from flights where id > ? and carrier = ? and delay < ? order by id"
@@ -391,18 +391,16 @@ def test_parameters_reach_the_engine(world: FallbackWorld, engine: EngineWorld) 
         assert cursor.fetch_arrow_table().num_rows == 0
 
 
-def test_a_hundred_equal_misses_make_one_source_query(
-    world: FallbackWorld, engine: EngineWorld
-) -> None:
-    expected = world.ask()
+def test_identical_misses_share_one_source_query(world: FallbackWorld, engine: EngineWorld) -> None:
+    expected = world.run_query()
     with_snapshot(world, engine)
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ON_MISS))
     world.lose_serving()
-    assert world.ask().rows == expected.rows  # connected from here on
-    asked_before, begun = asked_of_server(engine), world.source_queries
+    assert world.run_query().rows == expected.rows  # This opens the connection.
+    asked_before, begun = count_logged_queries(engine), world.source_queries
     service = world.app.pipeline
     with ThreadPoolExecutor(100) as pool:
-        with frozen(engine.server.process.pid):  # none is answered before all have asked
+        with frozen(engine.server.process.pid):  # Hold results until all queries are sent.
             asked = [pool.submit(run_directly, world) for _ in range(100)]
             deadline = time.monotonic() + 20
             while readers(world) < 100:
@@ -412,13 +410,15 @@ def test_a_hundred_equal_misses_make_one_source_query(
     assert all(answer.rows == expected.rows for answer in answers)
     assert world.source_queries == begun + 1
     if asked_before is not None:
-        assert asked_of_server(engine) == asked_before + 1
+        assert count_logged_queries(engine) == asked_before + 1
     assert service is world.app.pipeline
 
 
-def asked_of_server(engine: EngineWorld) -> int | None:
-    """Aggregates over `flights` that the server's own log has, from the first call on; None: it
-    keeps none (Sail)."""
+def count_logged_queries(engine: EngineWorld) -> int | None:
+    """Count the aggregates over `flights` in the server's log since the first call.
+
+    Return None if the server has no statement log (Sail).
+    """
     if engine.name == "sail":
         return None
     directory = engine.server.process.directory
@@ -434,7 +434,7 @@ def asked_of_server(engine: EngineWorld) -> int | None:
             engine.server.execute(
                 "ALTER SYSTEM SET log_statement = 'all'", "SELECT pg_reload_conf()"
             )
-            # A new connection has it once the server has told those that are open already.
+            # New connections see the setting once the server has signaled the existing ones.
             wait_until(lambda: log_statement_of(engine) == "all", 30)
     return sum("SUM(p.a" in line for line in log.read_text(errors="replace").splitlines())
 
@@ -455,7 +455,7 @@ def readers(world: FallbackWorld) -> int:
     return sum(one._readers for one in world.app._fallback.of("acme")._running.values())
 
 
-def test_a_construct_that_is_not_portable_is_refused_with_both_reasons(
+def test_non_portable_construct_is_rejected_with_both_reasons(
     world: FallbackWorld, engine: EngineWorld
 ) -> None:
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ON_ERROR))
@@ -466,7 +466,7 @@ def test_a_construct_that_is_not_portable_is_refused_with_both_reasons(
     assert world.source_queries == 0
 
 
-def test_another_type_in_the_engines_table_is_no_answer(
+def test_type_mismatch_in_source_table_is_an_error(
     world: FallbackWorld, engine: EngineWorld
 ) -> None:
     with_snapshot(world, engine)
@@ -483,30 +483,28 @@ def test_another_type_in_the_engines_table_is_no_answer(
     assert "delay is VARCHAR here" in str(refused)
 
 
-def test_limits_of_fallbacks_are_the_tenants_own(world: FallbackWorld, engine: EngineWorld) -> None:
+def test_fallback_uses_tenant_limits(world: FallbackWorld, engine: EngineWorld) -> None:
     with_snapshot(world, engine)
     world.tenant("acme", Quota(fallback_max_rows=50))
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ALWAYS))
     refused = world.refusal("select id from flights")
     assert refused.code == "ROW_LIMIT"
     assert "fallback_max_rows" in str(refused)
-    assert len(world.ask("select id from flights limit 50").rows) == 50
+    assert len(world.run_query("select id from flights limit 50").rows) == 50
 
 
-def test_a_clients_own_limits_hold_at_the_engine_too(
-    world: FallbackWorld, engine: EngineWorld
-) -> None:
+def test_fallback_uses_client_limits(world: FallbackWorld, engine: EngineWorld) -> None:
     with_snapshot(world, engine)
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ALWAYS))
     header = "adbc.flight.sql.rpc.call_header.x-accel-max-result-"
     sql = "select id from flights order by id"
     for limit in ("rows", "bytes"):
         with pytest.raises(Exception, match=f"max_result_{limit}"):
-            world.ask(sql, **{header + limit: "50"})
-    assert len(world.ask(f"{sql} limit 50", **{f"{header}rows": "50"}).rows) == 50
+            world.run_query(sql, **{header + limit: "50"})
+    assert len(world.run_query(f"{sql} limit 50", **{f"{header}rows": "50"}).rows) == 50
 
 
-def test_an_engine_that_is_down_is_left_alone_after_some_failures(world: FallbackWorld) -> None:
+def test_breaker_opens_for_unavailable_engine(world: FallbackWorld) -> None:
     spec = FallbackSpec(
         engine="flightsql",
         policy=FallbackPolicy.ON_MISS,
@@ -523,12 +521,12 @@ def test_an_engine_that_is_down_is_left_alone_after_some_failures(world: Fallbac
     assert "in-memory attempt" in str(refused)
 
 
-def test_an_engine_that_is_silent_costs_no_more_than_the_deadline(
+def test_unresponsive_engine_times_out_at_deadline(
     world: FallbackWorld, engine: EngineWorld
 ) -> None:
     with_snapshot(world, engine)
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ALWAYS))
-    assert world.ask().rows
+    assert world.run_query().rows
     world.tenant("acme", Quota(fallback_deadline_ms=1500))
     world.wait_applied()
     with frozen(engine.server.process.pid):
@@ -541,14 +539,14 @@ def test_an_engine_that_is_silent_costs_no_more_than_the_deadline(
         threading.Event().wait(0.05)
     world.tenant("acme", Quota())
     world.wait_applied()
-    assert world.ask().rows
+    assert world.run_query().rows
 
 
 @pytest.mark.parametrize(
     ("policy", "is_cancelled_by_name"),
     [(FallbackPolicy.ON_MISS, False), (FallbackPolicy.ALWAYS, True)],
 )
-def test_a_client_that_goes_away_or_cancels_ends_the_source_query(
+def test_disconnect_or_cancel_stops_source_query(
     policy: FallbackPolicy,
     world: FallbackWorld,
     engine: EngineWorld,
@@ -560,13 +558,13 @@ def test_a_client_that_goes_away_or_cancels_ends_the_source_query(
     world.lose_serving()
     gone = threading.Event()
     principal, service = Principal(user="acme", tenant=TENANT), world.app.pipeline
-    # Sail, though told, goes on with a join to its end: a shorter one here, for some seconds, which
-    # are waited for so that the next test finds it idle. The others stop.
+    # Sail finishes a join even after a cancel. Use a join of a few seconds and wait for it, so that
+    # the next test finds Sail idle. The other engines stop.
     is_sail = engine.name == "sail"
     sql = SLOW + (" and f4.id < 30" if is_sail else "")
     query = Query(sql=sql, principal=principal, options=Options(name="slow-query"))
 
-    def ask() -> str:
+    def run_query() -> str:
         try:
             with service.run(query, gone.is_set):
                 return "answered"
@@ -574,8 +572,8 @@ def test_a_client_that_goes_away_or_cancels_ends_the_source_query(
             return error.code
 
     with ThreadPoolExecutor(1) as pool:
-        asked = pool.submit(ask)
-        wait_at_work(engine)
+        asked = pool.submit(run_query)
+        wait_until_busy(engine)
         if is_cancelled_by_name:
             assert service.named_calls.cancel(principal, "slow-query")
         else:
@@ -588,11 +586,11 @@ def test_a_client_that_goes_away_or_cancels_ends_the_source_query(
         time.sleep(0.05)
 
 
-def test_prepared_statements_of_a_dataset_that_is_not_in_memory_have_their_schema(
+def test_prepared_statement_on_unloaded_dataset_has_schema(
     world: FallbackWorld, engine: EngineWorld
 ) -> None:
     with_snapshot(world, engine)
-    expected = world.ask()
+    expected = world.run_query()
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ON_MISS))
     world.lose_serving()
     with world.connect("acme", "secret-of-acme") as connection, connection.cursor() as cursor:
@@ -602,20 +600,20 @@ def test_prepared_statements_of_a_dataset_that_is_not_in_memory_have_their_schem
     assert world.source_queries == 0
 
 
-def test_an_engine_reads_the_snapshot_that_memory_serves_and_not_a_newer_one(
+def test_fallback_reads_served_snapshot_instead_of_latest(
     world: FallbackWorld, worlds: Worlds, tmp_path: Path
 ) -> None:
     worlds.start("sail")
     sail = start_world("sail", {"flights": flights()}, tmp_path / "pinned")
     try:
-        expected = world.ask()
+        expected = world.run_query()
         with_snapshot(world, sail)
         sail.iceberg["flights"].append(flights(version=2))
         world.declare_fallback(fallback_to(sail, FallbackPolicy.ALWAYS))
-        assert world.ask().rows == expected.rows
+        assert world.run_query().rows == expected.rows
         assert world.receipt().is_pinned
         world.declare_fallback(fallback_to(sail, FallbackPolicy.ALWAYS, time_travel="never"))
-        assert [row[1] for row in world.ask().rows] == [2 * row[1] for row in expected.rows]
+        assert [row[1] for row in world.run_query().rows] == [2 * row[1] for row in expected.rows]
         assert world.receipt().is_pinned is False
         assert "not pinned" in world.receipt().engine
         world.change_epoch(snapshot_id=SnapshotId(table_uuid="u", snapshot="12345", schema_id="0"))
@@ -636,13 +634,13 @@ def told(world: FallbackWorld) -> str:
     return next((engine.load().engine for engine in world.app._fallback.engines()), "")
 
 
-def test_what_each_engine_is_asked_is_counted_and_shown(
+def test_fallback_queries_are_counted_and_reported(
     world: FallbackWorld, engine: EngineWorld
 ) -> None:
     with_snapshot(world, engine)
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ALWAYS))
     for _ in range(3):
-        world.ask()
+        world.run_query()
     world.tenant("acme", Quota(fallback_max_rows=5))
     world.wait_applied()
     assert world.refusal("select id from flights").code == "ROW_LIMIT"
@@ -664,9 +662,7 @@ def test_what_each_engine_is_asked_is_counted_and_shown(
     assert load.engine in "".join(render_sections(summarize(view, 0)))
 
 
-def test_a_breaker_that_one_tenant_opened_is_open_for_nobody_else(
-    world: FallbackWorld, engine: EngineWorld
-) -> None:
+def test_breaker_is_separate_for_each_tenant(world: FallbackWorld, engine: EngineWorld) -> None:
     with_snapshot(world, engine)
     world.tenant("other")
     world.tenant("acme", Quota(fallback_deadline_ms=1))
@@ -679,7 +675,7 @@ def test_a_breaker_that_one_tenant_opened_is_open_for_nobody_else(
     put_record(world.store, replace(epoch, tenant=TenantId("other")))
     world.wait_applied()
     deadline = time.monotonic() + 20
-    while metric(world, "breaker_open") == 0:  # it never answers acme in time
+    while metric(world, "breaker_open") == 0:  # The engine always times out for acme.
         assert world.refusal().code in {"DEADLINE_EXCEEDED", "ENGINE_UNAVAILABLE"}
         assert time.monotonic() < deadline
     with world.connect("other", "secret-of-other") as connection, connection.cursor() as cursor:

@@ -1,4 +1,4 @@
-"""Executors that are killed or hang while a gateway's queries run on them."""
+"""Executors that are killed or hang while they run queries."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ PAIRS = (
     "select count(*) as n from sales a, sales b where a.id >= 21000 and b.id >= 21000 "
     "and a.ratio + b.ratio > 1 and a.code <> b.code and a.store >= {n}"
 )
-"""Some hundred milliseconds, on one executor."""
+"""A query that takes a few hundred milliseconds on one executor."""
 SPREAD_PAIRS = (
     "select count(*) as n from sales a, sales b where a.store = 1 and b.store < 5 "
     "and a.ratio + b.ratio > 1 and a.code <> b.code and a.id % 5 <> {n}"
 )
-"""As `PAIRS`, gathered from all."""
+"""Like `PAIRS`, but gathered from all executors."""
 LONG = (
     "select a.id, b.label, c.store as other, a.code, a.tag "
     "from sales a, stores b, stores c where a.id >= 21000"
@@ -72,8 +72,8 @@ def killed(executor: RunningExecutor) -> Iterator[None]:
 Harm = Callable[[RunningExecutor], AbstractContextManager[None]]
 
 
-class Asked:
-    """A query on a thread of its own."""
+class BackgroundQuery:
+    """A query that runs on a separate thread."""
 
     def __init__(self, site: SpreadSite, sql: str) -> None:
         self.table: pa.Table | None = None
@@ -86,19 +86,19 @@ class Asked:
     def _run(self) -> None:
         started = time.monotonic()
         try:
-            self.table = self._site.ask(self._sql)
+            self.table = self._site.run_queries(self._sql)
         except FLIGHT_FAILURES as error:
             self.error = from_flight(error)
         self.seconds = time.monotonic() - started
 
-    def end(self) -> Asked:
+    def end(self) -> BackgroundQuery:
         self._thread.join(DEADLINE_SECONDS + 5)
         assert not self._thread.is_alive()
         return self
 
 
 def working(executors: list[RunningExecutor], seconds: float = 10.0) -> RunningExecutor:
-    """The first of `executors` that works on something."""
+    """Return the first of `executors` that is busy."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         for executor in executors:
@@ -107,51 +107,49 @@ def working(executors: list[RunningExecutor], seconds: float = 10.0) -> RunningE
     raise AssertionError("none of them worked on anything")
 
 
-def check(site: SpreadSite, sql: str, asked: Asked) -> None:
-    assert asked.error is None, asked.error
-    assert asked.table is not None
+def check(site: SpreadSite, sql: str, background: BackgroundQuery) -> None:
+    assert background.error is None, background.error
+    assert background.table is not None
     expected = site.plain.execute(sql).fetchall()
-    assert [tuple(row.values()) for row in asked.table.to_pylist()] == expected
-    assert asked.seconds < WELL_BEFORE_SECONDS
+    assert [tuple(row.values()) for row in background.table.to_pylist()] == expected
+    assert background.seconds < WELL_BEFORE_SECONDS
 
 
-# Before the first batch: always answered, where another has the same.
+# Before the first batch, a query succeeds if a replica exists.
 
 
 @pytest.mark.parametrize("sql", [WHOLE, SPREAD], ids=["whole", "spread"])
-def test_an_executor_that_hangs_is_overtaken_whatever_its_part(site: SpreadSite, sql: str) -> None:
-    site.ask("select 1 as x from sales limit 1")
+def test_hung_executor_is_bypassed_in_any_role(site: SpreadSite, sql: str) -> None:
+    site.run_queries("select 1 as x from sales limit 1")
     with hung(site.executors["w2"]):
-        for n in range(5):  # each prefers another executor
+        for n in range(5):  # Each query prefers a different executor.
             text = sql.format(n=n)
-            check(site, text, Asked(site, text).end())
+            check(site, text, BackgroundQuery(site, text).end())
     receipt = site.receipt()
     assert receipt["outcome"] == "OK"
 
 
 @pytest.mark.parametrize("harm", [killed, hung], ids=["killed", "hung"])
 @pytest.mark.parametrize("sql", [PAIRS, SPREAD_PAIRS], ids=["whole", "spread"])
-def test_a_query_whose_executor_fails_while_it_works_is_answered_by_another(
-    site: SpreadSite, sql: str, harm: Harm
-) -> None:
+def test_query_is_retried_when_executor_fails(site: SpreadSite, sql: str, harm: Harm) -> None:
     pair = [site.executors["w2"], site.executors["w3"]]
     text = sql.format(n=0)
-    asked = Asked(site, text)
+    background = BackgroundQuery(site, text)
     victim = working(pair)
     with harm(victim):
-        check(site, text, asked.end())
+        check(site, text, background.end())
     receipt = site.receipt()
     alternatives = sum(part["alternatives"] for part in receipt["parts"])
     assert receipt["retries"] + alternatives >= 1
 
 
-def test_a_query_that_only_a_hung_executor_can_answer_fails_before_its_deadline(
+def test_query_needing_hung_executor_fails_before_deadline(
     site: SpreadSite,
 ) -> None:
     with hung(site.executors["w1"]):
-        asked = Asked(site, "select count(*) as n from sales where id < 9000").end()
-    assert isinstance(asked.error, ExecutorUnavailable)
-    assert asked.seconds < DEADLINE_SECONDS / 2
+        background = BackgroundQuery(site, "select count(*) as n from sales where id < 9000").end()
+    assert isinstance(background.error, ExecutorUnavailable)
+    assert background.seconds < DEADLINE_SECONDS / 2
 
 
 @pytest.mark.parametrize("workers", [["w1"], ["w2", "w3"]], ids=["peer", "coordinators"])
@@ -159,7 +157,7 @@ def test_satisfied_limit_does_not_need_hung_executors(site: SpreadSite, workers:
     with ExitStack() as stack:
         for worker in workers:
             stack.enter_context(hung(site.executors[worker]))
-        ids = site.ask("select id from (from sales) limit 5")["id"].to_pylist()
+        ids = site.run_queries("select id from (from sales) limit 5")["id"].to_pylist()
         assert len(set(ids)) == 5
         assert all((one < 9000) == ("w1" not in workers) for one in ids)
         assert len(site.receipt()["parts"]) == 1
@@ -181,9 +179,7 @@ SLOW = {
 
 
 @pytest.mark.parametrize("sql", SLOW.values(), ids=SLOW)
-def test_at_its_deadline_a_query_ends_for_its_client_and_for_the_cpu(
-    site: SpreadSite, sql: str
-) -> None:
+def test_deadline_fails_query_and_stops_cpu_use(site: SpreadSite, sql: str) -> None:
     started = time.monotonic()
     kind, told = site.refusal(sql, {"x-accel-deadline-ms": "300"})
     assert time.monotonic() - started < 2.5
@@ -199,15 +195,15 @@ def test_at_its_deadline_a_query_ends_for_its_client_and_for_the_cpu(
 
 
 def cpu_ns(pid: int) -> int:
-    """CPU time of another process (see clock_getcpuclockid(3))."""
+    """Return the CPU time of another process; see clock_getcpuclockid(3)."""
     return time.clock_gettime_ns((~pid << 3) | 2)
 
 
-# After it: a clear error, soon.
+# After the first batch, a query fails promptly with a clear error.
 
 
 @pytest.mark.parametrize("harm", [killed, hung], ids=["killed", "hung"])
-def test_an_answer_that_breaks_off_is_a_clear_error_and_soon(site: SpreadSite, harm: Harm) -> None:
+def test_interrupted_result_fails_promptly(site: SpreadSite, harm: Harm) -> None:
     client, options = site.client()
     command = messages.wrap(messages.new("CommandStatementQuery", query=f"{LONG} and c.store < 5"))
     reader = client.do_get(flight.Ticket(command), options)
@@ -227,7 +223,7 @@ def test_an_answer_that_breaks_off_is_a_clear_error_and_soon(site: SpreadSite, h
 # Epochs.
 
 
-def test_a_spread_query_sees_one_epoch_while_epochs_change_under_it(site: SpreadSite) -> None:
+def test_distributed_query_reads_one_epoch_during_refreshes(site: SpreadSite) -> None:
     versions = f"select *, {{v}} as version from ({SALES})"
     site.serve(versions.format(v=10), 10)
     sql = "select count(*), min(version), max(version), sum(id) from sales where store >= 0"
@@ -235,15 +231,15 @@ def test_a_spread_query_sees_one_epoch_while_epochs_change_under_it(site: Spread
     errors: list[AccelError] = []
     stop = threading.Event()
 
-    def ask() -> None:
+    def run_queries() -> None:
         while not stop.is_set():
             try:
-                seen.append(tuple(next(iter(site.ask(sql).to_pylist())).values()))
+                seen.append(tuple(next(iter(site.run_queries(sql).to_pylist())).values()))
             except FLIGHT_FAILURES as error:
                 errors.append(from_flight(error))
 
     site.wait_routed()
-    threads = [threading.Thread(target=ask) for _ in range(2)]
+    threads = [threading.Thread(target=run_queries) for _ in range(2)]
     for thread in threads:
         thread.start()
     for version in range(11, 14):

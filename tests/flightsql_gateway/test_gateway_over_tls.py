@@ -1,4 +1,4 @@
-"""A gateway whose certificate is of a CA of one's own: trusted when named, else told apart."""
+"""A gateway with a certificate from a private CA, and the errors for invalid TLS settings."""
 
 from __future__ import annotations
 
@@ -44,48 +44,48 @@ def secured(certificates: Certificates) -> Iterator[World]:
     world.close()
 
 
-def ask(url: str, ca_file: str | None = None) -> int:
+def run_query(url: str, ca_file: str | None = None) -> int:
     with connect(url, user="acme", token="secret-of-acme", tls_ca_file=ca_file) as session:
         again = pickle.loads(pickle.dumps(session._transport))
         assert again.describe("SELECT id FROM flights").names == ["id"]
         return len(session.table("flights"))
 
 
-def test_a_ca_of_ones_own_is_trusted_when_it_is_named(
+def test_private_ca_is_trusted_when_configured(
     secured: World, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert ask(secured.url, certificates.path("ca.pem")) == 100
+    assert run_query(secured.url, certificates.path("ca.pem")) == 100
     monkeypatch.setenv(TLS_CA_FILE, certificates.path("ca.pem"))
-    assert ask(secured.url) == 100
+    assert run_query(secured.url) == 100
     with GatewayActions(secured.url, "acme", "secret-of-acme") as session:
         assert session.explain("SELECT id FROM flights")
 
 
-def test_why_there_is_no_connection_is_told(
+def test_connection_errors_report_their_cause(
     secured: World, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv(TLS_CA_FILE, raising=False)
     for ca_file in (None, certificates.path("other.pem")):
         with pytest.raises(ConfigError, match="ACCEL_TLS_CA_FILE"):
-            ask(secured.url, ca_file)
+            run_query(secured.url, ca_file)
     with pytest.raises(ConfigError, match="is not trusted"):
         GatewayActions(secured.url, "acme", "secret-of-acme")
     with pytest.raises(ConfigError, match="another name"):
-        ask(secured.url.replace("127.0.0.1", "localhost"), certificates.path("ca.pem"))
+        run_query(secured.url.replace("127.0.0.1", "localhost"), certificates.path("ca.pem"))
     with pytest.raises(ConfigError, match="PEM"):
-        ask(secured.url, certificates.path("server.key"))
+        run_query(secured.url, certificates.path("server.key"))
     with pytest.raises(ConfigError, match=r"tls_ca_file.*No such file"):
-        ask(secured.url, certificates.path("nowhere.pem"))
+        run_query(secured.url, certificates.path("nowhere.pem"))
     with pytest.raises(ExecutorUnavailable, match="reach a gateway"):
-        ask("grpc+tls://127.0.0.1:1", certificates.path("ca.pem"))
+        run_query("grpc+tls://127.0.0.1:1", certificates.path("ca.pem"))
 
 
-def test_a_gateway_without_a_certificate_is_told_so(world: World) -> None:
+def test_gateway_without_certificate_is_reported(world: World) -> None:
     with pytest.raises(ConfigError, match="grpc://"):
-        ask(world.url.replace("grpc://", "grpc+tls://"))
+        run_query(world.url.replace("grpc://", "grpc+tls://"))
 
 
-def test_sqlalchemy_names_the_ca_in_its_address(secured: World, certificates: Certificates) -> None:
+def test_sqlalchemy_url_accepts_ca_file(secured: World, certificates: Certificates) -> None:
     register_dialects()
     url = secured.url.replace("grpc+tls://", "accel://acme:secret-of-acme@")
     engine = sa.create_engine(f"{url}/?tls_ca_file={certificates.path('ca.pem')}")

@@ -1,4 +1,4 @@
-"""The gateway's parts by themselves: admission, calls, authentication, receipts, figures."""
+"""Unit tests of admission, cancellation, authentication and receipts."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def watch() -> Iterator[CancelMonitor]:
     watch.close()
 
 
-def call(
+def open_scope(
     watch: CancelMonitor, seconds: float = 10.0, is_cancelled: Callable[[], bool] = lambda: False
 ) -> CancelScope:
     return watch.open(is_cancelled, time.monotonic() + seconds, "too slow")
@@ -54,14 +54,14 @@ def wait_until(condition: Callable[[], bool], seconds: float = 5.0) -> None:
 # Admission
 
 
-def test_so_many_queries_run_at_once_and_the_next_waits(watch: CancelMonitor) -> None:
+def test_query_over_concurrency_limit_waits(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     quota = Quota(concurrency=2, queue_wait_ms=5000)
-    slots = [admission.admit(ACME, quota, call(watch)) for _ in range(2)]
+    slots = [admission.admit(ACME, quota, open_scope(watch)) for _ in range(2)]
     admitted = threading.Event()
 
     def third() -> None:
-        slots.append(admission.admit(ACME, quota, call(watch)))
+        slots.append(admission.admit(ACME, quota, open_scope(watch)))
         admitted.set()
 
     thread = threading.Thread(target=third)
@@ -75,18 +75,18 @@ def test_so_many_queries_run_at_once_and_the_next_waits(watch: CancelMonitor) ->
     assert slots[2].queue_ms > 0
     for slot in slots:
         slot.release()
-        slot.release()  # once only
+        slot.release()  # A second release has no effect.
     assert admission.load(ACME) == (0, 0)
 
 
-def test_those_who_wait_are_served_in_order(watch: CancelMonitor) -> None:
+def test_waiting_queries_are_admitted_in_order(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     quota = Quota(concurrency=1, queue_wait_ms=5000)
-    first = admission.admit(ACME, quota, call(watch))
+    first = admission.admit(ACME, quota, open_scope(watch))
     order: list[int] = []
 
     def wait(number: int) -> None:
-        slot = admission.admit(ACME, quota, call(watch))
+        slot = admission.admit(ACME, quota, open_scope(watch))
         order.append(number)
         slot.release()
 
@@ -101,52 +101,52 @@ def test_those_who_wait_are_served_in_order(watch: CancelMonitor) -> None:
     assert order == [0, 1, 2, 3, 4]
 
 
-def test_a_full_queue_refuses_at_once_and_says_when_to_come_back(watch: CancelMonitor) -> None:
+def test_full_queue_rejects_immediately_with_retry_delay(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     quota = Quota(concurrency=1, queue_length=0)
-    admission.admit(ACME, quota, call(watch))
+    admission.admit(ACME, quota, open_scope(watch))
     with pytest.raises(ResourceExhausted, match=r"acme.*\b1\b.*queue_length.*retry after 1000 ms"):
-        admission.admit(ACME, quota, call(watch))
+        admission.admit(ACME, quota, open_scope(watch))
     assert admission.load(ACME) == (1, 0)
 
 
-def test_a_wait_is_bounded(watch: CancelMonitor) -> None:
+def test_queue_wait_is_bounded(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     quota = Quota(concurrency=1, queue_wait_ms=30)
-    admission.admit(ACME, quota, call(watch))
+    admission.admit(ACME, quota, open_scope(watch))
     with pytest.raises(ResourceExhausted, match="30 ms"):
-        admission.admit(ACME, quota, call(watch))
+        admission.admit(ACME, quota, open_scope(watch))
     assert admission.load(ACME) == (1, 0)
 
 
-def test_one_tenants_queue_is_no_other_tenants(watch: CancelMonitor) -> None:
+def test_queues_are_separate_for_each_tenant(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     quota = Quota(concurrency=1, queue_length=0)
-    admission.admit(ACME, quota, call(watch))
-    admission.admit(TenantId("rival"), quota, call(watch))
+    admission.admit(ACME, quota, open_scope(watch))
+    admission.admit(TenantId("rival"), quota, open_scope(watch))
 
 
-def test_a_client_that_leaves_the_queue_gives_up_its_turn(watch: CancelMonitor) -> None:
+def test_cancelled_query_releases_its_queue_position(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     quota = Quota(concurrency=1, queue_wait_ms=5000)
-    slot = admission.admit(ACME, quota, call(watch))
+    slot = admission.admit(ACME, quota, open_scope(watch))
     gone = threading.Event()
     gone.set()
     with pytest.raises(QueryCancelled):
-        admission.admit(ACME, quota, call(watch, is_cancelled=gone.is_set))
+        admission.admit(ACME, quota, open_scope(watch, is_cancelled=gone.is_set))
     assert admission.load(ACME) == (1, 0)
     slot.release()
     assert admission.load(ACME) == (0, 0)
 
 
-def test_places_are_not_lost_in_a_race_of_leaving_and_releasing(watch: CancelMonitor) -> None:
+def test_race_of_cancel_and_release_leaks_no_slot(watch: CancelMonitor) -> None:
     admission = AdmissionController()
     quota = Quota(concurrency=2, queue_wait_ms=3, queue_length=100)
 
     def run() -> None:
         for _ in range(100):
             try:
-                slot = admission.admit(ACME, quota, call(watch))
+                slot = admission.admit(ACME, quota, open_scope(watch))
             except ResourceExhausted:
                 continue
             slot.release()
@@ -159,13 +159,13 @@ def test_places_are_not_lost_in_a_race_of_leaving_and_releasing(watch: CancelMon
     assert admission.load(ACME) == (0, 0)
 
 
-# Calls
+# Cancellation
 
 
-def test_the_end_of_a_call_runs_its_action_once(watch: CancelMonitor) -> None:
+def test_scope_runs_its_callback_once(watch: CancelMonitor) -> None:
     gone = threading.Event()
     ended: list[int] = []
-    watched = call(watch, is_cancelled=gone.is_set)
+    watched = open_scope(watch, is_cancelled=gone.is_set)
     watched.on_end(lambda: ended.append(1))
     gone.set()
     wait_until(lambda: ended == [1])
@@ -175,16 +175,16 @@ def test_the_end_of_a_call_runs_its_action_once(watch: CancelMonitor) -> None:
     assert ended == [1]
 
 
-def test_a_deadline_ends_a_call(watch: CancelMonitor) -> None:
+def test_deadline_ends_scope(watch: CancelMonitor) -> None:
     ended = threading.Event()
-    watched = call(watch, seconds=0.02)
+    watched = open_scope(watch, seconds=0.02)
     watched.on_end(ended.set)
     assert ended.wait(5)
     with pytest.raises(DeadlineExceeded, match="too slow"):
         watched.remaining()
 
 
-def test_while_the_client_reads_a_call_has_all_the_time_that_the_client_has() -> None:
+def test_paused_scope_uses_client_limit_instead_of_deadline() -> None:
     now = [0.0]
     watch = CancelMonitor(clock=lambda: now[0])
     limit = ClientLimit(60.0, "the client took nothing")
@@ -209,50 +209,50 @@ def test_while_the_client_reads_a_call_has_all_the_time_that_the_client_has() ->
     watch.close()
 
 
-def test_a_closed_call_is_never_looked_at_again(watch: CancelMonitor) -> None:
-    looks: list[float] = []
+def test_closed_scope_is_not_polled(watch: CancelMonitor) -> None:
+    checks: list[float] = []
 
-    def look() -> bool:
-        looks.append(time.monotonic())
+    def is_client_gone() -> bool:
+        checks.append(time.monotonic())
         return False
 
-    watched = call(watch, is_cancelled=look)
-    wait_until(lambda: len(looks) > 2)
+    watched = open_scope(watch, is_cancelled=is_client_gone)
+    wait_until(lambda: len(checks) > 2)
     watched.close()
-    count = len(looks)
+    count = len(checks)
     other = threading.Event()
-    another = call(watch, seconds=0.05)
+    another = open_scope(watch, seconds=0.05)
     another.on_end(other.set)
     assert other.wait(5)
-    assert len(looks) == count
+    assert len(checks) == count
 
 
-def test_clients_of_calls_that_last_are_asked_after_less_often(watch: CancelMonitor) -> None:
-    looks: list[float] = []
+def test_older_scopes_are_checked_less_often(watch: CancelMonitor) -> None:
+    checks: list[float] = []
     started = time.monotonic()
 
-    def look() -> bool:
-        looks.append(time.monotonic() - started)
+    def is_client_gone() -> bool:
+        checks.append(time.monotonic() - started)
         return False
 
     ended = threading.Event()
-    call(watch, seconds=0.7, is_cancelled=look).on_end(ended.set)
+    open_scope(watch, seconds=0.7, is_cancelled=is_client_gone).on_end(ended.set)
     assert ended.wait(5)
-    assert max(looks[0], *(after - before for before, after in pairwise(looks))) < 0.5
-    assert len(looks) < 35  # 70 without a pause
+    assert max(checks[0], *(after - before for before, after in pairwise(checks))) < 0.5
+    assert len(checks) < 35  # It would be 70 without backoff.
     assert client_check_interval(0.0) == 0.01
     assert (
         client_check_interval(60.0) == 0.05
-    )  # a long query's CPU is free soon after its client has gone
+    )  # A long query still stops soon after its client disconnects.
 
 
-def test_an_action_that_fails_does_not_stop_the_watching(watch: CancelMonitor) -> None:
+def test_failing_callback_does_not_stop_monitor(watch: CancelMonitor) -> None:
     def fail() -> None:
         raise RuntimeError("broken")
 
-    call(watch, seconds=0.01).on_end(fail)
+    open_scope(watch, seconds=0.01).on_end(fail)
     ended = threading.Event()
-    call(watch, seconds=0.05).on_end(ended.set)
+    open_scope(watch, seconds=0.05).on_end(ended.set)
     assert ended.wait(5)
 
 
@@ -260,7 +260,7 @@ def test_an_action_that_fails_does_not_stop_the_watching(watch: CancelMonitor) -
 
 
 class Routing:
-    """As much of a routing cache as authentication uses."""
+    """The part of a routing cache that authentication uses."""
 
     def __init__(self, *users: User) -> None:
         self.key = b"k" * 32
@@ -285,7 +285,7 @@ def basic(name: str, token: str, padding: bool = True) -> str:
     return "Basic " + (value if padding else value.rstrip("="))
 
 
-def test_a_token_is_exchanged_for_a_bearer_token_that_is_accepted() -> None:
+def test_token_is_exchanged_for_valid_bearer_token() -> None:
     auth = Authenticator(Routing(ANN), 3600)  # type: ignore[arg-type]
     for padding in (True, False):
         admitted = authenticate(auth, basic("ann", "right", padding))
@@ -297,7 +297,7 @@ def test_a_token_is_exchanged_for_a_bearer_token_that_is_accepted() -> None:
 
 
 @pytest.mark.parametrize("purpose", [None, "bearer", "ticket/acme"])
-def test_what_an_executor_holds_makes_no_bearer_token(purpose: str | None) -> None:
+def test_executor_keys_cannot_sign_bearer_tokens(purpose: str | None) -> None:
     routing = Routing(ANN)
     auth = Authenticator(routing, 3600)  # type: ignore[arg-type]
     claims = SessionClaims(
@@ -331,7 +331,7 @@ def test_what_an_executor_holds_makes_no_bearer_token(purpose: str | None) -> No
         "Bearer ünïcode",
     ],
 )
-def test_everything_else_is_refused_in_the_same_words(header: str) -> None:
+def test_invalid_credentials_get_identical_errors(header: str) -> None:
     auth = Authenticator(Routing(ANN), 3600)  # type: ignore[arg-type]
     with pytest.raises(Unauthenticated) as wrong_token:
         authenticate(auth, basic("ann", "another"))
@@ -340,12 +340,12 @@ def test_everything_else_is_refused_in_the_same_words(header: str) -> None:
     assert str(refused.value) == str(wrong_token.value)
 
 
-def test_no_header_is_refused() -> None:
+def test_missing_header_is_rejected() -> None:
     with pytest.raises(Unauthenticated):
         authenticate(Authenticator(Routing(ANN), 3600), None)  # type: ignore[arg-type]
 
 
-def test_a_users_own_token_is_accepted_as_a_bearer_token() -> None:
+def test_user_token_is_accepted_as_bearer_token() -> None:
     routing = Routing(ANN, User(name="bob", tenant=ACME, token_sha256=hash_token("his")))
     auth = Authenticator(routing, 0)  # type: ignore[arg-type]
     for _ in range(2):
@@ -366,7 +366,7 @@ class Clock:
         return self.now
 
 
-def test_a_session_at_rest_lives_as_long_as_the_users_token() -> None:
+def test_idle_session_lasts_as_long_as_user_token() -> None:
     clock, routing = Clock(), Routing(ANN)
     auth = Authenticator(routing, 0, clock)  # type: ignore[arg-type]
     session = authenticate(auth, basic("ann", "right")).bearer
@@ -380,7 +380,7 @@ def test_a_session_at_rest_lives_as_long_as_the_users_token() -> None:
         authenticate(auth, session)
 
 
-def test_an_old_token_and_its_sessions_last_as_long_as_was_said_at_its_rotation() -> None:
+def test_rotated_token_and_its_sessions_expire_after_grace_period() -> None:
     clock, routing = Clock(), Routing(ANN)
     auth = Authenticator(routing, 0, clock)  # type: ignore[arg-type]
     old = [basic("ann", "right"), "Bearer right", authenticate(auth, basic("ann", "right")).bearer]
@@ -389,7 +389,7 @@ def test_an_old_token_and_its_sessions_last_as_long_as_was_said_at_its_rotation(
     clock.now += 86_000
     for header in (*old, *second):
         assert authenticate(auth, header).principal.user == "ann"
-    # Rotated once more, each keeps the time that it was given.
+    # After another rotation, each old token keeps its own grace period.
     routing.users = (routing.users[0].rotated("third", int(clock.now * 1000), 86_400_000),)
     assert authenticate(auth, old[0]).principal.user == "ann"
     clock.now += 401
@@ -404,7 +404,7 @@ def test_an_old_token_and_its_sessions_last_as_long_as_was_said_at_its_rotation(
             authenticate(auth, header)
 
 
-def test_a_gateway_may_let_sessions_end_that_are_not_used() -> None:
+def test_idle_sessions_expire_if_configured() -> None:
     clock = Clock()
     auth = Authenticator(Routing(ANN), 3600, clock)  # type: ignore[arg-type]
     session = authenticate(auth, basic("ann", "right")).bearer
@@ -420,7 +420,7 @@ def test_a_gateway_may_let_sessions_end_that_are_not_used() -> None:
         authenticate(auth, session)
 
 
-def test_another_clusters_bearer_token_is_refused() -> None:
+def test_bearer_token_of_another_cluster_is_rejected() -> None:
     ours, theirs = Routing(ANN), Routing(ANN)
     theirs.key = b"x" * 32
     bearer = authenticate(Authenticator(theirs, 3600), basic("ann", "right")).bearer  # type: ignore[arg-type]
@@ -428,14 +428,14 @@ def test_another_clusters_bearer_token_is_refused() -> None:
         authenticate(Authenticator(ours, 3600), bearer)  # type: ignore[arg-type]
 
 
-# Receipts and figures
+# Receipts
 
 
 def receipt(number: int) -> Receipt:
     return Receipt(query_id=str(number), tenant="acme", user="ann", sql="", outcome="OK", reason="")
 
 
-def test_the_newest_receipts_of_a_tenant_are_kept() -> None:
+def test_latest_receipts_are_retained_per_tenant() -> None:
     receipts = Receipts()
     for number in range(1200):
         receipts.add(ACME, receipt(number))
@@ -445,6 +445,6 @@ def test_the_newest_receipts_of_a_tenant_are_kept() -> None:
     assert receipts.last(ACME, -1) == ()
 
 
-def test_a_long_statement_is_shortened_in_its_receipt() -> None:
+def test_long_statement_is_truncated_in_receipt() -> None:
     assert len(shortened("x" * 10_000)) == 2000
     assert shortened("select 1") == "select 1"

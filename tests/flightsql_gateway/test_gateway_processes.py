@@ -1,4 +1,4 @@
-"""A gateway process over real etcd and real executors: queries, kills, drains."""
+"""A gateway process with real etcd and real executors: queries, crashes and shutdown."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def etcd() -> Iterator[EmbeddedEtcd]:
 
 @pytest.fixture(scope="module", autouse=True)
 def without_store() -> Iterator[subprocess.Popen[str]]:
-    """A gateway that waits for a store that is not there; half a minute, beside the other tests."""
+    """Start a gateway without a metastore. It fails after 30 s, while the other tests run."""
     with subprocess.Popen(
         [sys.executable, "-m", "flightsql_gateway", "--port", "0"],
         env={**os.environ, "ACCEL_STORE_ENDPOINTS": "127.0.0.1:1"},
@@ -73,7 +73,7 @@ def without_store() -> Iterator[subprocess.Popen[str]]:
 
 
 class Cluster:
-    """etcd's records as the master and a host agent would write them, for one tenant."""
+    """The etcd records that the master and a host agent would write for one tenant."""
 
     def __init__(self, store_settings: StoreSettings, directory: Path) -> None:
         self.settings = store_settings
@@ -250,7 +250,7 @@ def test_adbc_and_pandas_through_real_processes(cluster: Cluster) -> None:
                     assert inside not in str(refused.value)
 
 
-def test_a_killed_executor_fails_no_query(cluster: Cluster) -> None:
+def test_killed_executor_fails_no_query(cluster: Cluster) -> None:
     executor = cluster.launch()
     with gateway(cluster) as running:
         client, options = running.client()
@@ -260,7 +260,7 @@ def test_a_killed_executor_fails_no_query(cluster: Cluster) -> None:
         stop = threading.Event()
         answered = threading.Semaphore(0)
 
-        def ask() -> None:
+        def run_queries() -> None:
             nonlocal slowest
             while not stop.is_set():
                 started = time.monotonic()
@@ -273,7 +273,7 @@ def test_a_killed_executor_fails_no_query(cluster: Cluster) -> None:
                 slowest = max(slowest, time.monotonic() - started)
                 answered.release()
 
-        threads = [threading.Thread(target=ask) for _ in range(2)]
+        threads = [threading.Thread(target=run_queries) for _ in range(2)]
         for thread in threads:
             thread.start()
         for _ in range(3):
@@ -294,7 +294,7 @@ def test_a_killed_executor_fails_no_query(cluster: Cluster) -> None:
         client.close()
 
 
-def test_a_new_generation_takes_over_and_the_gateway_reports_promptly(cluster: Cluster) -> None:
+def test_new_generation_takes_over_and_gateway_acknowledges_promptly(cluster: Cluster) -> None:
     old = cluster.launch()
     with gateway(cluster) as running:
         client, options = running.client()
@@ -313,7 +313,7 @@ def test_a_new_generation_takes_over_and_the_gateway_reports_promptly(cluster: C
         client.close()
 
 
-def test_sigterm_lets_running_queries_end_and_takes_the_record_back(cluster: Cluster) -> None:
+def test_sigterm_drains_queries_and_deregisters_gateway(cluster: Cluster) -> None:
     cluster.launch()
     with gateway(cluster) as running:
         until(lambda: len(cluster.gateways()) == 1)
@@ -331,18 +331,18 @@ def test_sigterm_lets_running_queries_end_and_takes_the_record_back(cluster: Clu
         client.close()
 
 
-def test_sigterm_is_heard_whichever_thread_gets_it(cluster: Cluster) -> None:
+def test_sigterm_is_handled_on_any_thread(cluster: Cluster) -> None:
     with gateway(cluster) as running:
         until(lambda: len(cluster.gateways()) == 1)
-        # In the order of their births: the early ones last, those of gRPC come and go.
+        # Sort by creation. The early threads are permanent, while gRPC's are short-lived.
         _, *threads = Path(f"/proc/{running.process.pid}/task").iterdir()
         listener = next(t for t in threads if f"SigBlk:\t{0:016}" in (t / "status").read_text())
-        # Linux gives a signal for the process to the thread by whose id it was sent.
+        # Linux delivers a process signal to the thread whose ID it was sent to.
         os.kill(int(listener.name), signal.SIGTERM)
         assert running.process.wait(20) == 0
 
 
-def test_sigterm_does_not_wait_for_ever(cluster: Cluster) -> None:
+def test_drain_after_sigterm_is_bounded(cluster: Cluster) -> None:
     cluster.launch()
     with gateway(cluster, "--drain-seconds", "0.5") as running:
         client, options = running.client()
@@ -357,14 +357,14 @@ def test_sigterm_does_not_wait_for_ever(cluster: Cluster) -> None:
         client.close()
 
 
-def test_queries_go_on_without_etcd_beyond_the_gateways_lease_and_when_it_is_back(
+def test_queries_continue_during_and_after_etcd_outage(
     cluster: Cluster, etcd: EmbeddedEtcd
 ) -> None:
     cluster.launch()
     with gateway(cluster, ACCEL_GATEWAY_LEASE_SECONDS="2") as running:
         client, options = running.client()
 
-        def ask(seconds: float) -> None:
+        def run_queries(seconds: float) -> None:
             ends = time.monotonic() + seconds
             while time.monotonic() < ends:
                 table = client.do_get(ticket("select count(*) n from sales"), options).read_all()
@@ -372,11 +372,11 @@ def test_queries_go_on_without_etcd_beyond_the_gateways_lease_and_when_it_is_bac
 
         etcd.pause(0)
         try:
-            ask(5)
+            run_queries(5)
             client.authenticate_basic_token("ann", TOKEN)
         finally:
             etcd.resume(0)
-        ask(3)
+        run_queries(3)
         client.close()
 
 
@@ -397,7 +397,7 @@ def test_metrics_are_served(cluster: Cluster) -> None:
         client.close()
 
 
-def test_the_gateway_process_imports_no_engine_and_no_dask() -> None:
+def test_gateway_imports_neither_duckdb_nor_dask() -> None:
     code = (
         "import sys, flightsql_gateway.app, flightsql_gateway.__main__;"
         "print(sorted({'duckdb', 'dask', 'distributed', 'pandas', 'pyiceberg'} & set(sys.modules)))"
@@ -408,7 +408,7 @@ def test_the_gateway_process_imports_no_engine_and_no_dask() -> None:
     assert found.stdout.strip() == "[]"
 
 
-def test_a_cancelled_query_ends_at_the_executor(cluster: Cluster) -> None:
+def test_cancelled_query_stops_on_executor(cluster: Cluster) -> None:
     executor = cluster.launch()
     slow = (
         "select count(*) from sales a, sales b where (a.amount * b.amount + a.id) % 7 = 3 "
@@ -438,7 +438,7 @@ def test_a_cancelled_query_ends_at_the_executor(cluster: Cluster) -> None:
         client.close()
 
 
-def test_a_gateway_without_a_store_says_so_and_ends(without_store: subprocess.Popen[str]) -> None:
+def test_gateway_exits_with_error_without_metastore(without_store: subprocess.Popen[str]) -> None:
     output, errors = without_store.communicate(timeout=60)
     assert without_store.returncode == 1
     assert "READY" not in output

@@ -1,4 +1,4 @@
-"""A gateway over several real executors, none of which has everything."""
+"""A gateway with several real executors, none of which has all shards."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 
 def rows(table: pa.Table) -> list[str]:
-    """DuckDB itself gives an average of integers in two ways, an ulp apart."""
+    """Round the values, because DuckDB's own integer averages can differ by one ulp."""
     return sorted(
         repr(tuple(float(f"{v:.14g}") if isinstance(v, float) else v for v in row.values()))
         for row in table.to_pylist()
     )
 
 
-# One a line.
+# One query per line.
 # ruff: noqa: E501
 QUERIES = """
 select count(*), sum(id), sum(amount), min(day), max(code), avg(amount), avg(id), sum(big) from sales
@@ -68,7 +68,7 @@ select sum(amount) from sales where id > 1000000
 """
 
 
-def test_the_answers_are_those_of_one_database(site: Site) -> None:
+def test_results_match_single_database(site: Site) -> None:
     for sql in QUERIES.strip().splitlines():
         expected = site.plain.sql(sql)
         got = site.ask(sql)
@@ -78,7 +78,7 @@ def test_the_answers_are_those_of_one_database(site: Site) -> None:
         assert rows(got) == rows(table), sql
 
 
-def test_receipts_tell_of_all_executors_and_the_verdict(site: Site) -> None:
+def test_receipt_lists_all_executors_and_verdict(site: Site) -> None:
     site.ask("select count(*) from sales")
     receipt = site.receipt()
     assert receipt["outcome"] == "OK"
@@ -104,7 +104,7 @@ def test_receipts_tell_of_all_executors_and_the_verdict(site: Site) -> None:
         assert session.receipt("0" * 32) is None
 
 
-def test_a_session_tells_faults_of_the_asked_statement_as_errors_of_the_tree(site: Site) -> None:
+def test_session_raises_typed_errors_for_invalid_statements(site: Site) -> None:
     with GatewayActions(site.url, "ann", TOKEN) as session:
         with pytest.raises(UnknownTable, match="has no table 'nowhere'"):
             session.explain("select 1 from nowhere")
@@ -112,7 +112,7 @@ def test_a_session_tells_faults_of_the_asked_statement_as_errors_of_the_tree(sit
             session.explain("drop table sales")
 
 
-def test_a_query_beyond_its_cpu_time_is_stopped_on_every_executor(site: Site) -> None:
+def test_cpu_limit_stops_query_on_every_executor(site: Site) -> None:
     sql = "select count(*) from sales a, sales b where a.ratio + b.ratio < 0 and a.code <> b.code"
     started = time.monotonic()
     kind, told = site.refusal(sql, {"x-accel-max-cpu-ms": "100"})
@@ -141,7 +141,7 @@ def test_parameters_reach_the_parts(site: Site) -> None:
         assert cursor.fetchall() == [(499.5,)]
 
 
-def test_a_query_can_be_explained_in_sql(site: Site) -> None:
+def test_explain_returns_the_plan(site: Site) -> None:
     with site.connect() as connection, connection.cursor() as cursor:
         cursor.execute("EXPLAIN select store, count(*) from sales group by store")
         text = "\n".join(line for (line,) in cursor.fetchall())
@@ -153,7 +153,7 @@ def test_a_query_can_be_explained_in_sql(site: Site) -> None:
         assert site.refusal(sql)[0] in {ReadOnly, UnsupportedQuery}
 
 
-def test_what_cannot_be_gathered_is_refused_before_it_runs(tmp_path: Path) -> None:
+def test_query_over_gather_limit_is_rejected_before_running(tmp_path: Path) -> None:
     site = Site(tmp_path, Quota(executor_memory_bytes=192 * MIB, max_gather_rows=2_000))
     try:
         kind, message = site.refusal("select median(id) from sales")
@@ -168,19 +168,19 @@ def test_what_cannot_be_gathered_is_refused_before_it_runs(tmp_path: Path) -> No
         site.close()
 
 
-def test_a_killed_executor_costs_no_query_that_others_can_answer(site: Site) -> None:
+def test_replicas_cover_for_killed_executor(site: Site) -> None:
     queries = [
         f"select count(*) as n, max(id) as s from sales where store >= {store}"
         for store in range(6)
     ]
     expected = [site.plain.execute(sql).fetchall() for sql in queries]
 
-    def answers() -> list[list[tuple[Any, ...]]]:
+    def results() -> list[list[tuple[Any, ...]]]:
         return [[tuple(row.values()) for row in site.ask(sql).to_pylist()] for sql in queries]
 
-    assert answers() == expected
-    # Its records stay: the gateway must find out by itself, as must whoever asks it for a part.
+    assert results() == expected
+    # Its records remain, so the gateway and the peers must detect the failure themselves.
     os.kill(site.executors["w2"].pid, signal.SIGKILL)
-    assert answers() == expected
+    assert results() == expected
     os.kill(site.executors["w3"].pid, signal.SIGKILL)
     assert site.refusal(queries[0])[0] is ExecutorUnavailable

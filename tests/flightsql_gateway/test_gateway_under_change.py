@@ -1,4 +1,4 @@
-"""Queries while epochs flip, executors die and the store is away."""
+"""Queries during epoch switches, executor crashes and metastore outages."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ def ticket(sql: str) -> flight.Ticket:
     return flight.Ticket(messages.wrap(messages.new("CommandStatementQuery", query=sql)))
 
 
-class Asking:
-    """Threads that ask the same again and again."""
+class QueryLoop:
+    """Threads that run the same query in a loop."""
 
     def __init__(self, world: World, sql: str, threads: int = 3) -> None:
         self.answers: list[tuple[Any, ...]] = []
@@ -69,27 +69,27 @@ class Asking:
 
 
 def epoch(version: int) -> list[Any]:
-    """Shards whose rows and number of rows tell the version."""
+    """Return shards whose values and row count identify the version."""
     rows = flights(version, rows=100 + version)
     return [rows.slice(0, 50), rows.slice(50)]
 
 
-def test_no_query_fails_or_mixes_epochs_while_they_flip(world: World) -> None:
-    asking = Asking(world, "select count(*), min(version), max(version) from flights")
-    asking.more(1)  # of the first epoch
+def test_no_query_fails_or_mixes_epochs_during_switch(world: World) -> None:
+    query_loop = QueryLoop(world, "select count(*), min(version), max(version) from flights")
+    query_loop.more(1)  # Read the first epoch.
     old = world.executors[0]
     for version in range(2, 12):
         new = world.serve("acme", {"flights": (version, epoch(version))}, generation=version)
         world.retire("acme", "flights", version - 1)
         retired_at = world.store.read().revision
         wait_until(partial(_has_applied, world, retired_at))
-        # The promise is given: the old one may refuse everything from here on.
+        # The gateway has acknowledged the switch, so the old executor may now reject all queries.
         old.attached = frozenset()
         old = new
-        asking.more(5)
-    asking.stop()
-    assert asking.errors == []
-    seen = set(asking.answers)
+        query_loop.more(5)
+    query_loop.stop()
+    assert query_loop.errors == []
+    seen = set(query_loop.answers)
     assert all(count == 100 + low and low == high for count, low, high in seen if low > 1)
     assert {low for _, low, _ in seen} >= {1, 11}
 
@@ -99,8 +99,8 @@ def _has_applied(world: World, revision: int) -> bool:
     return record is not None and record.applied_revision >= revision
 
 
-def test_the_promise_covers_queries_that_wait_for_a_place(world: World) -> None:
-    """A query planned before a flip and admitted after it must use the new epoch."""
+def test_epoch_acknowledgment_covers_queued_queries(world: World) -> None:
+    """A query planned before an epoch switch and admitted after it must use the new epoch."""
     world.tenant("acme", Quota(concurrency=1, queue_wait_ms=5000))
     world.wait_applied()
     old = world.executors[0]
@@ -111,9 +111,9 @@ def test_the_promise_covers_queries_that_wait_for_a_place(world: World) -> None:
         release.wait(10)
 
     old.before = block
-    first = Asking(world, "select min(version) from flights", threads=1)
+    first = QueryLoop(world, "select min(version) from flights", threads=1)
     assert blocked.wait(10)
-    second = Asking(world, "select max(version) from flights", threads=1)
+    second = QueryLoop(world, "select max(version) from flights", threads=1)
     wait_until(lambda: world.app.pipeline.admission.load("acme") == (1, 1))
     world.serve("acme", {"flights": (2, epoch(2))}, generation=2)
     old.attached = frozenset()
@@ -126,7 +126,7 @@ def test_the_promise_covers_queries_that_wait_for_a_place(world: World) -> None:
     assert second.answers[0] == (2,)
 
 
-def test_a_killed_executor_is_waited_for(world: World) -> None:
+def test_query_waits_for_replacement_of_killed_executor(world: World) -> None:
     rows = flights(rows=100)
     client, options = world.client("acme", "secret-of-acme")
     world.executors[0].leave()
@@ -147,7 +147,7 @@ def test_a_killed_executor_is_waited_for(world: World) -> None:
     client.close()
 
 
-def test_a_query_that_ends_its_executors_is_not_given_to_all_of_them(world: World) -> None:
+def test_query_that_crashes_executors_has_limited_retries(world: World) -> None:
     rows = flights(rows=100)
     epoch = {"flights": (1, [rows.slice(0, 60), rows.slice(60)])}
     for worker in ("w2", "w3", "w4", "w5"):
@@ -166,8 +166,8 @@ def test_a_query_that_ends_its_executors_is_not_given_to_all_of_them(world: Worl
     client.close()
 
 
-def test_an_executor_that_comes_back_at_the_same_address_is_found_again(world: World) -> None:
-    """The table does not change: the store is away, and so is whoever would write to it."""
+def test_executor_restarted_at_same_address_is_used(world: World) -> None:
+    """The routing table does not change, as during a metastore outage."""
     executor = world.executors[0]
     calls = []
 
@@ -184,8 +184,8 @@ def test_an_executor_that_comes_back_at_the_same_address_is_found_again(world: W
     client.close()
 
 
-def test_an_executor_whose_lease_ran_out_is_asked_on_until_it_is_gone(world: World) -> None:
-    """A store that is slow, not dead, loses leases of executors that live."""
+def test_executor_with_expired_lease_is_used_until_it_exits(world: World) -> None:
+    """A slow metastore can expire the leases of running executors."""
     with world.connect("acme", "secret-of-acme") as connection, connection.cursor() as cursor:
         world.forget_executor("acme")
         world.wait_applied()
@@ -198,7 +198,7 @@ def test_an_executor_whose_lease_ran_out_is_asked_on_until_it_is_gone(world: Wor
                 cursor.execute("SELECT count(*) FROM flights")
 
 
-def test_another_replica_answers_for_one_that_is_gone(world: World) -> None:
+def test_replica_replaces_lost_executor(world: World) -> None:
     rows = flights()
     world.serve("acme", {"flights": (1, [rows.slice(0, 60), rows.slice(60)])}, worker="w2")
     world.executors[0].leave()
@@ -211,7 +211,7 @@ def test_another_replica_answers_for_one_that_is_gone(world: World) -> None:
     client.close()
 
 
-def test_an_executor_that_stays_away_is_an_error_in_bounded_time(world: World) -> None:
+def test_missing_executor_fails_query_in_bounded_time(world: World) -> None:
     world.tenant("acme", Quota(deadline_ms=700))
     world.executors[0].leave()
     world.forget_executor("acme")
@@ -225,7 +225,7 @@ def test_an_executor_that_stays_away_is_an_error_in_bounded_time(world: World) -
     client.close()
 
 
-def test_an_executor_that_dies_in_mid_stream_is_an_error_and_no_shorter_answer(
+def test_executor_crash_mid_stream_fails_instead_of_truncating(
     world: World,
 ) -> None:
     executor = world.executors[0]
@@ -244,7 +244,7 @@ def test_an_executor_that_dies_in_mid_stream_is_an_error_and_no_shorter_answer(
     client.close()
 
 
-def test_queries_go_on_while_the_store_is_away(
+def test_queries_continue_during_metastore_outage(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def away(*_: Any, **__: Any) -> Any:
@@ -260,7 +260,7 @@ def test_queries_go_on_while_the_store_is_away(
     client.close()
 
 
-def test_a_hung_executor_costs_no_more_than_the_deadline(world: World) -> None:
+def test_hung_executor_times_out_at_deadline(world: World) -> None:
     world.tenant("acme", Quota(deadline_ms=400))
     world.wait_applied()
     release = threading.Event()
@@ -275,7 +275,7 @@ def test_a_hung_executor_costs_no_more_than_the_deadline(world: World) -> None:
     client.close()
 
 
-def test_a_dead_store_is_blamed_and_not_the_deadline_that_passes_at_the_next_executor(
+def test_object_store_failure_is_reported_instead_of_deadline(
     world: World,
 ) -> None:
     rows = flights()
@@ -300,8 +300,8 @@ def test_a_dead_store_is_blamed_and_not_the_deadline_that_passes_at_the_next_exe
     client.close()
 
 
-def test_a_client_that_reads_no_more_loses_its_place(world: World) -> None:
-    # More than gRPC and the system ever hold for a client that does not read.
+def test_client_that_stops_reading_loses_its_slot(world: World) -> None:
+    # More data than gRPC and the kernel buffer for a client that does not read.
     rows = pa.table({"id": range(200_000), "text": ["x" * 400] * 200_000})
     world.serve("acme", {"wide": (1, [rows])}, worker="w2")
     world.tenant("acme", Quota(client_idle_ms=2000))
@@ -318,14 +318,14 @@ def test_a_client_that_reads_no_more_loses_its_place(world: World) -> None:
     client.close()
 
 
-def test_a_prepared_statement_has_one_deadline_for_queue_and_run(world: World) -> None:
+def test_prepared_statement_has_one_deadline_for_queue_and_execution(world: World) -> None:
     world.tenant("acme", Quota(concurrency=1, deadline_ms=3000, queue_wait_ms=5000))
     world.wait_applied()
     turns = threading.Semaphore(0)
     with world.connect("acme", "secret-of-acme") as connection, connection.cursor() as cursor:
         cursor.adbc_prepare("select count(*) from flights where id > ?")
         world.executors[0].before = lambda _: turns.acquire(timeout=10) and None
-        first = Asking(world, "select 1 from flights limit 1", threads=1)
+        first = QueryLoop(world, "select 1 from flights limit 1", threads=1)
         wait_until(lambda: world.app.pipeline.admission.load("acme") == (1, 0))
         threading.Timer(1.5, turns.release).start()
         started = time.monotonic()
@@ -337,7 +337,7 @@ def test_a_prepared_statement_has_one_deadline_for_queue_and_run(world: World) -
     first.stop()
 
 
-def test_too_many_queries_are_told_to_come_back(world: World) -> None:
+def test_overload_error_includes_retry_delay(world: World) -> None:
     world.tenant("acme", Quota(concurrency=1, queue_length=0))
     world.wait_applied()
     blocked, release = threading.Event(), threading.Event()
@@ -347,7 +347,7 @@ def test_too_many_queries_are_told_to_come_back(world: World) -> None:
         release.wait(10)
 
     world.executors[0].before = block
-    asking = Asking(world, "select 1 from flights limit 1", threads=1)
+    query_loop = QueryLoop(world, "select 1 from flights limit 1", threads=1)
     assert blocked.wait(10)
     client, options = world.client("acme", "secret-of-acme")
     with pytest.raises(flight.FlightUnavailableError, match=r"EXHAUSTED\].*retry after 1000 ms"):
@@ -359,11 +359,11 @@ def test_too_many_queries_are_told_to_come_back(world: World) -> None:
         assert details[b"x-accel-code"] == b"RESOURCE_EXHAUSTED"
         assert details[b"x-accel-retry-after-ms"] == b"1000"
     release.set()
-    asking.stop()
+    query_loop.stop()
     client.close()
 
 
-def test_the_gateways_record_is_kept_and_taken_back(world: World) -> None:
+def test_gateway_record_is_maintained_and_removed(world: World) -> None:
     wait_until(lambda: world.gateway_record() is not None)
     record = world.gateway_record()
     assert record is not None
@@ -372,7 +372,7 @@ def test_the_gateways_record_is_kept_and_taken_back(world: World) -> None:
     assert world.gateway_record() is None
 
 
-def test_any_gateway_takes_tokens_tickets_and_handles_of_another(world: World) -> None:
+def test_gateways_accept_each_others_tokens_tickets_and_handles(world: World) -> None:
     other = GatewayApp(GatewaySettings(port=0), world.store)
     url = other.start(10)
     try:
@@ -402,7 +402,7 @@ def test_any_gateway_takes_tokens_tickets_and_handles_of_another(world: World) -
         other.close(5)
 
 
-def test_a_gateway_cut_off_for_too_long_stops_serving(
+def test_gateway_stops_serving_after_long_partition(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, options = world.client("acme", "secret-of-acme")
@@ -412,7 +412,7 @@ def test_a_gateway_cut_off_for_too_long_stops_serving(
     client.close()
 
 
-def test_a_schema_is_described_once_and_anew_for_a_new_epoch(world: World) -> None:
+def test_schema_is_fetched_once_per_epoch(world: World) -> None:
     sql = "select * from flights"
     with world.connect("acme", "secret-of-acme") as connection:
 
@@ -429,6 +429,6 @@ def test_a_schema_is_described_once_and_anew_for_a_new_epoch(world: World) -> No
         wider = flights(2).append_column("extra", [[1] * 100])
         world.serve("acme", {"flights": (2, [wider])}, generation=2)
         assert described() == ["id", "carrier", "delay", "version", "extra"]
-        # A statement prepared before the switch answers from the epoch of its run.
+        # A statement prepared before the switch reads the epoch that is current when it runs.
         assert kept.execute(sql).fetch_arrow_table().num_columns == 5
         kept.close()

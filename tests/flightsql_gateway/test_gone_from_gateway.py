@@ -1,4 +1,4 @@
-"""What a gateway keeps of executors and tenants that are gone, and for how long."""
+"""The state that a gateway retains for lost executors and deleted tenants."""
 
 from __future__ import annotations
 
@@ -44,18 +44,18 @@ def routed(world: World, known: LastKnown) -> tuple[ExecutorRoute, ...]:
     return table.datasets[FLIGHTS.dataset_id].executors
 
 
-def test_an_executor_that_lost_its_lease_is_routed_to_while_nobody_else_has_its_shards() -> None:
+def test_executor_without_lease_is_used_when_no_replica_exists() -> None:
     world, clock = serving_world(), Clock()
     known = LastKnown(clock)
     (route,) = routed(world, known)
-    world.host_down("host-1")  # as a store sees it that is too slow for its leases
+    world.host_down("host-1")  # This is how a slow metastore sees a live host.
     for clock.now in (0.0, GRACE_SECONDS - 1):
         assert routed(world, known) == (route,)
     clock.now = GRACE_SECONDS + 1
     assert routed(world, known) == ()
 
 
-def test_one_that_does_not_answer_is_forgotten() -> None:
+def test_unresponsive_executor_is_removed() -> None:
     world = serving_world()
     known = LastKnown()
     (route,) = routed(world, known)
@@ -67,7 +67,7 @@ def test_one_that_does_not_answer_is_forgotten() -> None:
     assert routed(world, known) == ()
 
 
-def test_another_replica_goes_before_one_without_a_record() -> None:
+def test_registered_replica_is_preferred() -> None:
     world = serving_world(hosts=2)
     known = LastKnown()
     assert len(routed(world, known)) == 2
@@ -75,7 +75,7 @@ def test_another_replica_goes_before_one_without_a_record() -> None:
     assert [route.worker for route in routed(world, known)] == ["host-2"]
 
 
-def test_one_that_was_ended_is_not_brought_back() -> None:
+def test_stopped_executor_is_not_restored() -> None:
     world = serving_world()
     known = LastKnown()
     routed(world, known)
@@ -90,8 +90,8 @@ def test_one_that_was_ended_is_not_brought_back() -> None:
 
 
 @pytest.mark.parametrize("is_there_again", [False, True])
-def test_what_is_kept_of_a_tenant_goes_with_it(is_there_again: bool) -> None:
-    """Also when the next view has another tenant of that name."""
+def test_tenant_state_is_removed_with_tenant(is_there_again: bool) -> None:
+    """The state is also removed if the next view has a new tenant with the same name."""
     world = World().begin()
     app = GatewayApp(GatewaySettings(port=0), MemoryStore())
     app._applied(world.view)
@@ -119,7 +119,7 @@ def test_what_is_kept_of_a_tenant_goes_with_it(is_there_again: bool) -> None:
     assert b'tenant="acme"' not in generate_latest(app._metrics.registry)
 
 
-def test_a_tenants_logins_do_not_count_against_the_next_of_its_name() -> None:
+def test_recreated_tenant_has_fresh_login_limit() -> None:
     world, tenant, quota = World().begin(), TenantId("acme"), Quota(logins_per_second=1)
     with closing(GatewayApp(GatewaySettings(), MemoryStore())) as app:
         logins = app._authenticator._limiter

@@ -1,4 +1,4 @@
-"""What a gateway tells the master of reads: each once, and in bounded space."""
+"""Heat reports to the master count each read once and have a bounded size."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def reads(dataset: str = "sales", shards: int = 1) -> list[ShardReads]:
     return [ShardReads(dataset_id=DatasetId(TenantId("acme"), dataset), shards=names)]
 
 
-def test_reads_wait_in_the_gateway_until_the_master_has_taken_the_last_report() -> None:
+def test_reads_accumulate_until_master_consumes_last_report() -> None:
     with MemoryStore() as store:
         ensure_meta(store)
         put_record(store, Leader(master="m", address="", elected_at_ns=0))
@@ -37,7 +37,7 @@ def test_reads_wait_in_the_gateway_until_the_master_has_taken_the_last_report() 
             counter.report(10, send)
 
 
-def test_datasets_that_do_not_fit_into_one_report_take_turns() -> None:
+def test_datasets_over_report_limit_are_reported_later() -> None:
     counter = HeatCounter()
     sent: list[HeatReport] = []
     for second in range(4):

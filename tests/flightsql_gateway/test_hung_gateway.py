@@ -1,4 +1,4 @@
-"""A gateway that serves and hears nothing new any more."""
+"""A gateway that still serves queries but no longer applies metastore changes."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from flightsql_gateway.app import GatewayApp
 from flightsql_gateway.routing import cache
 
 
-def test_a_gateway_whose_routing_hangs_holds_no_replaced_epoch_up(
+def test_gateway_with_hung_routing_does_not_retain_replaced_epochs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Replaced epochs wait for all gateways that have a record."""
+    """Replaced epochs are retained until all registered gateways acknowledge the switch."""
     monkeypatch.setattr(cache, "_HUNG_SECONDS", 0.5)
     may_go_on = threading.Event()
     follow = GatewayApp._forget_deleted

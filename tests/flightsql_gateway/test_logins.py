@@ -1,4 +1,4 @@
-"""A tenant that connects anew all the time waits its turn; nobody else does."""
+"""A tenant that reconnects constantly is throttled without affecting other tenants."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BURST = int(BURST_SECONDS * 10) + 1
 
 
 class Clock:
-    """Stands still unless it is told to go on; waits take no time."""
+    """A clock that advances only manually. Sleeping takes no time."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -33,7 +33,7 @@ class Clock:
         return LoginRateLimiter(lambda: self.now, self.waits.append)
 
 
-def test_a_burst_passes_at_once_and_the_next_wait_their_turn() -> None:
+def test_burst_passes_and_later_logins_wait() -> None:
     clock = Clock()
     logins = clock.logins()
     for _ in range(BURST):
@@ -44,7 +44,7 @@ def test_a_burst_passes_at_once_and_the_next_wait_their_turn() -> None:
     assert clock.waits == pytest.approx([0.1, 0.2, 0.3])
 
 
-def test_one_tenants_logins_are_no_other_tenants() -> None:
+def test_login_limits_are_separate_for_each_tenant() -> None:
     clock = Clock()
     logins = clock.logins()
     for _ in range(BURST + 5):
@@ -63,7 +63,7 @@ def test_logins_below_the_rate_never_wait() -> None:
     assert clock.waits == []
 
 
-def test_who_would_wait_for_too_long_is_refused_and_uses_no_turn() -> None:
+def test_login_with_excessive_wait_is_rejected_and_not_counted() -> None:
     clock = Clock()
     logins = clock.logins()
     for _ in range(BURST + int(MAX_WAIT_SECONDS * 10)):
@@ -74,14 +74,14 @@ def test_who_would_wait_for_too_long_is_refused_and_uses_no_turn() -> None:
     for _ in range(50):
         with pytest.raises(ResourceExhausted):
             logins.admit(ACME, QUOTA)
-    clock.now += 0.2  # two turns
+    clock.now += 0.2  # enough for two logins
     logins.admit(ACME, QUOTA)
 
 
-def test_a_connection_counts_once_whichever_way_it_logs_in() -> None:
+def test_connection_counts_once_for_any_login_method() -> None:
     clock = Clock()
     logins = clock.logins()
-    for number in range(BURST):  # half of them shake hands first
+    for number in range(BURST):  # Half of them start with a handshake.
         if number % 2:
             logins.admit_handshake(ACME, QUOTA)
         logins.admit_connection(ACME, QUOTA, f"peer {number}")
@@ -93,7 +93,7 @@ def test_a_connection_counts_once_whichever_way_it_logs_in() -> None:
     assert clock.waits == pytest.approx([0.1, 0.2])
 
 
-def test_whoever_nobody_knows_waits_to_be_told_so_and_no_tenant_with_him() -> None:
+def test_failed_logins_are_delayed_without_affecting_tenants() -> None:
     clock = Clock()
     logins = clock.logins()
     for _ in range(int(BURST_SECONDS * FAILED_PER_SECOND) + 3):
@@ -107,7 +107,7 @@ def test_whoever_nobody_knows_waits_to_be_told_so_and_no_tenant_with_him() -> No
         logins.throttle_failure()
 
 
-def test_only_so_many_wait_at_once() -> None:
+def test_number_of_waiting_logins_is_bounded() -> None:
     release, all_wait = threading.Event(), threading.Semaphore(0)
 
     def sleep(_: float) -> None:

@@ -1,4 +1,4 @@
-"""What is noted of ended queries comes a moment later, in order, and to everybody."""
+"""Receipts reach all observers asynchronously and in order."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def receipt(number: int) -> Receipt:
     return Receipt(query_id=str(number), tenant="acme", user="ann", sql="", outcome="OK", reason="")
 
 
-def test_observers_are_told_in_the_order_in_which_queries_ended() -> None:
+def test_observers_get_receipts_in_completion_order() -> None:
     told: list[str] = []
     observations = Observations((lambda _, found: told.append(found.query_id),))
     for number in range(5):
@@ -30,7 +30,7 @@ def test_observers_are_told_in_the_order_in_which_queries_ended() -> None:
     assert told == ["0", "1", "2", "3", "4"]
 
 
-def test_an_observer_that_fails_keeps_nothing_from_the_others(
+def test_failing_observer_does_not_affect_others(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     told: list[str] = []
@@ -46,30 +46,30 @@ def test_an_observer_that_fails_keeps_nothing_from_the_others(
     assert "query 1" in caplog.text
 
 
-def test_who_looks_waits_for_whoever_is_telling() -> None:
+def test_lookup_waits_for_flush_in_progress() -> None:
     receipts = Receipts(lambda: observations.flush())  # noqa: PLW0108 - made below
-    has_begun, may_go_on = threading.Event(), threading.Event()
+    has_begun, may_continue = threading.Event(), threading.Event()
 
     def keep(principal: Principal, found: Receipt) -> None:
         has_begun.set()
-        assert may_go_on.wait(10)
+        assert may_continue.wait(10)
         receipts.add(principal.tenant, found)
 
     observations = Observations((keep,))
     observations.add(ANN, partial(receipt, 1))
-    telling = threading.Thread(target=observations.flush)
-    telling.start()
+    flushing = threading.Thread(target=observations.flush)
+    flushing.start()
     assert has_begun.wait(10)
     found: list[tuple[Receipt, ...]] = []
     looking = threading.Thread(target=lambda: found.append(receipts.last(ANN.tenant, 10)))
     looking.start()
-    may_go_on.set()
+    may_continue.set()
     looking.join(10)
-    telling.join(10)
+    flushing.join(10)
     assert [one.query_id for one in found[0]] == ["1"]
 
 
-def test_what_nobody_asks_for_is_noted_all_the_same() -> None:
+def test_receipts_are_flushed_in_background() -> None:
     told = threading.Event()
     observations = Observations((lambda *_: told.set(),))
     observations.add(ANN, partial(receipt, 1))
@@ -80,7 +80,7 @@ def test_what_nobody_asks_for_is_noted_all_the_same() -> None:
         watch.close()
 
 
-def test_a_great_many_are_noted_at_once() -> None:
+def test_large_backlog_is_flushed_immediately() -> None:
     told: list[str] = []
     observations = Observations((lambda _, found: told.append(found.query_id),))
     for number in range(1001):

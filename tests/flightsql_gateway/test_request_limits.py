@@ -1,4 +1,4 @@
-"""Limits and other options that a client sets for one call."""
+"""Limits and other options that a client sets for one request."""
 
 from __future__ import annotations
 
@@ -23,29 +23,29 @@ def test_limits_are_read_from_headers_of_any_case_and_order() -> None:
 
 def test_every_limit_has_a_header_and_a_field() -> None:
     headers = {f"x-accel-{name.replace('_', '-')}": ["1"] for name in LIMITS}
-    asked = read_limits(headers)
-    assert dict(asked) == dict.fromkeys(LIMITS, 1)
-    quota = lowered(Quota(), asked)
+    requested = read_limits(headers)
+    assert dict(requested) == dict.fromkeys(LIMITS, 1)
+    quota = lowered(Quota(), requested)
     assert all(getattr(quota, name) == 1 for name in LIMITS)
 
 
-def test_of_two_values_the_lower_counts() -> None:
+def test_lower_of_two_values_applies() -> None:
     assert read_limits({"x-accel-max-result-rows": ["9", "5"]}) == (("max_result_rows", 5),)
 
 
 @pytest.mark.parametrize("value", ["", "0", "-1", "1.5", "1e3", "ten", "9" * 19, "\u0665"])
-def test_what_is_no_limit_is_refused_and_named(value: str) -> None:
+def test_invalid_limit_value_is_rejected(value: str) -> None:
     with pytest.raises(InvalidQuery, match=r"x-accel-max-result-rows.*integer"):
         read_limits({"x-accel-max-result-rows": [value]})
 
 
 @pytest.mark.parametrize("header", ["x-accel-max-rows", "x-accel-timeout-ms", "X-Accel-Max-"])
-def test_a_limit_that_there_is_not_is_refused_with_those_there_are(header: str) -> None:
+def test_unknown_limit_error_lists_supported_limits(header: str) -> None:
     with pytest.raises(InvalidQuery, match=r"Unknown.*x-accel-max-result-rows"):
         read_limits({header: ["5"]})
 
 
-def test_the_options_of_a_call_are_read_from_its_headers() -> None:
+def test_options_are_read_from_headers() -> None:
     headers = {
         "x-accel-shard": ["flights@3/abc"],
         "x-accel-epochs": ["airlines@4, airports@5"],
@@ -62,19 +62,19 @@ def test_the_options_of_a_call_are_read_from_its_headers() -> None:
     )
 
 
-def test_headers_that_say_nothing_of_queries_are_left_alone() -> None:
+def test_unrelated_headers_are_ignored() -> None:
     assert read_options({"user-agent": ["adbc"]}, "acme") == DEFAULTS
     assert read_options({"x-accel-of-others-bin": [b"\x00"]}, "acme") == DEFAULTS  # type: ignore[dict-item]
 
 
-def test_a_client_lowers_its_limits_and_never_raises_them() -> None:
+def test_client_can_lower_but_not_raise_limits() -> None:
     quota = Quota(deadline_ms=1_000, max_result_rows=10)
-    asked = (("deadline_ms", 5_000), ("max_result_rows", 3))
-    own = lowered(quota, asked)
+    requested = (("deadline_ms", 5_000), ("max_result_rows", 3))
+    own = lowered(quota, requested)
     assert (own.deadline_ms, own.max_result_rows) == (1_000, 3)
-    from_tenant = limit_origin(quota, asked, "deadline_ms", "acme")
+    from_tenant = limit_origin(quota, requested, "deadline_ms", "acme")
     assert "accel-dask tenant quota acme deadline_ms=NUMBER" in from_tenant
-    from_client = limit_origin(quota, asked, "max_result_rows", "acme")
+    from_client = limit_origin(quota, requested, "max_result_rows", "acme")
     assert "x-accel-max-result-rows" in from_client
     assert "acme" not in from_client
     assert lowered(quota, ()) is quota

@@ -1,5 +1,4 @@
-"""Shares when the store is away: a gateway stops by itself, or goes on without a confirmed "
-"lease."""
+"""Shares during a metastore outage: a gateway stops, or continues without a confirmed lease."""
 
 from __future__ import annotations
 
@@ -59,7 +58,7 @@ def shares(lease: FakeLease) -> Iterator[Shares]:
         yield found
 
 
-def test_who_has_had_a_slot_all_along_gives_it_to_who_waits_once_there_are_fewer() -> None:
+def test_scarce_slot_moves_from_idle_holder_to_waiting_gateway() -> None:
     with MemoryStore() as store:
         put_record(store, Tenant(tenant=ACME, quota=Quota(concurrency=1)))
         for name, slots, wanted, served_at in (("a", 1, 3, 1), ("b", 0, 0, 2), ("c", 0, 0, 3)):
@@ -89,7 +88,7 @@ def test_who_has_had_a_slot_all_along_gives_it_to_who_waits_once_there_are_fewer
         assert max(turns.values()) - min(turns.values()) <= 2, turns
 
 
-def test_a_share_counts_while_its_lease_surely_lives(shares: Shares, lease: FakeLease) -> None:
+def test_share_applies_while_lease_is_valid(shares: Shares, lease: FakeLease) -> None:
     assert shares.limit(ACME, Quota(concurrency=3)) == 3
     assert shares.limit(ACME, Quota(concurrency=2)) == 2, "a lower quota holds at once"
     assert not shares.store_unreachable()
@@ -97,7 +96,7 @@ def test_a_share_counts_while_its_lease_surely_lives(shares: Shares, lease: Fake
     assert shares.limit(ACME, Quota(concurrency=3)) == 0
 
 
-def test_a_gateway_goes_on_without_a_lease_only_if_the_store_does_not_answer(
+def test_expired_lease_admits_queries_only_if_metastore_is_unreachable(
     shares: Shares, lease: FakeLease
 ) -> None:
     lease.until = time.monotonic() - 1
@@ -109,12 +108,12 @@ def test_a_gateway_goes_on_without_a_lease_only_if_the_store_does_not_answer(
     assert shares.limit(ACME, Quota(concurrency=3)) == 0
 
 
-def test_another_lease_begins_with_nothing(shares: Shares) -> None:
+def test_new_lease_starts_without_shares(shares: Shares) -> None:
     shares.leased(FakeLease())  # type: ignore[arg-type]
     assert shares.limit(ACME, Quota(concurrency=3)) == 0
 
 
-def test_an_executor_whose_host_reaches_the_store_refuses_gateways_that_do_not() -> None:
+def test_connected_executor_rejects_partitioned_gateway() -> None:
     standing = LeaseStatus(time.monotonic(), 300)
     standing.check_metastore_lost()
     standing.extend(time.monotonic() + 9)

@@ -1,5 +1,8 @@
-"""Shares of a tenant's concurrency, with stale views, lost and late answers, deaths, lost leases
-and quotas that change: never more than the tenant may have, and all of it in the end."""
+"""A state machine test of concurrency shares.
+
+It injects stale views, lost and late responses, crashes, lost leases and quota changes. The shares
+must never exceed a tenant's concurrency, and must eventually add up to it.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,7 @@ TENANTS = (TenantId("acme"), TenantId("rival"))
     wanted=st.dictionaries(st.sampled_from("abcdef"), st.integers(0, 50), max_size=6),
     turns=st.lists(st.integers(0, 5), min_size=6, max_size=6),
 )
-def test_all_slots_are_divided_first_by_what_is_wanted_and_evenly(
+def test_slots_are_divided_by_demand_then_evenly(
     concurrency: int, wanted: dict[str, int], turns: list[int]
 ) -> None:
     claims = tuple(
@@ -53,14 +56,14 @@ def test_all_slots_are_divided_first_by_what_is_wanted_and_evenly(
     assert sum(slots.values()) == (concurrency if claims else 0)
     for mine, other in itertools.permutations(claims, 2):
         is_short = slots[mine.gateway] < mine.wanted
-        if is_short:  # nobody has more for nothing, and those who want it not much more
+        if is_short:  # Extra slots require demand, and are divided almost evenly.
             assert slots[other.gateway] <= max(other.wanted, 0)
             assert slots[other.gateway] <= slots[mine.gateway] + 1
         if mine.wanted == other.wanted:
             assert abs(slots[mine.gateway] - slots[other.gateway]) <= 1
 
 
-def test_where_not_each_can_have_one_it_is_the_turn_of_who_waited_longest() -> None:
+def test_scarce_slots_go_to_longest_waiting_gateway() -> None:
     claims = (
         Claim(GatewayId("a"), 2, Revision(30)),
         Claim(GatewayId("b"), 2, Revision(10)),
@@ -69,7 +72,7 @@ def test_where_not_each_can_have_one_it_is_the_turn_of_who_waited_longest() -> N
     assert divide(1, claims) == {"a": 0, "b": 1, "c": 0}
 
 
-def test_a_growth_decided_before_the_quota_was_lowered_is_refused() -> None:
+def test_increase_based_on_outdated_quota_is_rejected() -> None:
     with MemoryStore() as store:
         put_record(store, Tenant(tenant=TENANTS[0], quota=Quota(concurrency=4)))
         shares = Shares(store)
@@ -98,7 +101,7 @@ class FakeCall:
 
 
 class FakeLease:
-    """What a gateway believes of its lease."""
+    """A gateway's local view of its lease."""
 
     def __init__(self, store: MemoryStore) -> None:
         self.real = store.lease(1e9)
@@ -116,7 +119,7 @@ class FakeLease:
 
 
 class FlakyStore:
-    """A gateway's way to the store. One write may be refused, lose its answer, or arrive late."""
+    """A metastore client whose next write can be rejected, lose its response or arrive late."""
 
     def __init__(self, machine: SharesMachine) -> None:
         self.machine = machine
@@ -229,7 +232,7 @@ class SharesMachine(RuleBasedStateMachine):
 
     @rule(index=GATEWAYS)
     def a_gateway_loses_its_lease(self, index: int) -> None:
-        """It knows, by its own clock, before the store ends the lease."""
+        """Expire the lease on the gateway's clock before the metastore revokes it."""
         gateway = self.pick(index)
         if gateway is not None and gateway.lease.lives:
             gateway.lease.lives = False
@@ -317,11 +320,11 @@ class SharesMachine(RuleBasedStateMachine):
     def a_tenant_is_deleted(self, tenant: TenantId) -> None:
         delete_record(self.store, tenant_path(tenant))
         for gateway in self.gateways:
-            # Whatever still runs is of a tenant that there is no more.
+            # Queries that are still running belong to the deleted tenant.
             gateway.orphans[tenant] = len(gateway.slots[tenant])
 
     def teardown(self) -> None:
-        """Once all is quiet, every slot is somebody's."""
+        """Check that every slot is assigned once the system has settled."""
         try:
             self._settle()
         finally:

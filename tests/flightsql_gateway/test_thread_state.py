@@ -1,4 +1,4 @@
-"""What Python knows of a thread of Flight lasts from call to call, and ends with the thread."""
+"""The Python state of a Flight thread persists between calls and is freed with the thread."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ pytestmark = pytest.mark.skipif(
 
 @pytest.fixture
 def pinning_server() -> Iterator[tuple[int, psutil.Process]]:
-    """The port and the process of a server that pins its threads."""
+    """Provide the port and the process of a server that pins its threads."""
     command = [sys.executable, counting_server.__file__]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         yield int(process.stdout.readline()), psutil.Process(process.pid)
 
 
-def test_a_process_that_may_free_its_server_pins_no_thread() -> None:
+def test_threads_are_not_pinned_by_default() -> None:
     with CountingServer() as server:
         assert {seen.calls for seen in ask(server.port, 20)} == {1}
 
 
-def test_a_thread_is_known_from_call_to_call(pinning_server: tuple[int, psutil.Process]) -> None:
+def test_thread_state_persists_between_calls(pinning_server: tuple[int, psutil.Process]) -> None:
     port, _ = pinning_server
     wait_until(lambda: max(seen.calls for seen in ask(port, 20)) > 1)
 
 
-def test_nothing_is_left_of_threads_that_have_ended(
+def test_state_of_exited_threads_is_freed(
     pinning_server: tuple[int, psutil.Process],
 ) -> None:
     port, process = pinning_server

@@ -1,4 +1,4 @@
-"""BEGIN ... COMMIT reads each dataset at one epoch; settings change no answer or are refused."""
+"""A transaction reads each dataset at one epoch. Settings that would change results fail."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LOGIN = "acme", "secret-of-acme"
 VERSION = "SELECT max(version) FROM flights"
 
 
-def ask(connection: Any, sql: str) -> Any:
+def run_query(connection: Any, sql: str) -> Any:
     with connection.cursor() as cursor:
         cursor.execute(sql)
         return cursor.fetchone()
@@ -51,7 +51,9 @@ def refresh(world: World) -> None:
         ("-- begin\nSELECT 1", None),
     ],
 )
-def test_commands_are_told_from_other_statements(sql: str, command: Command | None) -> None:
+def test_commands_are_distinguished_from_other_statements(
+    sql: str, command: Command | None
+) -> None:
     assert command_of(sql, ACME) is command
 
 
@@ -66,50 +68,50 @@ def test_commands_are_told_from_other_statements(sql: str, command: Command | No
         "SET schema = 'rival'",
     ],
 )
-def test_what_would_change_answers_is_refused(sql: str) -> None:
+def test_settings_that_change_results_are_rejected(sql: str) -> None:
     with pytest.raises((ReadOnly, InvalidQuery)):
         command_of(sql, ACME)
 
 
-def test_a_transaction_keeps_its_epoch_and_the_users_other_session_moves_on(world: World) -> None:
+def test_transaction_keeps_its_epoch_while_other_session_advances(world: World) -> None:
     with world.connect(*LOGIN) as reader, world.connect(*LOGIN) as other:
-        ask(reader, "BEGIN")
-        assert ask(reader, VERSION) == (1,)
+        run_query(reader, "BEGIN")
+        assert run_query(reader, VERSION) == (1,)
         refresh(world)
-        assert ask(other, VERSION) == (2,)
-        assert ask(reader, VERSION) == (1,)
-        assert ask(reader, "SELECT max(delay) FROM flights") == (49.5,)
+        assert run_query(other, VERSION) == (2,)
+        assert run_query(reader, VERSION) == (1,)
+        assert run_query(reader, "SELECT max(delay) FROM flights") == (49.5,)
         wait_until(lambda: bool((record := world.gateway_record()) and record.held_epochs))
-        ask(reader, "COMMIT")
-        assert ask(reader, VERSION) == (2,)
+        run_query(reader, "COMMIT")
+        assert run_query(reader, VERSION) == (2,)
         assert world.app.pipeline.transactions.held() == ()
 
 
-def test_a_transaction_whose_epoch_is_gone_is_refused_until_it_ends(world: World) -> None:
+def test_transaction_with_retired_epoch_fails_until_it_ends(world: World) -> None:
     with world.connect(*LOGIN) as reader:
-        ask(reader, "BEGIN")
-        ask(reader, VERSION)
+        run_query(reader, "BEGIN")
+        run_query(reader, VERSION)
         refresh(world)
         world.forget_executor("acme")
         world.executors[0].leave()
         world.wait_applied()
         with pytest.raises(dbapi.Error, match=r"EPOCH_RETIRED.*acme\.flights at epoch 1.*ROLLBACK"):
-            ask(reader, VERSION)
-        ask(reader, "ROLLBACK")
-        assert ask(reader, VERSION) == (2,)
+            run_query(reader, VERSION)
+        run_query(reader, "ROLLBACK")
+        assert run_query(reader, VERSION) == (2,)
 
 
-def test_a_closed_connection_holds_no_epoch(world: World) -> None:
+def test_closed_connection_pins_no_epoch(world: World) -> None:
     with world.connect(*LOGIN) as reader:
-        ask(reader, "BEGIN")
-        ask(reader, VERSION)
+        run_query(reader, "BEGIN")
+        run_query(reader, VERSION)
         refresh(world)
         assert world.app.pipeline.transactions.held()
     assert not world.app.pipeline.transactions.held()
 
 
-def test_commit_tells_that_the_gateway_knew_of_no_transaction(world: World) -> None:
+def test_commit_without_transaction_is_an_error(world: World) -> None:
     with world.connect(*LOGIN) as reader:
-        ask(reader, "ROLLBACK")
+        run_query(reader, "ROLLBACK")
         with pytest.raises(dbapi.Error, match="no transaction is active"):
-            ask(reader, "COMMIT")
+            run_query(reader, "COMMIT")

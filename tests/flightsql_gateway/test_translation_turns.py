@@ -28,7 +28,7 @@ CONNECT: dict[WireProtocol, Callable[[World], Any]] = {
 
 
 @pytest.fixture(autouse=True)
-def _look_at_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
+def _check_at_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(turns, "_POLL_SECONDS", 0)
 
 
@@ -41,7 +41,7 @@ def cursor(request: pytest.FixtureRequest) -> Iterator[Any]:
             yield connection.cursor()
 
 
-def test_only_the_same_tenant_waits_and_only_until_it_cancels() -> None:
+def test_only_same_tenant_waits_and_can_cancel() -> None:
     gateway = Turns()
 
     def take_turn(tenant: TenantId) -> None:
@@ -54,7 +54,7 @@ def test_only_the_same_tenant_waits_and_only_until_it_cancels() -> None:
             other_connection.submit(take_turn, ACME).result()
 
 
-def test_a_cancel_ends_a_translation_and_frees_the_turn() -> None:
+def test_cancel_stops_translation_and_releases_turn() -> None:
     turn = Turns().of(ACME, lambda: True)
     with turn, pytest.raises(QueryCancelled):
         turn.check()
@@ -62,7 +62,7 @@ def test_a_cancel_ends_a_translation_and_frees_the_turn() -> None:
         pass
 
 
-def test_a_translation_beyond_its_time_is_refused_and_the_connection_goes_on(
+def test_translation_over_time_limit_fails_without_closing_connection(
     cursor: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
