@@ -38,7 +38,8 @@ from accel_dask.demo.drill.drill import Plan, drill
 from accel_dask.demo.drill.plot import plot
 from accel_dask.demo.drill.report import as_data, attack_summary, caption
 from accel_dask.demo.drill.site import DrillSite, Target
-from accel_dask.demo.drill.verdicts import Attack, Limits, Measurement, Verdict, verdicts
+from accel_dask.demo.drill.verdicts import Limits, Measurement, Verdict, verdicts
+from accel_dask.demo.drill.workload import Attack
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.member import Worker
 

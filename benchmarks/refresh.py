@@ -32,7 +32,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "suppo
 
 import pyarrow.parquet as pq
 from busy_loops import busy_loops
-from whole_cluster import ask
+from whole_cluster import run_query
 
 from accel_dask.demo.drill.clients import Load, RunningLoad, Shape
 from accel_dask.demo.drill.workload import DASHBOARD, HEAVY, write_facts
@@ -118,7 +118,7 @@ class Site:
     def check(self) -> None:
         time.sleep(1)  # Let the gateway see the new epoch.
         rows = sum(pq.read_metadata(file).num_rows for file in self._files.iterdir())
-        served = ask(
+        served = run_query(
             self._connection["url"],
             "owner",
             self._connection["owner"],

@@ -102,7 +102,7 @@ def test_slow_etcd_loses_no_lease_query_or_publish(
                 cluster.publish("slow", TABLE)
             load.wait_more()
         assert load.errors == []
-        assert set(load.answers) <= expected
+        assert set(load.results) <= expected
         assert leases_of(cluster.view) == before
 
 
@@ -122,13 +122,13 @@ def test_publishing_recovers_after_etcd_members_are_killed(
         for version in range(1, ROUNDS + 1):
             for tenant in tenants:
                 lakehouse.write(tenant, version)
-            asked = [
+            requests = [
                 admin.publish(cluster.store, DatasetId(TenantId(t), t), by="test") for t in tenants
             ]
             threading.Event().wait(dice.uniform(0, 3))
             for member in dice.sample(range(3), dice.choice([1, 2, 3])):
                 cluster.etcd.kill(member)
-            for request in asked:
+            for request in requests:
                 with suppress(LoadError):  # An epoch may fail, as long as the failure is reported.
                     admin.wait_published(cluster.mirror, request, 90)
         for tenant in tenants:

@@ -111,7 +111,9 @@ def published_until(site: Site, state: str) -> Iterator[admin.Requested]:
         requested = admin.publish(site.cluster.store, site.key)
         site.wait(state, lambda v: v.revision >= requested.revision and site.states(v) == records)
         yield requested
-        assert site.states(site.cluster.view) == records, "the fault came in another state"
+        assert site.states(site.cluster.view) == records, (
+            "the fault was injected in the wrong state"
+        )
 
 
 @contextmanager
@@ -133,7 +135,7 @@ def source_down(site: Site) -> Iterator[None]:
 @contextmanager
 def memory_full(site: Site) -> Iterator[None]:
     if not site.memory.is_mount():
-        pytest.skip("no memory file system can be mounted here")
+        pytest.skip("cannot mount a tmpfs")
     with tempfile.TemporaryFile(dir=site.memory, buffering=0) as filler:
         filler.write(bytes(64 << 20))
         with pytest.raises(OSError, check=lambda error: error.errno == errno.ENOSPC):
@@ -178,7 +180,7 @@ FAULTS: dict[Fault, dict[str, str]] = {
 }
 
 
-def poll_until_it_meets_the_fault(site: Site, *, has_failed: bool) -> None:
+def poll_until_fault_is_seen(site: Site, *, has_failed: bool) -> None:
     """Start polling late, so that it does not race with the publish that the test has paused."""
     key, before = site.key, site.cluster.view.last_failure(site.key)
     admin.change_dataset(site.cluster.store, key, lambda was: replace(was, poll_seconds=0.5))
@@ -210,14 +212,14 @@ def test_queries_continue_and_refresh_recovers(site: Site, fault: Fault, state: 
             view = site.wait("the publish's end", lambda v: admin.publish_result(v, requested))
             epoch = view.epochs_of(site.key)[-1]
             assert epoch.state is (EpochState.FAILED if reason else EpochState.READY), epoch.reason
-            poll_until_it_meets_the_fault(site, has_failed=bool(reason))
+            poll_until_fault_is_seen(site, has_failed=bool(reason))
             load.wait_more()
             if reason:
                 assert reason in epoch.reason
-                assert set(load.answers) == {first}
+                assert set(load.results) == {first}
         if not (reason and fault is snapshot_expired):
-            wait_until(lambda: second in load.answers or load.errors, SECONDS)
+            wait_until(lambda: second in load.results or load.errors, SECONDS)
         third = site.lakehouse.write(TABLE, 3)
-        wait_until(lambda: third in load.answers or load.errors, SECONDS)
+        wait_until(lambda: third in load.results or load.errors, SECONDS)
     assert load.errors == []
-    assert set(load.answers) <= {first, second, third}
+    assert set(load.results) <= {first, second, third}

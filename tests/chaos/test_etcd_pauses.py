@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from store_support import wait_compacted
-from whole_cluster import CHECK, Lakehouse, ask, querying
+from whole_cluster import CHECK, Lakehouse, querying, run_query
 
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.metastore.records import read_view
@@ -58,7 +58,7 @@ def leader_of(cluster: LocalAccelCluster) -> FencingToken | None:
     return fencing_token(read_view(cluster.store))
 
 
-def test_ten_pauses_of_a_compacting_etcd_fail_no_publish_and_no_query(tmp_path: Path) -> None:
+def test_etcd_pauses_fail_no_publish_or_query(tmp_path: Path) -> None:
     with LocalAccelCluster() as cluster, ThreadPoolExecutor(len(TABLES)) as threads:
         token = cluster.create_tenant("acme")
         publishers = [Publisher(cluster, tmp_path, table) for table in TABLES]
@@ -95,8 +95,8 @@ def test_ten_pauses_of_a_compacting_etcd_fail_no_publish_and_no_query(tmp_path: 
         assert [e.reason for e in cluster.view.records(Epoch) if e.state is EpochState.FAILED] == []
         assert "Traceback" not in (cluster.directory / "logs" / "scheduler.log").read_text()
         assert load.errors == []
-        assert set(load.answers) <= set(publishers[0].results)
+        assert set(load.results) <= set(publishers[0].results)
         cluster.wait_routed()
         for publisher in publishers:
             sql = CHECK.format(table=publisher.table)
-            assert ask(cluster.gateway_urls[0], "acme", token, sql) == publisher.results[-1:]
+            assert run_query(cluster.gateway_urls[0], "acme", token, sql) == publisher.results[-1:]

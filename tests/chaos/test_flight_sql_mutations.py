@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from mutations import mutated
-from whole_cluster import ask
+from whole_cluster import run_query
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
@@ -59,8 +59,8 @@ def send(channel: grpc.Channel, token: str, call: Call) -> list[bytes]:
 
 
 def valid_calls(channel: grpc.Channel, token: str) -> list[Call]:
-    asked = command("ActionCreatePreparedStatementRequest", query="FROM words WHERE word = ?")
-    prepare = "DoAction", [encoded("Action", type="CreatePreparedStatement", body=asked)]
+    request = command("ActionCreatePreparedStatementRequest", query="FROM words WHERE word = ?")
+    prepare = "DoAction", [encoded("Action", type="CreatePreparedStatement", body=request)]
     result = FLIGHT["Bytes"].FromString(send(channel, token, prepare)[0]).value
     handle = messages.unwrap(result)[1].prepared_statement_handle
     prepared = command("CommandPreparedStatementQuery", prepared_statement_handle=handle)
@@ -86,7 +86,7 @@ def valid_calls(channel: grpc.Channel, token: str) -> list[Call]:
     ]
 
 
-def damaged(call: Call, rng: random.Random) -> Call:
+def corrupted(call: Call, rng: random.Random) -> Call:
     """Corrupt a call. One in four corrupts only the SQL, which other mutations rarely reach."""
     if rng.randrange(4) == 0:
         sql = mutated(rng.choice(STATEMENTS).encode(), rng).decode(errors="ignore")
@@ -113,12 +113,12 @@ def test_corrupted_messages_are_harmless(tmp_path: Path) -> None:
             for call in calls:
                 send(channel, tokens["acme"], call)
             for _ in range(10):
-                assert ask(url, "rival", tokens["rival"], f"FROM {SECRET}") == [(SECRET,)]
+                assert run_query(url, "rival", tokens["rival"], f"FROM {SECRET}") == [(SECRET,)]
                 for call in rng.choices(calls, k=1000):
                     try:
                         outcome, seen = (
                             "OK",
-                            repr(send(channel, tokens["acme"], damaged(call, rng))),
+                            repr(send(channel, tokens["acme"], corrupted(call, rng))),
                         )
                     except grpc.RpcError as error:
                         outcome, seen = error.code().name, error.details()

@@ -43,12 +43,12 @@ def test_snapshots_are_served_under_constant_notifications(
         storms = [pool.submit(storm) for _ in range(2)]
         for version in (1, 2, 3):
             written.append(lakehouse.write("facts", version))
-            wait_until(lambda: written[-1] in load.answers or load.errors, 90)
+            wait_until(lambda: written[-1] in load.results or load.errors, 90)
         assert cluster.publish("storm", "facts").epoch.number == 4
     assert [one.exception() for one in storms] == [None, None]
     assert load.errors == []
-    assert set(load.answers) <= set(written)
-    assert len(set(nonces)) < len(nonces) / 10, "most notices write nothing"
+    assert set(load.results) <= set(written)
+    assert len(set(nonces)) < len(nonces) / 10, "most notifications must cause no write"
 
 
 def test_status_reports_stale_data_and_its_cause(

@@ -41,10 +41,10 @@ from accel_dask.scheduler_plugin.epochs.refresh import MAX_SMALL_SHARDS
 
 REFRESHES = int(os.environ.get("ACCEL_CHAOS_REFRESHES", "1000"))
 SEED = int(os.environ.get("ACCEL_CHAOS_SEED", "0")) or random.SystemRandom().randrange(10**6)
-FIRST_LOOK = min(50, REFRESHES // 2)
+FIRST_MEASUREMENT = min(50, REFRESHES // 2)
 DAYS = 40
 TENANT = "soak"
-SECOND_LOOK = max(FIRST_LOOK, min(600, REFRESHES))
+SECOND_MEASUREMENT = max(FIRST_MEASUREMENT, min(600, REFRESHES))
 """By this point, the dashboard's histories are full."""
 SPARE_MIB = 8.0
 """Allowed growth of each process after the first measurement: 5% of the master's size."""
@@ -57,12 +57,12 @@ pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(600 + 
 class Soak:
     def __init__(self, cluster: LocalAccelCluster, directory: Path) -> None:
         self.cluster = cluster
-        self.dice = random.Random(SEED)
+        self.rng = random.Random(SEED)
         self.token = cluster.create_tenant(TENANT)
         self.table = RollingTable(directory, DAYS)
-        self.versions = {self.table.answer(): 0}
+        self.versions = {self.table.expected(): 0}
         """The refresh that produced each valid result."""
-        self.refreshes = self.answers = self.errors = self.faults = self.most_shards = 0
+        self.refreshes = self.results = self.errors = self.faults = self.max_shards = 0
         cluster.create_dataset(self.table.dataset(TENANT))
         cluster.publish(TENANT, "facts")
 
@@ -70,17 +70,17 @@ class Soak:
         self.refreshes += 1
         self.table.write(DAYS + self.refreshes)
         if self.refreshes % 7 == 0:
-            self.table.write(self.dice.choice(self.table.days))
+            self.table.write(self.rng.choice(self.table.days))
         if self.refreshes % 5 == 0:
             self.table.keep_last(DAYS)
-        self.versions[self.table.answer()] = self.refreshes
+        self.versions[self.table.expected()] = self.refreshes
         for _ in range(5):
             try:
                 epoch = self.cluster.publish(TENANT, "facts", timeout_seconds=60).epoch
             except AccelError as error:
                 print(f"refresh {self.refreshes}: {error}")
             else:
-                self.most_shards = max(self.most_shards, len(epoch.shards))
+                self.max_shards = max(self.max_shards, len(epoch.shards))
                 return
         raise AssertionError(f"refresh {self.refreshes} does not succeed")
 
@@ -89,11 +89,11 @@ class Soak:
             while self.refreshes < count:
                 self.refresh()
 
-    def kill_the_long_lived(self) -> None:
+    def kill_long_lived_processes(self) -> None:
         with self.running(self.query):
             for name in ("scheduler", "worker-0"):
                 victim = psutil.Process(self.cluster.pids()[name])
-                killer = threading.Timer(self.dice.uniform(0, 0.6), victim.kill)
+                killer = threading.Timer(self.rng.uniform(0, 0.6), victim.kill)
                 killer.start()
                 self.refresh()
                 killer.join()
@@ -113,33 +113,33 @@ class Soak:
 
     def query(self, stop: threading.Event) -> None:
         newest = 0
-        with flight_runner(self.cluster, TENANT, self.token) as ask:
+        with flight_runner(self.cluster, TENANT, self.token) as run_query:
             while not stop.wait(0.03):
                 try:
-                    answer = self.table.asked(ask)
+                    found = self.table.query(run_query)
                 except pa.ArrowException as error:
                     if "[" not in str(error) or "INTERNAL" in str(error):
                         raise
                     self.errors += 1
                     continue
-                assert answer in self.versions, "an answer is of no snapshot"
-                assert self.versions[answer] >= newest, "an answer is older than the one before"
-                newest = self.versions[answer]
-                self.answers += 1
+                assert found in self.versions, "a result matches no snapshot"
+                assert self.versions[found] >= newest, "a result is older than the previous result"
+                newest = self.versions[found]
+                self.results += 1
 
     def disturb(self, stop: threading.Event) -> None:
-        dice = random.Random(SEED + self.refreshes)
-        while not stop.wait(dice.uniform(2, 8)):
+        rng = random.Random(SEED + self.refreshes)
+        while not stop.wait(rng.uniform(2, 8)):
             with suppress(psutil.Error, ProcessLookupError):
                 pids = self.cluster.pids()
                 below = psutil.Process(pids["worker-0"]).children(recursive=True)
                 short_lived = [p for p in below if "accel_dask." in " ".join(p.cmdline())]
-                if short_lived and dice.random() < 0.6:
-                    dice.choice(short_lived).kill()
+                if short_lived and rng.random() < 0.6:
+                    rng.choice(short_lived).kill()
                 else:
-                    pid = dice.choice([*pids.values(), *(p.pid for p in below)])
+                    pid = rng.choice([*pids.values(), *(p.pid for p in below)])
                     freeze(pid)
-                    stop.wait(dice.uniform(0.2, 3))
+                    stop.wait(rng.uniform(0.2, 3))
                     thaw(pid)
                 self.faults += 1
 
@@ -153,18 +153,18 @@ class Soak:
         wait_until(lambda: len(list_blobs(self.cluster.store)) == 1)
         ratios = []
         with (
-            flight_runner(self.cluster, TENANT, self.token) as ask,
+            flight_runner(self.cluster, TENANT, self.token) as run_query,
             self.table.in_duckdb() as plain,
         ):
             for _ in range(200):
                 started = time.perf_counter()
-                answer = self.table.asked(ask)
+                found = self.table.query(run_query)
                 between = time.perf_counter()
-                assert answer == self.table.asked(plain)
+                assert found == self.table.query(plain)
                 ratios.append((between - started) / (time.perf_counter() - between))
-        found = footprint_of(self.cluster, self.refreshes), statistics.median(ratios)
-        print(time.strftime("%X"), *found)
-        return found
+        measured = footprint_of(self.cluster, self.refreshes), statistics.median(ratios)
+        print(time.strftime("%X"), *measured)
+        return measured
 
 
 def _is_merged(view: ClusterView) -> bool:
@@ -180,23 +180,23 @@ def test_thousand_refreshes_stay_correct_without_leaks(
     monkeypatch.setenv("ACCEL_MASTER_KEEP_FAILED", "0")
     with LocalAccelCluster() as cluster:
         soak = Soak(cluster, tmp_path / "facts")
-        soak.kill_the_long_lived()
+        soak.kill_long_lived_processes()
         with cluster.dask_client(set_as_default=False) as client:
             client.get_task_stream()  # Dask records tasks once its dashboard has been opened.
-        soak.refresh_until(FIRST_LOOK)
+        soak.refresh_until(FIRST_MEASUREMENT)
         (early, early_latency), pids = soak.measure(), cluster.pids()
-        soak.refresh_until(SECOND_LOOK)
+        soak.refresh_until(SECOND_MEASUREMENT)
         settled, _ = soak.measure()
         soak.refresh_until(REFRESHES)
         late, late_latency = soak.measure()
         assert cluster.pids() == pids
-        soak.kill_the_long_lived()
+        soak.kill_long_lived_processes()
     print(
-        f"{soak.refreshes} refreshes, {soak.faults} faults, {soak.answers} answers, "
-        f"{soak.errors} typed errors, at most {soak.most_shards} shards"
+        f"{soak.refreshes} refreshes, {soak.faults} faults, {soak.results} results, "
+        f"{soak.errors} typed errors, at most {soak.max_shards} shards"
     )
     assert late.more_than(early, SPARE_MIB) == {}
     assert late.more_than(settled, SETTLED_SPARE_MIB) == {}
     assert late_latency <= 1.3 * early_latency
-    assert soak.most_shards < MAX_SMALL_SHARDS, "merges must have kept up"
-    assert soak.answers > REFRESHES
+    assert soak.max_shards < MAX_SMALL_SHARDS, "merges must have kept up"
+    assert soak.results > REFRESHES

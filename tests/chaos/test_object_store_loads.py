@@ -34,7 +34,7 @@ pytestmark = pytest.mark.chaos
 LOADS = 100
 
 
-def test_a_hundred_loads_eight_at_once_all_have_the_right_rows(
+def test_concurrent_loads_return_correct_rows(
     object_store: ObjectStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rows = 200_000
@@ -87,9 +87,9 @@ def to_loaders(fault: Spoil) -> Spoil:
 def after_planning(change: Callable[[], object]) -> Spoil:
     """Change the object store during a load, which forces the loader to retry."""
 
-    def spoil(_: int, *answer: Any) -> bool:
+    def spoil(_: int, *response: Any) -> bool:
         change()
-        return slow_down(0, *answer)
+        return slow_down(0, *response)
 
     return spoil
 
@@ -125,10 +125,12 @@ def test_old_epoch_is_served_despite_object_store_faults(
                 with pytest.raises(LoadError, match=reason):
                     cluster.publish("shop", "visits")
                 clients.wait_more()
-                assert set(clients.answers) == {old}
+                assert set(clients.results) == {old}
             new = write(10)
             passing = [slow_down, cut_off] * 2
-            front.spoil = to_loaders(lambda _, *answer: bool(passing) and passing.pop()(0, *answer))
+            front.spoil = to_loaders(
+                lambda _, *response: bool(passing) and passing.pop()(0, *response)
+            )
             cluster.publish("shop", "visits")
-            wait_until(lambda: new in clients.answers)
-    assert (set(clients.answers), clients.errors, passing) == ({old, new}, [], [])
+            wait_until(lambda: new in clients.results)
+    assert (set(clients.results), clients.errors, passing) == ({old, new}, [], [])

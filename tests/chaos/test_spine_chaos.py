@@ -18,7 +18,7 @@ from contextlib import suppress
 import psutil
 import pytest
 from waiting import wait_until
-from whole_cluster import CHECK, Lakehouse, Load, ask, querying
+from whole_cluster import CHECK, Lakehouse, Load, querying, run_query
 
 from accel_dask.errors import AccelError
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
@@ -43,7 +43,7 @@ def test_random_faults_give_no_wrong_result_and_cluster_recovers(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     print(f"ACCEL_CHAOS_SEED={SEED}")
-    dice = random.Random(SEED)
+    rng = random.Random(SEED)
     expected = {lakehouse.write(TABLE, 1)}
     token = cluster.create_tenant("chaos")
     cluster.create_dataset(lakehouse.dataset("chaos", TABLE, replicas=2))
@@ -54,31 +54,31 @@ def test_random_faults_give_no_wrong_result_and_cluster_recovers(
     publisher = threading.Thread(
         target=_publish_until, args=(stop, cluster, lakehouse, expected, published)
     )
-    answers, errors = set(), []
+    results, errors = set(), []
     publisher.start()
     deadline = time.monotonic() + SECONDS
     total = 0
     while time.monotonic() < deadline:
         # Clients reconnect after an error, as real clients do.
         with querying(cluster, "chaos", token, SQL) as load:
-            fault = dice.choice(_faults(cluster, dice))
+            fault = rng.choice(_faults(cluster, rng))
             fault()
-            _let_run(load, dice.uniform(0.5, 3))
-        answers |= set(load.answers)
+            _let_run(load, rng.uniform(0.5, 3))
+        results |= set(load.results)
         errors += load.errors
         total += load.total
     stop.set()
     publisher.join(120)
     assert not publisher.is_alive(), "publishing hangs"
-    assert answers <= expected
+    assert results <= expected
     assert all("[" in error and "Traceback" not in error for error in errors), errors
-    assert total > SECONDS, "queries must have been answered throughout"
+    assert total > SECONDS, "queries must have succeeded throughout"
     assert published, "epochs must have been published throughout"
     final = lakehouse.write(TABLE, 10_000)
-    _publish_at_last(cluster)
+    _publish_with_retries(cluster)
     cluster.wait_routed()
-    assert ask(cluster.gateway_urls[0], "chaos", token, SQL) == [final]
-    print(f"{total} answers, {len(errors)} typed errors, {len(published)} epochs")
+    assert run_query(cluster.gateway_urls[0], "chaos", token, SQL) == [final]
+    print(f"{total} results, {len(errors)} typed errors, {len(published)} epochs")
 
 
 def _let_run(load: Load, seconds: float) -> None:
@@ -104,7 +104,7 @@ def _publish_until(
         published.append(version)
 
 
-def _publish_at_last(cluster: LocalAccelCluster) -> None:
+def _publish_with_retries(cluster: LocalAccelCluster) -> None:
     deadline = time.monotonic() + 120
     while True:
         try:
@@ -116,12 +116,12 @@ def _publish_at_last(cluster: LocalAccelCluster) -> None:
             return
 
 
-def _faults(cluster: LocalAccelCluster, dice: random.Random) -> list[Callable[[], None]]:
+def _faults(cluster: LocalAccelCluster, rng: random.Random) -> list[Callable[[], None]]:
     def kill(pid: int) -> Callable[[], None]:
         return lambda: _signal(pid, signal.SIGKILL)
 
     def freeze(pid: int) -> Callable[[], None]:
-        return lambda: _freeze(pid, dice.uniform(0.2, 6))
+        return lambda: _freeze(pid, rng.uniform(0.2, 6))
 
     faults: list[Callable[[], None]] = []
     pids = cluster.pids()
@@ -134,7 +134,7 @@ def _faults(cluster: LocalAccelCluster, dice: random.Random) -> list[Callable[[]
             faults += [freeze(child) for child in children]
     executors = [e.pid for e in cluster.view.records(Executor) if e.pid]
     faults += [kill(pid) for pid in executors] + [freeze(pid) for pid in executors]
-    member = dice.randrange(3)
+    member = rng.randrange(3)
     faults += [lambda: cluster.etcd.kill(member)] * 2
     return faults
 
@@ -178,4 +178,4 @@ def test_shards_of_lost_host_are_reloaded_elsewhere(
         "an executor on the other host",
     )
     cluster.wait_routed()
-    assert ask(cluster.gateway_urls[0], "single", token, SQL) == [expected]
+    assert run_query(cluster.gateway_urls[0], "single", token, SQL) == [expected]

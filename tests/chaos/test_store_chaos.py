@@ -113,7 +113,7 @@ def kill_all(etcd: EmbeddedEtcd) -> None:
         (kill_all, 0),
     ],
 )
-def test_nothing_acknowledged_is_lost_and_every_event_comes_once(
+def test_acknowledged_writes_are_durable_and_watched_exactly_once(
     etcd_with_history: EmbeddedEtcd,
     fault: Callable[[EmbeddedEtcd], None],
     in_use: int,
@@ -168,7 +168,7 @@ def test_nothing_acknowledged_is_lost_and_every_event_comes_once(
         }
         assert len(written) == sum(isinstance(e, PutEvent) for e in history) - 1, "written twice"
         assert {n: written.get(n) for n in writer.acked} == writer.acked
-        assert not writer.failed & written.keys(), "said to have changed nothing"
+        assert not writer.failed & written.keys(), "a write that was reported as failed was applied"
         assert set(written) <= writer.acked.keys() | writer.unknown
         assert len(writer.acked) > 200
         # Before etcd 3.4.31 and 3.5.13, a leader that was frozen for longer than a lease revokes
@@ -334,7 +334,7 @@ def test_no_leader_writes_after_its_term(etcd: EmbeddedEtcd) -> None:
     terms: set[FencingToken] = set()
     for turn in range(8):
         before = len(written)
-        eventually(lambda: len(written) > before + 3, 30)  # noqa: B023  evaluated in this turn
+        eventually(lambda: len(written) > before + 3, 30)  # noqa: B023 - evaluated in this iteration
         terms.add(written[-1][1])
         leader = read_view(stores[0]).leader
         if leader is None:
@@ -343,8 +343,8 @@ def test_no_leader_writes_after_its_term(etcd: EmbeddedEtcd) -> None:
         alive[number] = False
         if turn == 3:
             etcd.kill(etcd.leader_index(), down_seconds=1)
-        held = written[-1][1]
-        eventually(lambda: written[-1][1] > held, 30)  # noqa: B023  evaluated in this turn
+        last_written = written[-1][1]
+        eventually(lambda: written[-1][1] > last_written, 30)  # noqa: B023 - evaluated in this iteration
         alive[number] = True
     done.set()
     for master in masters:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from executor_results import query_executor
 from waiting import wait_until
-from whole_cluster import CHECK, Lakehouse, ask, querying
+from whole_cluster import CHECK, Lakehouse, querying, run_query
 
 from accel_dask import admin
 from accel_dask.demo.fault_injection import FAULT_HOOK, fault
@@ -70,7 +70,7 @@ def group_files(cluster: LocalAccelCluster, executor: Executor) -> tuple[Path, P
     """Return the cgroup v1 files for the tenant's CPU weight and the executor's memory limit."""
     (host,) = cluster.view.records(Worker)
     if not host.enforcement.startswith("cgroup v1"):
-        pytest.skip(f"version 1 control groups cannot be made here: {host.enforcement}")
+        pytest.skip(f"cannot create cgroup v1 groups: {host.enforcement}")
     own = parse_own_groups(Path(f"/proc/{executor.pid}/cgroup").read_text())
     root = Path("/sys/fs/cgroup")
     return (
@@ -102,7 +102,7 @@ def run_at(cluster: LocalAccelCluster, executor: Executor, sql: str) -> None:
     query_executor(executor.address, sign(encode(ticket), key))
 
 
-def test_a_changed_quota_reaches_a_running_executor_without_a_restart(
+def test_quota_change_applies_without_executor_restart(
     cluster: LocalAccelCluster, tokens: dict[str, str]
 ) -> None:
     executor = executor_of(cluster, "wild")
@@ -147,7 +147,7 @@ def test_quota_cannot_overcommit_host(cluster: LocalAccelCluster, tokens: dict[s
         )
     with pytest.raises(QuotaExceeded, match="cpu_guarantee_percent"):
         admin.change_quota(cluster.store, "calm", cpu_guarantee_percent=host.cores * 100)
-    assert ask(cluster.gateway_urls[0], "calm", tokens["calm"], SQL)
+    assert run_query(cluster.gateway_urls[0], "calm", tokens["calm"], SQL)
 
 
 @pytest.mark.parametrize("mib", [540, 10_000], ids=["the kernel's to stop", "never to be had"])
@@ -159,7 +159,7 @@ def test_exceeding_memory_budget_affects_no_other_tenant(
         load.wait_more()
         with pytest.raises((MemoryLimit, ExecutorUnavailable)):
             run_at(cluster, wild, f"SELECT {fault('memory', mib)}")
-        assert ask(cluster.gateway_urls[0], "wild", tokens["wild"], SQL)
+        assert run_query(cluster.gateway_urls[0], "wild", tokens["wild"], SQL)
         load.wait_more()
     assert load.errors == []
     assert executor_of(cluster, "calm").pid == calm.pid
@@ -170,7 +170,7 @@ def test_killed_executor_recovers(cluster: LocalAccelCluster, tokens: dict[str, 
     wild = executor_of(cluster, "wild")
     os.kill(wild.pid, signal.SIGKILL)
     started = time.monotonic()
-    assert ask(cluster.gateway_urls[0], "wild", tokens["wild"], SQL)
+    assert run_query(cluster.gateway_urls[0], "wild", tokens["wild"], SQL)
     assert time.monotonic() - started < 5
     cluster.mirror.wait_for(
         lambda view: getattr(find_executor(view, "wild"), "pid", wild.pid) != wild.pid, 30.0

@@ -26,7 +26,7 @@ from pyarrow import flight
 from pyiceberg.transforms import IdentityTransform
 from query_results import difference, gateway_client, plain_result, publish_all
 from waiting import wait_until
-from whole_cluster import CHECK, Lakehouse, adbc, ask, querying
+from whole_cluster import CHECK, Lakehouse, adbc, querying, run_query
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.cluster import ClusterView
@@ -201,7 +201,9 @@ def test_mixed_hot_and_cold_results_match_duckdb(mixed: Mixed, sql: str) -> None
 def test_limit_that_hot_shards_satisfy_does_not_need_cold_executors(mixed: Mixed) -> None:
     cold = executors(mixed.cluster.view, "mixed", ExecutorKind.COLD)
     with frozen(*(executor.pid for executor in cold)):
-        found = ask(mixed.cluster.gateway_urls[0], "mixed", mixed.token, "FROM trips LIMIT 70")
+        found = run_query(
+            mixed.cluster.gateway_urls[0], "mixed", mixed.token, "FROM trips LIMIT 70"
+        )
     assert len(found) == len({row[0] for row in found}) == 70
 
 
@@ -213,21 +215,21 @@ def test_status_receipt_and_explain_report_cold_reads(mixed: Mixed) -> None:
     assert placement is not None
     assert len(placement.cold_shards) == len(placement.hosts) - 2 == 2
     url = mixed.cluster.gateway_urls[0]
-    ask(url, "mixed", mixed.token, "SELECT count(*) FROM trips")
-    told = receipts(mixed.cluster, "mixed", mixed.token)[0]
-    assert told["route"] == "hot+cold"
-    assert told["datasets"][0]["cold_shards"] == 2
-    assert "cold: 2 of the 4 shards of mixed.trips@1" in told["reason"]
-    assert "2 stay at the source: hot_shards is 2" in told["reason"]
-    lines = ask(url, "mixed", mixed.token, "EXPLAIN SELECT count(*) FROM trips")
+    run_query(url, "mixed", mixed.token, "SELECT count(*) FROM trips")
+    receipt = receipts(mixed.cluster, "mixed", mixed.token)[0]
+    assert receipt["route"] == "hot+cold"
+    assert receipt["datasets"][0]["cold_shards"] == 2
+    assert "cold: 2 of the 4 shards of mixed.trips@1" in receipt["reason"]
+    assert "2 stay at the source: hot_shards is 2" in receipt["reason"]
+    lines = run_query(url, "mixed", mixed.token, "EXPLAIN SELECT count(*) FROM trips")
     explained = "\n".join(line for (line,) in lines)
     assert "reads 4 of 4 shards, 2 of them cold" in explained
     assert "part (cold) on" in explained
-    ask(url, "mixed", mixed.token, "SELECT count(*) FROM events")
-    told = receipts(mixed.cluster, "mixed", mixed.token)[0]
-    assert (told["route"], told["datasets"][0]["cold_shards"]) == ("cold", 3)
-    assert told["executor"].endswith("(cold)")
-    ask(url, "mixed", mixed.token, "SELECT count(*) FROM stops")
+    run_query(url, "mixed", mixed.token, "SELECT count(*) FROM events")
+    receipt = receipts(mixed.cluster, "mixed", mixed.token)[0]
+    assert (receipt["route"], receipt["datasets"][0]["cold_shards"]) == ("cold", 3)
+    assert receipt["executor"].endswith("(cold)")
+    run_query(url, "mixed", mixed.token, "SELECT count(*) FROM stops")
     assert receipts(mixed.cluster, "mixed", mixed.token)[0]["route"] == "hot"
 
 
@@ -270,8 +272,8 @@ def test_failed_hot_executor_falls_back_to_cold_read(
             )
             load.wait_more()
     assert load.errors == []
-    assert set(load.answers) == {expected}
-    routes = Counter(told["route"] for told in receipts(cluster, "killed", token, 1000))
+    assert set(load.results) == {expected}
+    routes = Counter(receipt["route"] for receipt in receipts(cluster, "killed", token, 1000))
     assert set(routes) == {"hot", "cold"}, routes
 
 
@@ -284,10 +286,10 @@ def test_failed_cold_executor_fails_over(cluster: LocalAccelCluster, lakehouse: 
             os.kill(cold.pid, signal.SIGSTOP if number else signal.SIGKILL)
             load.wait_more()
     assert load.errors == []
-    assert set(load.answers) == {expected}
+    assert set(load.results) == {expected}
 
 
-def test_after_the_first_batch_a_killed_cold_executor_is_a_clean_error(
+def test_cold_executor_killed_mid_result_gives_typed_error(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     token, _ = served(cluster, lakehouse, "midway", rows=600_000, hot_shards=0)
@@ -305,9 +307,7 @@ def test_after_the_first_batch_a_killed_cold_executor_is_a_clean_error(
     assert "Traceback" not in str(caught.value)
 
 
-def test_epochs_switched_while_everything_is_read_cold_are_never_mixed(
-    cluster: LocalAccelCluster, lakehouse: Lakehouse
-) -> None:
+def test_cold_reads_never_mix_epochs(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> None:
     token, first = served(cluster, lakehouse, "refreshed", hot_shards=0)
     expected = {first}
     with querying(cluster, "refreshed", token, CHECK.format(table="facts")) as load:
@@ -317,8 +317,8 @@ def test_epochs_switched_while_everything_is_read_cold_are_never_mixed(
             cluster.publish("refreshed", "facts")
         load.wait_more()
     assert load.errors == []
-    assert set(load.answers) <= expected
-    assert len(load.answers) >= 3
+    assert set(load.results) <= expected
+    assert len(load.results) >= 3
 
 
 def test_changed_file_is_reported_until_next_publish(
@@ -337,11 +337,11 @@ def test_changed_file_is_reported_until_next_publish(
     )
     publish_all(cluster, [dataset])
     url, sql = cluster.gateway_urls[0], "SELECT count(*), sum(x) FROM facts"
-    assert ask(url, "changed", token, sql) == [(100, 4950)]
+    assert run_query(url, "changed", token, sql) == [(100, 4950)]
     pq.write_table(pa.table({"x": list(range(200))}), tmp_path / "new")
     (tmp_path / "new").replace(file)
-    with pytest.raises(dbapi.Error, match=r"COLD_READ_FAILED.*was replaced"):
-        ask(url, "changed", token, sql)
+    with pytest.raises(dbapi.Error, match=r"COLD_READ_FAILED.*changed.facts.*replaced"):
+        run_query(url, "changed", token, sql)
 
     def reported(view: ClusterView) -> list[Problem]:
         return [one for one in problems(view, time.time_ns()) if one.subject == "changed.facts"]
@@ -352,10 +352,10 @@ def test_changed_file_is_reported_until_next_publish(
     cluster.publish("changed", "facts")
     cluster.wait_routed()
     assert reported(cluster.view) == []
-    assert ask(url, "changed", token, sql) == [(200, 19900)]
+    assert run_query(url, "changed", token, sql) == [(200, 19900)]
     moved = file.rename(tmp_path / "moved")
-    with pytest.raises(dbapi.Error, match=r"COLD_READ_FAILED.*is gone"):
-        ask(url, "changed", token, sql)
+    with pytest.raises(dbapi.Error, match=r"COLD_READ_FAILED.*changed.facts.*removed"):
+        run_query(url, "changed", token, sql)
     cluster.mirror.wait_for(reported, 30)
     other = _parquet("other", tmp_path / "more", tenant=dataset.tenant, cold=ColdPolicy.ALLOW)
     (tmp_path / "more").mkdir()
@@ -370,21 +370,23 @@ def test_changed_file_is_reported_until_next_publish(
     cluster.mirror.wait_for(is_reported_by_new_executor, 30)
     moved.rename(file)
     cluster.mirror.wait_for(lambda view: not reported(view), 90, "the end, without any query")
-    assert ask(url, "changed", token, sql) == [(200, 19900)]
+    assert run_query(url, "changed", token, sql) == [(200, 19900)]
 
 
 def test_cold_scan_limit_is_enforced(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> None:
     token, expected = served(cluster, lakehouse, "limited", hot_shards=0)
     url, sql = cluster.gateway_urls[0], CHECK.format(table="facts")
-    assert ask(url, "limited", token, sql) == [expected]
+    assert run_query(url, "limited", token, sql) == [expected]
     token = cluster.create_tenant("limited", replace(QUOTA, max_cold_scan_bytes=100))
     cluster.wait_routed()
 
     def refusal() -> str:
         try:
-            ask(url, "limited", token, sql)
+            run_query(url, "limited", token, sql)
         except dbapi.Error as error:
             return str(error)
         return ""
 
-    wait_until(lambda: "SCAN_LIMIT" in (told := refusal()) and "max_cold_scan_bytes" in told, 10)
+    wait_until(
+        lambda: "SCAN_LIMIT" in (receipt := refusal()) and "max_cold_scan_bytes" in receipt, 10
+    )

@@ -198,16 +198,16 @@ def test_filters_and_columns_are_pushed_down(site: Site) -> None:
     frame = site.facts[(site.facts.id >= 2500) & (site.facts.s == "s1")][["id", "n"]]
     frame["twice"] = frame.n * 2
     ddf = frame.to_dask_dataframe()
-    assert ddf.npartitions == FILES - 2, "two shards cannot have such rows"
+    assert ddf.npartitions == FILES - 2, "two shards must be pruned"
     same(site.dask.compute(ddf).result(), frame.compute())
     narrow = ddf[["twice"]]
     started = time.time() * 1000 - 1
     total = site.dask.compute(narrow.sum()).result()
     assert total["twice"] == frame.twice.sum()
-    asked = [one for one in site.receipts(started) if '"n"' in one["sql"]]
-    assert asked
-    assert all('"id" >=' in one["sql"] for one in asked), "the filter went along"
-    assert all('."id" AS' not in one["sql"] for one in asked), "Dask needs no other column"
+    queries = [one for one in site.receipts(started) if '"n"' in one["sql"]]
+    assert queries
+    assert all('"id" >=' in one["sql"] for one in queries), "the filter must be pushed down"
+    assert all('."id" AS' not in one["sql"] for one in queries), "Dask needs no other column"
 
 
 def test_every_shard_is_read_by_the_executor_of_its_own_host(site: Site) -> None:
@@ -227,9 +227,11 @@ def test_every_shard_is_read_by_the_executor_of_its_own_host(site: Site) -> None
     expected = {int(one["stats"]["id"]["lower"]): hosts[one["shard"]] for one in epoch["shards"]}
     assert dict(zip(found["first"], found["host"], strict=True)) == expected
     assert len(set(expected.values())) == 2
-    told = site.receipts(started)
-    assert len(told) == FILES
-    assert all("handed out as a ticket" in one["reason"] for one in told), "no rows went elsewhere"
+    response = site.receipts(started)
+    assert len(response) == FILES
+    assert all("ticket" in one["reason"] for one in response), (
+        "all shards must be read with tickets"
+    )
 
 
 def test_remote_task_reads_through_gateway(site: Site) -> None:
@@ -247,7 +249,7 @@ def test_remote_task_reads_through_gateway(site: Site) -> None:
     assert all(one["rows"] == ROWS for one in far)
 
 
-def test_divisions_are_known_by_the_sort_order_and_not_by_another_column(site: Site) -> None:
+def test_divisions_are_known_only_for_sort_column(site: Site) -> None:
     ddf = site.facts.set_index("id")[["n"]].to_dask_dataframe()
     assert ddf.known_divisions
     assert ddf.divisions == (0, 1000, 2000, 3000, 4000, 5000, 5999)
@@ -269,7 +271,7 @@ def test_dask_joins_and_groups_work(site: Site) -> None:
     pd.testing.assert_series_equal(found, expected)
 
 
-def test_a_series_and_plain_threads_work_as_well(site: Site) -> None:
+def test_series_and_threaded_scheduler_work(site: Site) -> None:
     series = site.facts[site.facts.n == 3].x
     with dask.config.set(scheduler="threads"):
         found = series.to_dask_dataframe().compute()
@@ -290,26 +292,26 @@ def test_non_rowwise_frame_is_rejected(site: Site) -> None:
             frame.to_dask_dataframe()
 
 
-def test_limits_and_tenants_hold_for_a_ticket_as_for_a_query(site: Site) -> None:
+def test_tickets_enforce_limits_and_tenant_isolation(site: Site) -> None:
     shard = next(iter(places(site)))
     body = {"sql": "SELECT id FROM facts", "shard": f"facts@1/{shard}"}
     transport = site.session._transport
-    told = transport.action("accel.ticket", body)
-    forged = bytearray(base64.b64decode(told["ticket"]))
+    response = transport.action("accel.ticket", body)
+    forged = bytearray(base64.b64decode(response["ticket"]))
     forged[-20] ^= 1
     with pytest.raises(Unauthenticated):
-        query_executor(told["executors"][0]["address"], bytes(forged))
+        query_executor(response["executors"][0]["address"], bytes(forged))
     with pytest.raises(InvalidQuery, match="has no shard"):
         transport.action("accel.ticket", {**body, "shard": "facts@1/0000"})
     with pytest.raises(InvalidQuery, match="does not read"):
         transport.action("accel.ticket", {**body, "shard": f"else@1/{shard}"})
     with pytest.raises(Unauthenticated):
         connect(site.cluster.gateway_urls[0], user="other", token=site.token)
-    answer = transport.query(
+    stream = transport.query(
         "SELECT count(*) FROM facts", timeout_ms=5000,
         headers={"x-accel-shard": f"facts@1/{shard}"}, name="",
     )  # fmt: skip
-    assert [batch.to_pydict() for batch in answer.batches()] == [{"count_star()": [ROWS]}]
+    assert [batch.to_pydict() for batch in stream.batches()] == [{"count_star()": [ROWS]}]
 
 
 @pytest.mark.filterwarnings("ignore:Computing mixed collections:UserWarning")  # Intended.
@@ -317,12 +319,12 @@ def test_frames_are_still_collections_beside_dask_dataframes(site: Site) -> None
     counts = site.facts.groupby("n").size()
     ddf = site.facts.to_dask_dataframe()
     found = site.dask.compute([counts, ddf.id.max(), dask.delayed(len)(counts)])
-    answers = [one.result() for one in found]
-    assert answers[0].tolist() == [1200] * 5
-    assert answers[1:] == [FILES * ROWS - 1, 5]
+    results = [one.result() for one in found]
+    assert results[0].tolist() == [1200] * 5
+    assert results[1:] == [FILES * ROWS - 1, 5]
 
 
-def test_an_epoch_switch_is_an_error_and_never_a_mixture(site: Site) -> None:
+def test_epoch_switch_fails_instead_of_mixing_epochs(site: Site) -> None:
     ddf = site.facts[["id", "version"]].to_dask_dataframe()
     site.write(2)
     site.cluster.publish("acme", "facts")

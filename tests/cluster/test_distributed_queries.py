@@ -49,7 +49,7 @@ QUERIES: Final = int(os.environ.get("ACCEL_RANDOM_QUERIES", "300"))
 SEED: Final = int(os.environ.get("ACCEL_RANDOM_SEED", "1"))
 HOSTS: Final = int(os.environ.get("ACCEL_RANDOM_HOSTS", "3"))
 WORLDS: Final = 4
-MAY_REFUSE: Final = 0.1
+MAX_REFUSED: Final = 0.1
 """A fraction of the queries."""
 
 pytestmark = [pytest.mark.property, pytest.mark.cluster, pytest.mark.timeout(120 + QUERIES // 4)]
@@ -65,7 +65,7 @@ class Subject:
     plain: duckdb.DuckDBPyConnection
     worlds: tuple[World, ...]
     receipts: Callable[[], list[dict[str, Any]]]
-    answered: int = 0
+    matched: int = 0
     with_rows: int = 0
     refused: Counter[str] = field(default_factory=Counter)
 
@@ -74,17 +74,17 @@ class Subject:
         try:
             found = self.run(query.sql)
         except Refused as refusal:
-            if not refusal.is_by_design and self._is_answered_by_plain(query):
-                raise AssertionError(f"plain DuckDB answers this: {query.sql}") from refusal
+            if not refusal.is_by_design and self._succeeds_in_duckdb(query):
+                raise AssertionError(f"rejected, but succeeds in DuckDB: {query.sql}") from refusal
             self.refused[str(refusal)[:120]] += 1
             return
         expected = plain_result(self.plain, query.oracle)
-        told = difference(expected, found, query.order)
-        assert not told, f"{told}\n{query.sql}"
-        self.answered += 1
+        mismatch = difference(expected, found, query.order)
+        assert not mismatch, f"{mismatch}\n{query.sql}"
+        self.matched += 1
         self.with_rows += bool(expected.rows)
 
-    def _is_answered_by_plain(self, query: RandomQuery) -> bool:
+    def _succeeds_in_duckdb(self, query: RandomQuery) -> bool:
         try:
             plain_result(self.plain, query.oracle)
         except duckdb.Error:
@@ -102,7 +102,7 @@ class Subject:
     def show(self) -> None:
         refused = sum(self.refused.values())
         print(
-            f"\n{HOSTS} host(s), seed {SEED}: {self.answered} answered as plain DuckDB does "
+            f"\n{HOSTS} host(s), seed {SEED}: {self.matched} matched DuckDB "
             f"({self.with_rows} with rows), {refused} refused; of the last thousand "
             f"{self.from_rollups()} from rollups, {self.from_files()} read shards cold"
         )
@@ -119,7 +119,7 @@ def residency(table: str) -> dict[str, Any]:
 
 
 @contextmanager
-def on_a_cluster(directory: Path) -> Iterator[Subject]:
+def start_cluster(directory: Path) -> Iterator[Subject]:
     """Publish random tables to one tenant of a real cluster."""
     with (
         duckdb.connect(config={"threads": 1}) as plain,
@@ -157,7 +157,7 @@ def on_a_cluster(directory: Path) -> Iterator[Subject]:
 
 @pytest.fixture(scope="module")
 def subject(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Subject]:
-    with on_a_cluster(tmp_path_factory.mktemp("random")) as subject:
+    with start_cluster(tmp_path_factory.mktemp("random")) as subject:
         yield subject
 
 
@@ -189,7 +189,7 @@ def test_random_queries_match_duckdb(subject: Subject) -> None:
         ask()
     finally:
         subject.show()
-    total = subject.answered + sum(subject.refused.values())
-    assert subject.answered >= (1 - MAY_REFUSE) * total
+    total = subject.matched + sum(subject.refused.values())
+    assert subject.matched >= (1 - MAX_REFUSED) * total
     assert subject.from_rollups() > min(total, 1000) // 100
     assert subject.from_files() > min(total, 1000) // 100

@@ -209,7 +209,7 @@ def test_no_join_sees_two_batches(
         finally:
             stop.set()
     for seen in (reader.result() for reader in readers):
-        print(f"{len(seen)} answers of {len(set(seen))} batches")
+        print(f"{len(seen)} results from {len(set(seen))} batches")
         assert seen == sorted(seen)
         assert len(set(seen)) > switches // 2
 

@@ -97,7 +97,7 @@ def test_notebook_runs_with_expected_output(cluster: LocalAccelCluster, name: st
         assert not [one for one in was.get("outputs", ()) if one["output_type"] == "error"]
     assert "image/png" in {kind for one in outputs(found) for kind in one.get("data", ())}
     html = texts(found, "text/html")
-    assert "from memory" in html, "a preview says where it came from"
+    assert "from memory" in html, "a preview must show its provenance"
     plain = texts(found, "text/plain")
     if name == "flights_dashboard":
         assert "ResultTooLarge" in plain

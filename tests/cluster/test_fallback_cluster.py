@@ -8,7 +8,7 @@ import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_actions import GatewayActions
 from olap_world import Worlds
-from whole_cluster import CHECK, Lakehouse, adbc, ask
+from whole_cluster import CHECK, Lakehouse, adbc, run_query
 
 from accel_dask import admin
 from accel_dask.demo.servers.sail import SailServer
@@ -50,7 +50,9 @@ def test_dataset_over_quota_uses_fallback(lakehouse: Lakehouse, sail: SailServer
         lakehouse.write("large", 2, rows=10)  # Differs from the published snapshot.
         url = cluster.gateway_urls[0]
         sql = CHECK.format(table="large")
-        rows = ask(url, "small", token, sql.replace("CAST(sum(value) AS BIGINT)", "max(part)"))
+        rows = run_query(
+            url, "small", token, sql.replace("CAST(sum(value) AS BIGINT)", "max(part)")
+        )
         assert rows == [(expected[0] * 3 // 4, 2, 1, 1)]
         with adbc(url, "small", token) as connection, connection.cursor() as cursor:
             cursor.execute("select part, count(*) as n from large group by part order by part")
@@ -87,7 +89,7 @@ def test_query_over_executor_limits_uses_fallback(lakehouse: Lakehouse, sail: Sa
         lakehouse.write("hot", 2, rows=10)  # Differs from the served snapshot.
         cluster.wait_routed()
         url = cluster.gateway_urls[0]
-        expected = ask(url, "busy", token, HEAVY)
+        expected = run_query(url, "busy", token, HEAVY)
         assert len(expected) == 4
 
         def check(reason: str, code: str, **headers: str) -> None:
@@ -100,8 +102,8 @@ def test_query_over_executor_limits_uses_fallback(lakehouse: Lakehouse, sail: Sa
                 assert cursor.fetchall() == expected, code
             with GatewayActions(url, "busy", token) as session:
                 receipt = session.receipts(1)[0]
-            told = (receipt["route"], receipt["fallback"], receipt["is_pinned"])
-            assert told == ("olap", reason, True), code
+            reported = (receipt["route"], receipt["fallback"], receipt["is_pinned"])
+            assert reported == ("olap", reason, True), code
             assert code in receipt["reason"]
 
         for header, (value, code) in CAPS.items():

@@ -49,7 +49,7 @@ SMALL = Quota(
     queue_wait_ms=10_000,
     deadline_ms=30_000,
 )
-TOLD_IN_MID_QUERY = (UnknownTable, NotResident)
+MID_QUERY_ERRORS = (UnknownTable, NotResident)
 """The errors that a query may get if its tenant is deleted while it runs."""
 SQL = CHECK.format(table="sales")
 
@@ -98,7 +98,7 @@ def check_history(cluster: LocalAccelCluster, tenant: str) -> int:
     Asserts that their sum never exceeds the concurrency, and never grows after the concurrency was
     lowered below it.
     """
-    held: dict[Path, int] = {}
+    shares_by_path: dict[Path, int] = {}
     concurrency, before, changes = 0, 0, 0
     last = cluster.store.read().revision
     watch = cluster.store.watch(RECORDS, 1)
@@ -106,7 +106,7 @@ def check_history(cluster: LocalAccelCluster, tenant: str) -> int:
         reached = 0
         while reached < last:
             batch = watch.next(5)
-            assert batch is not None, "the history breaks off"
+            assert batch is not None, "the history is incomplete"
             reached = batch.revision
             for event in batch.events:
                 path = path_of(event.item.key if isinstance(event, PutEvent) else event.key)
@@ -119,8 +119,8 @@ def check_history(cluster: LocalAccelCluster, tenant: str) -> int:
                     concurrency = found.record.quota.concurrency if found else 0
                     continue
                 assert found is None or isinstance(found.record, Share)
-                held[path] = found.record.slots if found else 0
-                total = sum(held.values())
+                shares_by_path[path] = found.record.slots if found else 0
+                total = sum(shares_by_path.values())
                 assert total <= max(concurrency, before), (tenant, total, concurrency)
                 before, changes = total, changes + 1
     finally:
@@ -137,7 +137,7 @@ class QueryLog:
 @contextmanager
 def running_clients(url: str, user: str, token: str, clients: int = 3) -> Iterator[QueryLog]:
     """Run clients against one gateway. The clients continue after errors."""
-    asked, stop, lock = QueryLog(), threading.Event(), threading.Lock()
+    log, stop, lock = QueryLog(), threading.Event(), threading.Lock()
     ticket = flight.Ticket(messages.wrap(messages.new("CommandStatementQuery", query=SQL)))
 
     def run() -> None:
@@ -148,10 +148,10 @@ def running_clients(url: str, user: str, token: str, clients: int = 3) -> Iterat
             try:
                 client.do_get(ticket, options).read_all()
                 with lock:
-                    asked.served += 1
+                    log.served += 1
             except FLIGHT_FAILURES as error:
                 with lock:
-                    asked.errors.append(from_flight(error))
+                    log.errors.append(from_flight(error))
                 stop.wait(0.05)
         client.close()
 
@@ -159,7 +159,7 @@ def running_clients(url: str, user: str, token: str, clients: int = 3) -> Iterat
     for thread in threads:
         thread.start()
     try:
-        yield asked
+        yield log
     finally:
         stop.set()
         for thread in threads:
@@ -167,9 +167,9 @@ def running_clients(url: str, user: str, token: str, clients: int = 3) -> Iterat
             assert not thread.is_alive(), "a client hangs"
 
 
-def wait_more(asked: QueryLog, count: int = 20) -> None:
-    target = asked.served + count
-    wait_until(lambda: asked.served >= target, 60)
+def wait_more(log: QueryLog, count: int = 20) -> None:
+    target = log.served + count
+    wait_until(lambda: log.served >= target, 60)
 
 
 def test_all_of_the_concurrency_is_divided_among_the_gateways(
@@ -221,15 +221,15 @@ def test_tenant_churn_does_not_affect_others(
         cluster.mirror.wait_for(lambda _: not slots(cluster, "guest"), 30)
         load.wait_more(20)
     kinds = Counter(type(error) for error in guest.errors)
-    assert kinds.keys() <= {Unauthenticated, *TOLD_IN_MID_QUERY}, guest.errors
+    assert kinds.keys() <= {Unauthenticated, *MID_QUERY_ERRORS}, guest.errors
     assert Unauthenticated in kinds
     assert load.errors == []
 
 
 def test_frozen_gateway_loses_its_share_and_rejoins(cluster: LocalAccelCluster, acme: str) -> None:
     pid = cluster.pids()["gateway-1"]
-    with running_clients(cluster.gateway_urls[1], "acme", acme) as asked:
-        wait_more(asked)
+    with running_clients(cluster.gateway_urls[1], "acme", acme) as log:
+        wait_more(log)
         os.kill(pid, signal.SIGSTOP)
         try:
             cluster.mirror.wait_for(lambda view: len(list(view.records(Gateway))) == 2, 30)
@@ -237,10 +237,10 @@ def test_frozen_gateway_loses_its_share_and_rejoins(cluster: LocalAccelCluster, 
         finally:
             os.kill(pid, signal.SIGCONT)
         cluster.mirror.wait_for(lambda _: len(slots(cluster, "acme")) == 3, 30)
-        wait_more(asked)
+        wait_more(log)
     # A query accepted before the gateway saw its renewed lease is told to use another gateway.
-    assert {type(error) for error in asked.errors} <= {StoreUnavailable}
-    assert len(asked.errors) <= 3
+    assert {type(error) for error in log.errors} <= {StoreUnavailable}
+    assert len(log.errors) <= 3
     assert check_history(cluster, "acme") > 10
 
 
@@ -269,26 +269,26 @@ def test_executors_reject_partitioned_gateway(cluster: LocalAccelCluster, acme: 
     with (
         FaultyProxy(cluster.etcd.endpoints[0]) as proxy,
         gateway_behind(proxy, cluster) as url,
-        running_clients(url, "acme", acme) as asked,
+        running_clients(url, "acme", acme) as log,
     ):
         cluster.mirror.wait_for(lambda _: len(slots(cluster, "acme")) == 4, 30)
-        wait_more(asked)
-        assert asked.errors == []
+        wait_more(log)
+        assert log.errors == []
         proxy.black_hole = True
         cluster.mirror.wait_for(lambda _: len(slots(cluster, "acme")) == 3, 30)
-        wait_until(lambda: len(asked.errors) > 3, 30)
-        told = {type(error) for error in asked.errors}
-        assert told <= {StoreUnavailable, ResourceExhausted}, asked.errors
-        assert StoreUnavailable in told
-        assert "another gateway" in str(asked.errors[-1])
+        wait_until(lambda: len(log.errors) > 3, 30)
+        error_types = {type(error) for error in log.errors}
+        assert error_types <= {StoreUnavailable, ResourceExhausted}, log.errors
+        assert StoreUnavailable in error_types
+        assert "another gateway" in str(log.errors[-1])
         proxy.black_hole = False
         proxy.cut()
         cluster.mirror.wait_for(lambda _: len(slots(cluster, "acme")) == 4, 60)
-        wait_more(asked)
+        wait_more(log)
     assert check_history(cluster, "acme") > 10
 
 
-def test_the_share_of_a_killed_gateway_is_taken_over_within_its_lease(
+def test_killed_gateway_share_is_reassigned_within_lease(
     cluster: LocalAccelCluster, acme: str
 ) -> None:
     with (

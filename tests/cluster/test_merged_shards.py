@@ -27,7 +27,7 @@ def test_idle_dataset_is_repeatedly_merged_into_one_shard(
         token = cluster.create_tenant("acme")
         cluster.create_dataset(table.dataset("acme"))
         with (
-            flight_runner(cluster, "acme", token) as ask,
+            flight_runner(cluster, "acme", token) as run_query,
             connect(cluster.gateway_urls[0], user="acme", token=token) as notebook,
         ):
             for day in (3, 5):
@@ -35,7 +35,7 @@ def test_idle_dataset_is_repeatedly_merged_into_one_shard(
                 published = cluster.publish("acme", "facts").epoch
                 cluster.wait_routed()
                 assert len(published.shards) > 1
-                assert table.asked(ask) == table.answer()
+                assert table.query(run_query) == table.expected()
                 with notebook.snapshot() as pins:
                     view = cluster.mirror.wait_for(
                         lambda view: [len(epoch.shards) for epoch in view.records(Epoch)] == [1], 60
@@ -45,6 +45,6 @@ def test_idle_dataset_is_repeatedly_merged_into_one_shard(
                     assert cut(facts.day, 2, labels=False).max() == 1
                     assert facts.to_dask_dataframe().day.max().compute(scheduler="sync") == 7
                 assert [epoch.same_rows_as for epoch in view.records(Epoch)] == [published.number]
-                assert table.asked(ask) == table.answer()
+                assert table.query(run_query) == table.expected()
                 assert not cluster.publish("acme", "facts").is_new
                 wait_until(lambda: shard_files(cluster) == 1)

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 from object_store import ObjectStore
 from typer.testing import CliRunner
-from whole_cluster import ask
+from whole_cluster import run_query
 
 from accel_dask.cli.main import app
 from accel_dask.errors import LoadError
@@ -64,15 +64,15 @@ def test_bucket_is_served_and_failed_load_keeps_old_epoch(
             plain.register(f"y{year}", table)
         rows = " UNION ALL ".join(f"SELECT *, {year} AS year FROM y{year}" for year in tables)
         expected = plain.execute(SQL.replace("visits", f"({rows})")).fetchall()
-    assert ask(cluster.gateway_urls[0], name, token, SQL) == expected
+    assert run_query(cluster.gateway_urls[0], name, token, SQL) == expected
 
     object_store.put_bytes(f"{name}/year=2026/broken.parquet", b"PAR1 and no footer")
     with pytest.raises(LoadError, match=r"year=2026/broken\.parquet"):
         cluster.publish(name, "visits")
-    assert ask(cluster.gateway_urls[0], name, token, SQL) == expected
+    assert run_query(cluster.gateway_urls[0], name, token, SQL) == expected
 
 
-def test_a_source_is_tested_from_the_machines_of_the_cluster_too(
+def test_source_test_also_runs_on_master_and_hosts(
     cluster: LocalAccelCluster, object_store: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     object_store.put("tested/a.parquet", month(2023, 1))
@@ -81,11 +81,11 @@ def test_a_source_is_tested_from_the_machines_of_the_cluster_too(
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "another")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another")
     command = ["source", "test", "--parquet", "s3://lake/tested"]
-    told = CliRunner().invoke(app, [*command, "--json"])
-    assert told.exit_code == 1, told.output
+    result = CliRunner().invoke(app, [*command, "--json"])
+    assert result.exit_code == 1, result.output
     outcomes = {
         place["place"]: [(step["what"], step["is_ok"]) for step in place["steps"]]
-        for place in json.loads(told.output)["places"]
+        for place in json.loads(result.output)["places"]
     }
     reached = [("store's server", True), ("credentials", True), ("files", True), ("footer", True)]
     assert outcomes == {

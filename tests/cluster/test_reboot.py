@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from adbc_driver_flightsql import dbapi
 from waiting import wait_until
-from whole_cluster import CHECK, Lakehouse, ask
+from whole_cluster import CHECK, Lakehouse, run_query
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.member import Worker
@@ -31,14 +31,14 @@ def test_after_reboot_datasets_are_served_or_report_why_not(
         for table in TABLES:
             cluster.create_dataset(lakehouse.dataset("acme", table))
             cluster.publish("acme", table)
-        shards = _switch_off(cluster)
+        shards = _kill_all(cluster)
     for file in lakehouse.data_files("lost"):
         file.unlink()
     with LocalAccelCluster(options) as cluster:  # The shard files survived.
         assert cluster.wait_served(90)
-        answers = {table: _query(cluster, token, table) for table in TABLES}
-        assert answers == {table: [rows] for table, rows in expected.items()}, "at once"
-        _switch_off(cluster)
+        results = {table: _query(cluster, token, table) for table in TABLES}
+        assert results == {table: [rows] for table, rows in expected.items()}, "no reload is needed"
+        _kill_all(cluster)
     shutil.rmtree(shards)
     with LocalAccelCluster(options) as cluster:
         for table in ("one", "two"):
@@ -50,7 +50,7 @@ def test_after_reboot_datasets_are_served_or_report_why_not(
         assert states == {"one": "served", "two": "served", "lost": "lost"}
 
 
-def _switch_off(cluster: LocalAccelCluster) -> Path:
+def _kill_all(cluster: LocalAccelCluster) -> Path:
     """Kill every process and return the directory of the shard files."""
     (worker,) = cluster.view.records(Worker)
     for name in cluster.pids():
@@ -61,6 +61,6 @@ def _switch_off(cluster: LocalAccelCluster) -> Path:
 def _query(cluster: LocalAccelCluster, token: str, table: str) -> object:
     """Return the query's rows or its error."""
     try:
-        return ask(cluster.gateway_urls[0], "acme", token, CHECK.format(table=table))
+        return run_query(cluster.gateway_urls[0], "acme", token, CHECK.format(table=table))
     except dbapi.Error as error:
         return error

@@ -60,7 +60,7 @@ class Shop:
         self.cluster.wait_routed()
 
 
-def test_a_transaction_reads_its_epoch_through_refreshes_and_joins_it_with_newer_data(
+def test_transaction_keeps_its_epoch_across_refreshes(
     cluster: LocalAccelCluster, tmp_path: Path
 ) -> None:
     shop = Shop(cluster, tmp_path, hold_ms=600_000)

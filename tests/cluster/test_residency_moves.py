@@ -15,7 +15,7 @@ import pytest
 from adbc_driver_flightsql import dbapi
 from typer.testing import CliRunner
 from waiting import wait_until
-from whole_cluster import adbc, ask, querying
+from whole_cluster import adbc, querying, run_query
 
 from accel_dask.cli.main import app
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.cluster
 DAYS = 6
 MOVES = int(os.environ.get("ACCEL_CHAOS_MOVES", "40"))
 SUMS = "SELECT count(*), CAST(sum(amount) AS BIGINT) AS total, min(day), max(day) FROM sales"
-PATIENCE = 120
+TIMEOUT_SECONDS = 120
 
 
 @pytest.fixture(scope="module")
@@ -107,23 +107,23 @@ def test_frequently_read_shards_are_loaded_under_queries(
     with (
         adbc(*shop.login) as connection,
         connection.cursor() as transaction,
-        querying(cluster, "reads", shop.token, SUMS, clients=1) as of_all,
-        querying(cluster, "reads", shop.token, first, clients=1) as of_first,
+        querying(cluster, "reads", shop.token, SUMS, clients=1) as all_days,
+        querying(cluster, "reads", shop.token, first, clients=1) as first_day,
     ):
         for sql in ("BEGIN", SUMS):
             transaction.execute(sql)
             transaction.fetchall()
-        wait_until(lambda: 0 in shop.hot_days(), PATIENCE)
-        of_all.wait_more(5)
-        of_first.wait_more(5)
+        wait_until(lambda: 0 in shop.hot_days(), TIMEOUT_SECONDS)
+        all_days.wait_more(5)
+        first_day.wait_more(5)
         transaction.execute(SUMS)
         assert transaction.fetchall() == [shop.expected(SUMS)]
-    assert set(of_all.answers) == {shop.expected(SUMS)}
-    assert set(of_first.answers) == {shop.expected(first)}
+    assert set(all_days.results) == {shop.expected(SUMS)}
+    assert set(first_day.results) == {shop.expected(first)}
     name = shop.dataset.dataset_id
     assert [epoch.number for epoch in cluster.view.epochs_of(name)] == [1]
-    wait_until(lambda: cluster.view.epochs_of(name)[0].rollup_rows[0] == (1,), PATIENCE)
-    wait_until(lambda: "admitted at benefit" in shop.report("moves"), PATIENCE)
+    wait_until(lambda: cluster.view.epochs_of(name)[0].rollup_rows[0] == (1,), TIMEOUT_SECONDS)
+    wait_until(lambda: "admitted at benefit" in shop.report("moves"), TIMEOUT_SECONDS)
     assert "'is_measured': True" in shop.report("residency")
     assert "evicted" in shop.run("residency", "reads.sales")
     with cluster.dask_client() as client:
@@ -138,15 +138,15 @@ def test_query_over_cold_limit_eventually_succeeds(
     cluster.wait_routed()
     sql = f"{SUMS} WHERE day = 1"
     with pytest.raises(dbapi.Error, match="max_cold_scan_bytes"):
-        ask(*shop.login, sql)
+        run_query(*shop.login, sql)
 
     def succeeds() -> bool:
         with suppress(dbapi.Error):
-            assert ask(*shop.login, sql) == [shop.expected(sql)]
+            assert run_query(*shop.login, sql) == [shop.expected(sql)]
             return True
         return False
 
-    wait_until(succeeds, PATIENCE)
+    wait_until(succeeds, TIMEOUT_SECONDS)
 
 
 def test_publish_evicts_shards_unless_they_are_the_only_copy(
@@ -162,8 +162,8 @@ def test_publish_evicts_shards_unless_they_are_the_only_copy(
     expected = shop.expected(sql)
     (tmp_path / "5.parquet").unlink()
     shop.pin(1)
-    wait_until(lambda: "5.parquet" in shop.report("residency"), PATIENCE)
-    assert ask(*shop.login, sql) == [expected]
+    wait_until(lambda: "5.parquet" in shop.report("residency"), TIMEOUT_SECONDS)
+    assert run_query(*shop.login, sql) == [expected]
 
 
 @pytest.mark.chaos
@@ -181,8 +181,8 @@ def test_results_stay_correct_through_moves_and_master_kills(
             day = min(set(range(DAYS)) - before)
             shop.pin(day)
             if move % 8 == 3:
-                wait_until(lambda was=before: shop.hot_days() != was, PATIENCE)
+                wait_until(lambda was=before: shop.hot_days() != was, TIMEOUT_SECONDS)
                 os.kill(cluster.pids()["scheduler"], 9)
-            wait_until(lambda day=day: day in shop.hot_days(), PATIENCE)
+            wait_until(lambda day=day: day in shop.hot_days(), TIMEOUT_SECONDS)
             load.wait_more(3)
-    assert set(load.answers) == {shop.expected(SUMS)}
+    assert set(load.results) == {shop.expected(SUMS)}

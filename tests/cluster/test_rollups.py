@@ -57,8 +57,8 @@ class Shop:
     def check(self, sql: str) -> tuple[QueryResult, dict[str, Any]]:
         """Run a query, compare it with plain DuckDB, and return the result and the receipt."""
         found = self.client.ask(sql)
-        told = difference(plain_result(self.plain, sql), found)
-        assert not told, told
+        outcome = difference(plain_result(self.plain, sql), found)
+        assert not outcome, outcome
         receipt = self.session.receipt()
         assert receipt is not None
         assert receipt["sql"] == sql
@@ -142,7 +142,7 @@ def test_parameters_reach_a_rollup(shop: Shop) -> None:
     shop.publish()
 
 
-def test_a_rollup_that_cannot_be_built_fails_the_publish_and_says_why(shop: Shop) -> None:
+def test_invalid_rollup_fails_publish_with_reason(shop: Shop) -> None:
     store = shop.cluster.store
     with pytest.raises(ConfigError, match=r"'sum\(x \+ 1\)' is not a measure"):
         admin.change_rollups(store, SALES, [parse_rollup("bad: store; sum(x + 1)")])
@@ -165,11 +165,11 @@ def test_suggested_rollup_serves_past_queries(shop: Shop, tmp_path: Path) -> Non
     file = tmp_path / "accel.toml"
     file.write_text((shop.cluster.directory / "accel.toml").read_text())
     arguments = ["--user", "acme", "--token", shop.token, "--config", str(file)]
-    told = CliRunner().invoke(app, ["suggest", "acme.sales", *arguments])
-    assert told.exit_code == 0, told.output
-    lines = told.output.splitlines()
+    outcome = CliRunner().invoke(app, ["suggest", "acme.sales", *arguments])
+    assert outcome.exit_code == 0, outcome.output
+    lines = outcome.output.splitlines()
     command = next(line.strip() for line in lines if "accel-dask dataset rollup" in line)
-    assert "acme.sales: 30,000 rows -> about 1" in told.output.replace("\n", " ")
+    assert "acme.sales: 30,000 rows -> about 1" in outcome.output.replace("\n", " ")
     assert "date_trunc('\\''day'\\'', ts)" in command
 
     declared = command.split(" ", 4)[4].strip("'").replace("'\\''", "'")
@@ -180,5 +180,5 @@ def test_suggested_rollup_serves_past_queries(shop: Shop, tmp_path: Path) -> Non
     shop.publish()
     _, receipt = shop.check(QUERY)
     assert receipt["datasets"][0]["rollup"].startswith("by_")
-    told = CliRunner().invoke(app, ["suggest", "acme", *arguments])
-    assert "No suggestions" in told.output
+    outcome = CliRunner().invoke(app, ["suggest", "acme", *arguments])
+    assert "No suggestions" in outcome.output

@@ -18,7 +18,7 @@ from olap_world import Worlds
 from store_support import wait_compacted
 from typer.testing import CliRunner
 from waiting import wait_until
-from whole_cluster import CHECK, Lakehouse, adbc, ask, querying
+from whole_cluster import CHECK, Lakehouse, adbc, querying, run_query
 
 from accel_dask import admin
 from accel_dask.cli.main import app
@@ -39,7 +39,7 @@ def cluster() -> Iterator[LocalAccelCluster]:
         yield running
 
 
-def test_a_published_table_answers_queries_from_memory(
+def test_published_table_is_queried_from_memory(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     expected = lakehouse.write("walk", 1)
@@ -49,8 +49,8 @@ def test_a_published_table_answers_queries_from_memory(
     cluster.wait_routed()
     assert published.is_new
     assert published.epoch.state is EpochState.READY
-    answer = ask(cluster.gateway_urls[0], "walker", token, CHECK.format(table="walk"))
-    assert answer == [expected]
+    check_result = run_query(cluster.gateway_urls[0], "walker", token, CHECK.format(table="walk"))
+    assert check_result == [expected]
 
 
 def test_etcd_of_test_clusters_compacts(cluster: LocalAccelCluster) -> None:
@@ -112,13 +112,13 @@ def test_epochs_switched_under_load_are_never_mixed_and_no_query_fails(
         for version in range(2, 9):
             expected.append(lakehouse.write("busy", version, rows=1000 + version))
             cluster.publish("busy", "busy")
-            wait_until(lambda newest=expected[-1]: newest in load.answers or bool(load.errors))
+            wait_until(lambda newest=expected[-1]: newest in load.results or bool(load.errors))
         load.wait_more(20)
     assert load.errors == []
-    assert set(load.answers) == set(expected), "clients saw every epoch, and nothing else"
+    assert set(load.results) == set(expected), "clients saw every epoch, and nothing else"
 
 
-def test_another_tenants_dataset_looks_like_one_that_does_not_exist(
+def test_other_tenants_dataset_is_indistinguishable_from_missing(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     lakehouse.write("secret", 1)
@@ -133,7 +133,7 @@ def test_another_tenants_dataset_looks_like_one_that_does_not_exist(
     errors = []
     for name in ("secret", "owner.secret", "missing", "nobody.missing"):
         with pytest.raises(dbapi.Error) as caught:
-            ask(cluster.gateway_urls[0], "stranger", stranger, f"SELECT * FROM {name}")
+            run_query(cluster.gateway_urls[0], "stranger", stranger, f"SELECT * FROM {name}")
         text = str(caught.value).replace(name, "...")
         assert "Traceback" not in text
         assert "/" not in text.replace("https://", "")
@@ -163,24 +163,24 @@ def test_dataset_lifecycle_through_cli(
         "dataset", "create", "typist.typed", *source, "--publish"
     )
 
-    def answer() -> tuple[int, ...]:
+    def check_result() -> tuple[int, ...]:
         cluster.wait_routed()
         text = run("query", "--csv", CHECK.format(table="typed"))
         return tuple(int(value) for value in text.splitlines()[1].split(","))
 
-    assert answer() == first
+    assert check_result() == first
     run("dataset", "set", "typist.typed", "poll=0.1")
     second = lakehouse.write("typed", 2, rows=2000)
-    wait_until(lambda: answer() == second)
+    wait_until(lambda: check_result() == second)
     assert "held" not in run("status")
     run("dataset", "rollback", "typist.typed", "--because", "wrong values")
-    assert answer() == first
+    assert check_result() == first
     third = lakehouse.write("typed", 3, rows=3000)
     assert "(wrong values)" in run("status")
     assert "already serves" in run("publish", "typist.typed")
-    assert answer() == first
+    assert check_result() == first
     run("dataset", "release", "typist.typed")
-    assert answer() == third
+    assert check_result() == third
     assert "typist.typed" not in run("status").splitlines()[0]
 
 
@@ -196,26 +196,28 @@ def test_a_wrong_token_is_refused(cluster: LocalAccelCluster) -> None:
             cursor.execute("SELECT 1")
 
 
-def test_a_failed_publish_leaves_the_serving_epoch_alone_and_says_why(
+def test_failed_publish_keeps_serving_epoch_and_reports_reason(
     cluster: LocalAccelCluster, lakehouse: Lakehouse
 ) -> None:
     expected = lakehouse.write("fragile", 1)
     token = cluster.create_tenant("fragile")
     cluster.create_dataset(lakehouse.dataset("fragile", "fragile"))
     before = cluster.publish("fragile", "fragile").epoch
-    held = shard_files(cluster)
+    files_before = shard_files(cluster)
     lakehouse.write("fragile", 2)
     for file in lakehouse.data_files("fragile"):
         file.write_bytes(b"this is not Parquet")
     with pytest.raises(LoadError, match="FAILED"):
         cluster.publish("fragile", "fragile")
     cluster.wait_routed()
-    answer = ask(cluster.gateway_urls[0], "fragile", token, CHECK.format(table="fragile"))
-    assert answer == [expected]
+    check_result = run_query(
+        cluster.gateway_urls[0], "fragile", token, CHECK.format(table="fragile")
+    )
+    assert check_result == [expected]
     serving = cluster.view.serving_epoch(before.dataset_id)
     assert serving is not None
     assert serving.number == before.number
-    wait_until(lambda: shard_files(cluster) == held)
+    wait_until(lambda: shard_files(cluster) == files_before)
 
 
 def test_publish_over_quota_fails_and_names_budget(
@@ -289,8 +291,8 @@ def test_changing_database_is_served_as_consistent_snapshot(
     token = cluster.create_tenant("bank")
     source = ("--table", "accounts", "--engine", server.uri.replace("//", "//accel@"))
     command = ("dataset", "create", "bank.accounts", *source, "--publish")
-    told = CliRunner().invoke(app, command)
-    assert told.exit_code == 0, told.output
+    result = CliRunner().invoke(app, command)
+    assert result.exit_code == 0, result.output
     cluster.wait_routed()
     sql = "SELECT count(*), CAST(sum(balance) AS BIGINT) FROM accounts"
     with querying(cluster, "bank", token, sql) as load:
@@ -302,16 +304,14 @@ def test_changing_database_is_served_as_consistent_snapshot(
         server.execute("ALTER TABLE moved RENAME TO accounts")
         load.wait_more()
     assert load.errors == []
-    assert set(load.answers) == {(ACCOUNTS, 0)}
+    assert set(load.results) == {(ACCOUNTS, 0)}
     extracts = cluster.directory / "extracts"
     assert (extracts / "bank.accounts").is_dir()
     admin.delete_dataset(cluster.store, DatasetId(TenantId("bank"), "accounts"))
     wait_until(lambda: not (extracts / "bank.accounts").exists())
 
 
-def test_thirty_epochs_in_a_row_leave_nothing_behind(
-    cluster: LocalAccelCluster, lakehouse: Lakehouse
-) -> None:
+def test_thirty_epochs_leak_no_resources(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> None:
     begun, grown = publish_many(cluster, lakehouse, "many", 30)
     assert grown.more_than(begun) == {}
 

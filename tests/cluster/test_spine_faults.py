@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 from waiting import wait_until
-from whole_cluster import CHECK, Lakehouse, ask, is_alive, querying
+from whole_cluster import CHECK, Lakehouse, is_alive, querying, run_query
 
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.ids import DatasetId, TenantId
@@ -54,7 +54,7 @@ def _publish_next(
     return expected
 
 
-def test_a_killed_dask_worker_costs_no_query_and_loads_resume(
+def test_killed_dask_worker_fails_no_query(
     cluster: LocalAccelCluster, lakehouse: Lakehouse, served: tuple[str, str, tuple[int, ...]]
 ) -> None:
     tenant, token, first = served
@@ -67,13 +67,13 @@ def test_a_killed_dask_worker_costs_no_query_and_loads_resume(
             worker.kill()
         load.wait_more()
         second = _publish_next(cluster, lakehouse, tenant, 2)
-        wait_until(lambda: second in load.answers or bool(load.errors))
+        wait_until(lambda: second in load.results or bool(load.errors))
         load.wait_more()
     assert load.errors == []
-    assert set(load.answers) == {first, second}
+    assert set(load.results) == {first, second}
 
 
-def test_a_killed_scheduler_costs_no_query_and_loads_resume(
+def test_killed_scheduler_fails_no_query(
     cluster: LocalAccelCluster, lakehouse: Lakehouse, served: tuple[str, str, tuple[int, ...]]
 ) -> None:
     tenant, token, first = served
@@ -86,13 +86,13 @@ def test_a_killed_scheduler_costs_no_query_and_loads_resume(
         load.wait_more(100)
         assert executors <= {e.pid for e in cluster.view.records(Executor)}
         second = _publish_next(cluster, lakehouse, tenant, 2)
-        wait_until(lambda: second in load.answers or bool(load.errors))
+        wait_until(lambda: second in load.results or bool(load.errors))
         load.wait_more()
     assert load.errors == []
-    assert set(load.answers) == {first, second}
+    assert set(load.results) == {first, second}
 
 
-def test_a_host_that_is_just_starting_outlives_the_scheduler(cluster: LocalAccelCluster) -> None:
+def test_starting_host_survives_scheduler_kill(cluster: LocalAccelCluster) -> None:
     log = cluster.directory / "logs" / "worker-0.log"
     starts = log.read_text().count("Start Nanny at")
     cluster.stop_process("worker-0", kill=True)
@@ -100,12 +100,12 @@ def test_a_host_that_is_just_starting_outlives_the_scheduler(cluster: LocalAccel
     wait_until(lambda: log.read_text().count("Start Nanny at") > starts)
     host = cluster.pids()["worker-0"]
     os.kill(cluster.pids()["scheduler"], signal.SIGKILL)
-    told = "while the first Dask worker"
-    wait_until(lambda: told in log.read_text() or cluster.pids().get("worker-0") != host)
+    message = "while the first Dask worker"
+    wait_until(lambda: message in log.read_text() or cluster.pids().get("worker-0") != host)
     assert cluster.pids()["worker-0"] == host
 
 
-def test_a_killed_etcd_leader_costs_no_query_and_loads_resume(
+def test_killed_etcd_leader_fails_no_query(
     cluster: LocalAccelCluster, lakehouse: Lakehouse, served: tuple[str, str, tuple[int, ...]]
 ) -> None:
     tenant, token, first = served
@@ -116,13 +116,13 @@ def test_a_killed_etcd_leader_costs_no_query_and_loads_resume(
         cluster.etcd.kill(leader)
         load.wait_more(100)
         second = _publish_next(cluster, lakehouse, tenant, 2)
-        wait_until(lambda: second in load.answers or bool(load.errors))
+        wait_until(lambda: second in load.results or bool(load.errors))
         load.wait_more()
     assert load.errors == []
-    assert set(load.answers) == {first, second}
+    assert set(load.results) == {first, second}
 
 
-def test_a_host_killed_whole_comes_back_from_its_shard_files_without_the_source(
+def test_killed_host_recovers_from_shard_files_without_source(
     cluster: LocalAccelCluster, lakehouse: Lakehouse, served: tuple[str, str, tuple[int, ...]]
 ) -> None:
     tenant, token, expected = served
@@ -138,7 +138,7 @@ def test_a_host_killed_whole_comes_back_from_its_shard_files_without_the_source(
         file.rename(file.with_suffix(".parquet"))
 
 
-def test_a_shard_file_damaged_while_its_host_was_down_is_noticed_and_loaded_again(
+def test_shard_file_corrupted_during_downtime_is_reloaded(
     cluster: LocalAccelCluster, lakehouse: Lakehouse, served: tuple[str, str, tuple[int, ...]]
 ) -> None:
     tenant, token, expected = served
@@ -197,7 +197,7 @@ def _query_until_success(
     deadline = time.monotonic() + seconds
     while True:
         try:
-            return ask(cluster.gateway_urls[0], tenant, token, SQL)
+            return run_query(cluster.gateway_urls[0], tenant, token, SQL)
         except dbapi.Error:
             if time.monotonic() > deadline:
                 raise

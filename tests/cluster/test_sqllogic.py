@@ -24,7 +24,7 @@ FILES: Final = read_files(Path(__file__).parent.parent / "sqllogic")
 HOSTS: Final = {"one": 1, "several": 3}
 QUOTA: Final = Quota(executor_memory_bytes=256 * MIB, memory_bytes_per_host=384 * MIB)
 HOT_SHARDS: Final = 3
-MAY_REFUSE: Final = {"one": 0.0, "several": 0.1}
+MAX_REFUSED: Final = {"one": 0.0, "several": 0.1}
 """The fraction of a file's queries that may be rejected, for each configuration."""
 
 each_file = pytest.mark.parametrize("file", FILES, ids=lambda file: file.path.stem)
@@ -115,8 +115,8 @@ def test_a_calendar_takes_its_bounds_from_parameters(
 
 def check(file: LogicFile, plain: Plain, client: GatewayClient, way: str) -> None:
     score = run_file(file, plain, client, way)
-    print(f"{file.path.stem}, {way}: {score.answered} answered, {len(score.refused)} refused")
+    print(f"{file.path.stem}, {way}: {score.answered} succeeded, {len(score.refused)} refused")
     for refused in score.refused:
         print(f"  {refused}")
     assert not score.wrong, "\n".join(score.wrong)
-    assert len(score.refused) <= MAY_REFUSE[way] * (score.answered + len(score.refused))
+    assert len(score.refused) <= MAX_REFUSED[way] * (score.answered + len(score.refused))

@@ -27,7 +27,7 @@ from distributed.core import connect
 from executor_results import query_executor
 from pyarrow import flight
 from waiting import wait_until
-from whole_cluster import CHECK, Lakehouse, ask
+from whole_cluster import CHECK, Lakehouse, run_query
 
 from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, TlsFiles, load_settings
@@ -141,7 +141,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             cluster.publish("acme", "facts")
             cluster.wait_routed()
             sql = CHECK.format(table="facts")
-            assert ask(cluster.gateway_urls[0], "acme", token, sql) == [expected]
+            assert run_query(cluster.gateway_urls[0], "acme", token, sql) == [expected]
             yield Site(cluster, token)
         assert cluster._shard_root is not None
         shutil.rmtree(cluster._shard_root)  # A persistent cluster does not delete its shards.
@@ -214,7 +214,7 @@ def secrets_of(settings: Settings, *tokens: str) -> tuple[str, ...]:
     return (Path(settings.web.token_file).read_text(), meta.ticket_key, "PRIVATE KEY", *tokens)
 
 
-def test_every_way_to_start_a_cluster_opens_loopback_ports_alone(started: Started) -> None:
+def test_cluster_listens_only_on_loopback(started: Started) -> None:
     names = started.of_each(psutil.Process.name)
     assert any(name.startswith("ad-") for name in names), "an executor runs"
     assert len(started.listening()) >= 8
@@ -268,9 +268,9 @@ def test_the_printed_link_opens_the_dashboard(site: Site) -> None:
     cookie = welcome.headers["Set-Cookie"].partition(";")[0]
     for page in ("/accel", "/status", "/accel/state.json"):
         connection.request("GET", page, headers={"Cookie": cookie})
-        answer = connection.getresponse()
-        body = answer.read()
-        assert answer.status == 200
+        response = connection.getresponse()
+        body = response.read()
+        assert response.status == 200
     assert b"acme" in body
     connection.close()
 
@@ -289,11 +289,11 @@ def test_dask_and_etcd_require_cluster_certificate(site: Site, tmp_path: Path) -
 def test_dask_rejects_plaintext(site: Site) -> None:
     addresses = [address.replace("tls://", "tcp://") for address in site.dask_addresses()]
 
-    async def come() -> list[Any]:
-        asked = (connect(address, timeout=2) for address in addresses)
-        return await asyncio.gather(*asked, return_exceptions=True)
+    async def connect_all() -> list[Any]:
+        attempts = (connect(address, timeout=2) for address in addresses)
+        return await asyncio.gather(*attempts, return_exceptions=True)
 
-    assert [isinstance(answer, OSError) for answer in asyncio.run(come())] == [True] * 3
+    assert [isinstance(response, OSError) for response in asyncio.run(connect_all())] == [True] * 3
 
 
 def test_etcd_requires_certificate(site: Site) -> None:
@@ -328,7 +328,7 @@ def test_no_other_user_reads_a_file_of_a_cluster(started: Started) -> None:
     assert files_open_to_others(parent) == [open_to_all]
     assert files_open_to_others(shards) == []
     if os.geteuid() != 0:
-        pytest.skip("only root can look with another user's eyes")
+        pytest.skip("switching to another user requires root")
     found = subprocess.run(
         [sys.executable, "-c", FIND_AS_NOBODY, str(parent), str(shards), "-type", "f", "-readable"],
         cwd="/",
@@ -345,7 +345,7 @@ def test_process_list_contains_no_secret(started: Started) -> None:
     assert len(started.secrets) >= 4
     for line in lines:
         assert not any(secret in line for secret in started.secrets)
-        assert started.tenant not in line, "nor does a tenant's name"
+        assert started.tenant not in line, "a command line contains the tenant name"
 
 
 def files_open_to_others(top: Path) -> list[Path]:
@@ -370,8 +370,8 @@ def http_get(port: int, page: str) -> tuple[int, bytes]:
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=2)
     try:
         connection.request("GET", page)
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     except (OSError, http.client.HTTPException):
         return 0, b""
     finally:

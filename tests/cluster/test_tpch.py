@@ -22,7 +22,7 @@ from accel_dask.client import Session, connect
 pytestmark = pytest.mark.cluster
 
 SCALE: Final = 0.1
-AT_LEAST: Final = 18
+MIN_SUCCEEDED: Final = 18
 
 
 @pytest.fixture(scope="module")
@@ -52,11 +52,11 @@ def check(outcomes: list[Outcome], at_least: int) -> None:
 @pytest.mark.parametrize("hosts", [1, 4])
 def test_one_host_matches_duckdb(plain: duckdb.DuckDBPyConnection, hosts: int) -> None:
     with tpch_cluster(hosts, SCALE) as site:
-        check(run_on(site, plain), AT_LEAST)
+        check(run_on(site, plain), MIN_SUCCEEDED)
 
 
 def test_two_hosts_match_duckdb(plain: duckdb.DuckDBPyConnection, two_hosts: TpchSite) -> None:
-    check(run_on(two_hosts, plain), AT_LEAST)
+    check(run_on(two_hosts, plain), MIN_SUCCEEDED)
 
 
 @pytest.mark.parametrize("name", sorted(SCRIPTS))
@@ -91,11 +91,11 @@ def _as_pandas(column: Any) -> Any:
 @pytest.mark.chaos
 @pytest.mark.timeout(900)
 def test_mostly_cold_facts_match_duckdb() -> None:
-    check(run(2, scale=0.1, hot_shards=4), AT_LEAST)
+    check(run(2, scale=0.1, hot_shards=4), MIN_SUCCEEDED)
 
 
 @pytest.mark.chaos
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("hosts", [1, 2, 4])
 def test_scale_one_matches_duckdb(hosts: int) -> None:
-    check(run(hosts, scale=1), AT_LEAST)
+    check(run(hosts, scale=1), MIN_SUCCEEDED)

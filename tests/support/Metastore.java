@@ -16,7 +16,7 @@ public class Metastore {
     HiveMetaStore.main(new String[] {"-p", args[0]});
   }
 
-  /** An object store as far as the metastore cares: every directory is there. */
+  /** A stub file system in which every directory exists. */
   public static class Anything extends RawLocalFileSystem {
     private URI uri;
 

@@ -251,7 +251,7 @@ class MemoryStore:
 
     def _check_open(self) -> None:
         if self._closed:
-            raise StoreUnavailable("this store is closed")
+            raise StoreUnavailable("The metastore client is closed.")
 
     def _run_lease_thread(self) -> None:
         while True:

@@ -18,7 +18,7 @@ from accel_dask.model.ids import TenantId
 _ROWS = 2_000
 _SQL = "SELECT count(*), CAST(sum(value) AS BIGINT), min(day), max(day) FROM facts"
 
-Ask = Callable[[str], pa.Table]
+RunQuery = Callable[[str], pa.Table]
 
 
 class RollingTable:
@@ -54,15 +54,15 @@ class RollingTable:
             (self._directory / f"{day}.parquet").unlink()
             del self._sums[day]
 
-    def answer(self) -> tuple[int, ...]:
+    def expected(self) -> tuple[int, ...]:
         """Return the expected result of the check query for the current files."""
         return _ROWS * len(self._sums), sum(self._sums.values()), self.days[0], self.days[-1]
 
-    def asked(self, run_query: Ask) -> tuple[int, ...]:
+    def query(self, run_query: RunQuery) -> tuple[int, ...]:
         return tuple(column[0].as_py() for column in run_query(_SQL).columns)
 
     @contextmanager
-    def in_duckdb(self) -> Iterator[Ask]:
+    def in_duckdb(self) -> Iterator[RunQuery]:
         with duckdb.connect() as engine:
             engine.execute(f"CREATE TABLE facts AS FROM '{self._directory}/*.parquet'")
             yield lambda sql: engine.sql(sql).to_arrow_table()

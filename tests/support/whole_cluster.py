@@ -84,14 +84,14 @@ CHECK = "SELECT count(*), CAST(sum(value) AS BIGINT), min(version), max(version)
 class Load:
     """The results and errors that continuously querying clients have received."""
 
-    answers: Counter[tuple[Any, ...]] = field(default_factory=Counter)
+    results: Counter[tuple[Any, ...]] = field(default_factory=Counter)
     errors: list[str] = field(default_factory=list)
     slowest_seconds: float = 0.0
     stop: threading.Event = field(default_factory=threading.Event)
 
     @property
     def total(self) -> int:
-        return sum(self.answers.values())
+        return sum(self.results.values())
 
     def wait_more(self, count: int = 20, seconds: float = 30.0) -> None:
         """Wait until `count` more results have arrived."""
@@ -108,7 +108,7 @@ def adbc(url: str, user: str, token: str) -> Iterator[Any]:
         yield connection
 
 
-def ask(url: str, user: str, token: str, sql: str) -> list[tuple[Any, ...]]:
+def run_query(url: str, user: str, token: str, sql: str) -> list[tuple[Any, ...]]:
     with adbc(url, user, token) as connection, connection.cursor() as cursor:
         cursor.execute(sql)
         rows: list[tuple[Any, ...]] = cursor.fetchall()
@@ -136,7 +136,7 @@ def querying(
                         load.errors.append(str(error))
                     return
                 with lock:
-                    load.answers[tuple(rows[0])] += 1
+                    load.results[tuple(rows[0])] += 1
                     load.slowest_seconds = max(load.slowest_seconds, time.monotonic() - started)
 
     threads = [threading.Thread(target=run, name=f"client-{i}") for i in range(clients)]

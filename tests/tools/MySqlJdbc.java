@@ -1,7 +1,7 @@
 import java.sql.*;
 import java.util.*;
 
-/** Browses and asks as tools on JDBC do, and prints a line for each answer. */
+/** Browses and queries like a JDBC tool, and prints one line per result. */
 public class MySqlJdbc {
     static void print(String what, ResultSet rows, String... columns) throws SQLException {
         List<String> values = new ArrayList<>();

@@ -1,7 +1,7 @@
 import java.sql.*;
 import java.util.*;
 
-/** Asks through PgJDBC what a database browser asks, and prints the answers. */
+/** Runs the queries of a database browser through PgJDBC and prints the results. */
 public class PostgresClient {
     static List<String> column(ResultSet rows, String name) throws SQLException {
         List<String> values = new ArrayList<>();

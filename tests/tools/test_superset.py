@@ -127,27 +127,27 @@ def test_tables_and_columns_can_be_browsed(superset: Superset, added: Added) -> 
 def test_a_dashboard_has_duckdbs_numbers_before_and_after_a_date_filter(
     shop: Shop, superset: Superset, added: Added, protocol: str
 ) -> None:
-    page, answers = superset.page, []
+    page, responses = superset.page, []
 
-    def keep(response: Any) -> None:
+    def record_response(response: Any) -> None:
         if "/api/v1/chart/data" in response.url:
-            answers.append(response)
+            responses.append(response)
 
     def check(where: str) -> None:
         queries = (f"SELECT {one} FROM orders WHERE {where} GROUP BY ALL" for one in EXPECTED)
         expected = [sorted(shop.oracle.sql(query).fetchall()) for query in queries]
         page.get_by_text(f"{expected[0][0][0]:,}", exact=True).wait_for()
-        while len(answers) < len(CHARTS):
+        while len(responses) < len(CHARTS):
             page.wait_for_event("response")
-        drawn = [answer.json()["result"][0]["data"] for answer in answers]
+        drawn = [response.json()["result"][0]["data"] for response in responses]
         found = [sorted(tuple(row.values()) for row in rows) for rows in drawn]
         assert sorted(found, key=lambda rows: len(rows[0])) == expected
         page.get_by_text("Kyoto").last.wait_for()
         page.locator(".dashboard-chart canvas").wait_for()
-        answers.clear()
+        responses.clear()
 
     charts = {name: {**form, "adhoc_filters": [DATES]} for name, form in CHARTS.items()}
-    page.on("response", keep)
+    page.on("response", record_response)
     page.goto(superset.dashboard("Shop", added.dataset, charts))
     check("true")
     page.get_by_text("No filter").click()
@@ -160,7 +160,7 @@ def test_a_dashboard_has_duckdbs_numbers_before_and_after_a_date_filter(
     editor.get_by_role("button", name="Apply").click()
     page.get_by_role("button", name="Apply filters").click()
     check("ordered >= '2025-03-15' AND ordered < '2025-10-01'")
-    page.remove_listener("response", keep)
+    page.remove_listener("response", record_response)
     screenshot(page, f"superset-{protocol}")
 
 
