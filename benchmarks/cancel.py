@@ -10,6 +10,7 @@ measured if `make tools` has installed them. The exit status is 1 if a cancellat
 
 from __future__ import annotations
 
+import argparse
 import os
 import signal
 import subprocess
@@ -120,6 +121,9 @@ def cancel_latency_ms(argv: list[str | Path], executor: psutil.Process) -> float
 
 
 def main() -> int:
+    argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    ).parse_args()
     # Child processes would inherit an ignored SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     with (

@@ -7,6 +7,7 @@ rows.
 
 from __future__ import annotations
 
+import argparse
 import os
 import statistics
 import subprocess
@@ -151,6 +152,9 @@ def run_interleaved(workloads: dict[str, Callable[[], object]], rounds: int) -> 
 
 
 if __name__ == "__main__":
+    argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    ).parse_args()
     compile_cost()
     import_cost()
     end_to_end(float(os.environ.get("ACCEL_BENCH_SCALE", "1")))

@@ -145,7 +145,9 @@ def check_limit(label: str, value: float, limit: float, before: float | None = N
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument(
         "sizes", nargs="*", default=["100x10", "1000x10"], metavar="TENANTSxDATASETS"
     )

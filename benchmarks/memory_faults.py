@@ -242,7 +242,9 @@ def declare(cluster: LocalAccelCluster, tenant: str, directory: Path, quota: Quo
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--count", type=int, default=1000)
     parser.add_argument(
         "--seconds", type=float, default=0.0, help="stop after this many seconds (0 means no limit)"

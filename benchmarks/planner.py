@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import argparse
 import datetime as dt
 import statistics
 import sys
@@ -163,6 +164,9 @@ def new_literal_timings(plan_context: PlanContext) -> dict[str, float]:
 
 
 def main() -> int:
+    argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    ).parse_args()
     warm_up()
     small, spread, many = context(12, 1), context(12, 3), context(500, 4)
     cache = PlanCache()

@@ -91,7 +91,9 @@ def times_ms(repeat: int, run: Callable[[], object]) -> list[float]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--shards", type=int, default=500)
     parser.add_argument("--repeat", type=int, default=200)
     options = parser.parse_args()

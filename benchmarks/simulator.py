@@ -79,7 +79,9 @@ def moved(before: ClusterView, after: ClusterView) -> list[str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n\n")[0])
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--hosts", type=int, default=1000, help="number of hosts and of tenants")
     parser.add_argument(
         "--storm-seconds", type=float, default=60, help="storm duration in virtual time"

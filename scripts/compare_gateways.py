@@ -118,7 +118,9 @@ def compare(label: str, tree: Path, without: str, args: argparse.Namespace) -> N
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     which = parser.add_mutually_exclusive_group(required=True)
     which.add_argument("other", type=Path, nargs="?", metavar="OTHER_TREE")
     which.add_argument("--without", choices=["all", "none", *Speedup], help="speed-up to disable")
