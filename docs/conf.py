@@ -1,4 +1,4 @@
-"""How `make docs` builds the site, which can be read from a disk, without the internet."""
+"""Sphinx configuration for `make docs`. The site works offline, without a web server."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "scripts"))
 
 project = "accel-dask"
 version = release = metadata.version(project)
-extensions = ["myst_parser", "sphinx_copybutton", "docs_site.directives"]
+extensions = ["myst_parser", "sphinx_copybutton", "docs_site.extension"]
 
-myst_enable_extensions = ["attrs_inline", "deflist"]
+myst_enable_extensions = ["deflist"]
 myst_heading_anchors = 3
 
 copybutton_prompt_text = "$ "

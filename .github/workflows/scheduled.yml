@@ -19,7 +19,7 @@ jobs:
   latest-dependencies:
     uses: ./.github/workflows/run.yml
     with:
-      command: make upgrade && .ci/run
+      command: make upgrade reference && .ci/run
       python: "3.15"
 
   coverage:

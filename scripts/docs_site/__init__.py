@@ -1,2 +1,1 @@
-"""Writes the reference pages of the docs site from the code; `directives.py` gives them to
-Sphinx."""
+"""Generates the reference pages from the code. Start at `reference`."""

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import accel_dask.client
 from docs_site import code
-from docs_site.source import attribute_texts
-from docs_site.text import Entry, entries, named, paragraph, value
+from docs_site.source import attribute_docstrings
+from docs_site.text import entries, named, paragraph, value
 
 _CLASSES: Final = {
     "Session": code.Session,
@@ -30,13 +30,13 @@ _CLASSES: Final = {
 
 
 def connect() -> str:
-    return f"```python\n{_signature('connect', code.connect)}\n```\n\n{_markdown(code.connect)}"
+    return f"`{_signature('connect', code.connect)}`\n\n{_markdown(code.connect)}"
 
 
 def options() -> str:
-    default, texts = code.Options(), attribute_texts(code.Options)
+    default, docstrings = code.Options(), attribute_docstrings(code.Options)
     return entries(
-        (named(name, f"option-{name}", f"default: {value(getattr(default, name))}"), texts[name])
+        (named(name, f"default: {value(getattr(default, name))}"), docstrings[name])
         for name in inspect.signature(code.Options).parameters
     )
 
@@ -45,14 +45,14 @@ def classes() -> str:
     """Return the example data, followed by every public class with its members."""
     parts = ["## Example data", _markdown(accel_dask.client).partition("\n\n")[2]]
     for title, cls in _CLASSES.items():
-        prefix = title.partition(",")[0].replace(".", "-").lower()
-        parts += [f"## {title}", _markdown(cls), entries(_entries(prefix, _members(cls)))]
+        prefix = title.partition(",")[0]
+        parts += [f"## {title}", _markdown(cls), *_sections(prefix, _members(cls))]
     return "\n\n".join(parts)
 
 
 def functions() -> str:
     """Return the functions that `accel_dask.client.pandas` defines."""
-    return entries(_entries("pd", _functions()))
+    return "\n\n".join(_sections("pd", _functions()))
 
 
 def public_api() -> Iterator[tuple[str, Any]]:
@@ -85,15 +85,17 @@ def _members(cls: type) -> dict[str, Any]:
     }
 
 
-def _entries(prefix: str, members: dict[str, Any]) -> Iterator[Entry]:
+def _sections(prefix: str, members: dict[str, Any]) -> Iterator[str]:
     for name, member in members.items():
         is_function = inspect.isfunction(member)
-        heading = named(_signature(name, member) if is_function else name, f"{prefix}-{name}")
+        yield f"### {prefix}.{name}"
         original = (member if is_function else member.fget).__name__.strip("_")
         if original != name and original in members:
-            yield heading, f"An alias of `{original}`."
-        else:
-            yield heading, textwrap.indent(_markdown(member), "    ").lstrip()
+            yield f"An alias of `{original}`."
+            continue
+        if is_function:
+            yield f"`{_signature(name, member)}`"
+        yield _markdown(member)
 
 
 def _markdown(documented: Any) -> str:

@@ -1,5 +1,5 @@
-"""What the reference is made of. This is the only place that knows where the project keeps it."""
-# ruff: noqa: F401 - they are for the other modules
+"""Re-exports the objects that the reference documents, so that a move changes only this module."""
+# ruff: noqa: F401
 
 from __future__ import annotations
 

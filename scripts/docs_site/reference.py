@@ -1,21 +1,25 @@
-"""The parts of pages that are made from the code, by the names that pages call them by:
+"""The generated sections of the documentation.
 
-```{from-code} settings
-Where the code has it, for who reads the page without the site.
-```
+A page marks such a section with two comments, and `make reference` replaces the text between them:
+
+    <!-- begin generated: settings -->
+    <!-- end generated -->
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from functools import partial
 from types import MappingProxyType
 from typing import Final
 
 from docs_site import client, code, settings, wire
+from docs_site.top_level import ROOT, embed
 
 PARTS: Final[Mapping[str, Callable[[], str]]] = MappingProxyType(
     {
+        "readme": partial(embed, "README.md", docs=""),
         "commands": settings.commands,
         "settings": settings.settings,
         "quota": settings.quota,
@@ -35,8 +39,8 @@ PARTS: Final[Mapping[str, Callable[[], str]]] = MappingProxyType(
         "sql-functions": wire.sql_functions,
         "errors": wire.errors,
         "limit-headers": wire.limit_headers,
-        "headers": partial(wire.headers, are_sent=False),
-        "trailers": partial(wire.headers, are_sent=True),
+        "headers": partial(wire.headers, trailers=False),
+        "trailers": partial(wire.headers, trailers=True),
         "actions": wire.actions,
         "scheduler-metrics": lambda: wire.metrics(wire.scheduler_metrics()),
         "gateway-metrics": lambda: wire.metrics(wire.gateway_metrics()),
@@ -47,3 +51,22 @@ PARTS: Final[Mapping[str, Callable[[], str]]] = MappingProxyType(
         "client-functions": client.functions,
     }
 )
+PAGES: Final = (ROOT / "docs" / "index.md", *sorted((ROOT / "docs" / "reference").glob("*.md")))
+"""The pages that can contain generated sections."""
+SECTION: Final = re.compile(
+    r"^<!-- begin generated: (?P<name>\S+) -->\n.*?^<!-- end generated -->$",
+    re.MULTILINE | re.DOTALL,
+)
+
+
+def fill(page: str, parts: Mapping[str, Callable[[], str]]) -> str:
+    """Return the text `page` with the sections that are in `parts` regenerated."""
+
+    def regenerate(section: re.Match[str]) -> str:
+        name = section["name"]
+        if name not in parts:
+            return section[0]
+        body = re.sub(r"\n{3,}", "\n\n", re.sub(r" +\n", "\n", parts[name]())).strip()
+        return f"<!-- begin generated: {name} -->\n\n{body}\n\n<!-- end generated -->"
+
+    return SECTION.sub(regenerate, page)

@@ -1,4 +1,4 @@
-"""What Python keeps no record of at run time: the texts below attributes and constants."""
+"""Reads the docstrings of attributes and constants, which Python discards, from the source."""
 
 from __future__ import annotations
 
@@ -10,21 +10,24 @@ from pathlib import Path
 from types import ModuleType
 
 
-def attribute_texts(cls: type) -> dict[str, str]:
-    """The text below each attribute of `cls`, as in `port: int = 1` and then `\"\"\"...\"\"\"`."""
+def attribute_docstrings(cls: type) -> dict[str, str]:
+    """Return the docstring of each attribute of `cls`."""
     tree = ast.parse(inspect.getsource(cls))
     (body,) = (node.body for node in tree.body if isinstance(node, ast.ClassDef))
     return {name: text for name, _, text in _assigned(body)}
 
 
-def constants(package: ModuleType, prefix: str) -> dict[str, str]:
-    """Each text beginning with `prefix` that a module of `package` names as a constant, and what
-    is said of it there."""
+def constants(package: ModuleType, prefix: str, name_suffix: str = "") -> dict[str, str]:
+    """Map each string constant in `package` that starts with `prefix` to its docstring.
+
+    Only constants whose names end in `name_suffix` are included.
+    """
     found: dict[str, str] = {}
     for path in _files(package):
-        for _, value, text in _assigned(ast.parse(path.read_text(encoding="utf-8")).body):
-            if isinstance(value, str) and value.startswith(prefix) and value != prefix:
-                found[value] = text or found.get(value, "")
+        for name, value, text in _assigned(ast.parse(path.read_text(encoding="utf-8")).body):
+            is_match = isinstance(value, str) and value.startswith(prefix) and value != prefix
+            if is_match and name.endswith(name_suffix):
+                found[str(value)] = text or found.get(str(value), "")
     return dict(sorted(found.items()))
 
 
@@ -34,7 +37,7 @@ def _files(package: ModuleType) -> Iterator[Path]:
 
 
 def _assigned(body: list[ast.stmt]) -> Iterator[tuple[str, object, str]]:
-    """Name, constant value and text of each assignment."""
+    """Yield the name, constant value and docstring of each assignment."""
     for node, after in zip_longest(body, body[1:]):
         if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
             name, value = node.target.id, node.value

@@ -1,4 +1,4 @@
-"""Markdown for lists of named things."""
+"""Helpers that format Markdown."""
 
 from __future__ import annotations
 
@@ -8,38 +8,38 @@ from collections.abc import Iterable
 from typing import Final
 
 Entry = tuple[str, str]
-"""What something is called, in Markdown, and what is said of it."""
+"""A term and its description, both in Markdown."""
 
 _MIB: Final = 1024 * 1024
 
 
 def entries(found: Iterable[Entry]) -> str:
-    """A list of definitions; each name can be linked to by itself."""
-    return "\n".join(f"{name}\n:   {text}\n" for name, text in found)
+    """Return a bulleted list of terms with their descriptions."""
+    return "\n".join(f"- {name}: {text}" for name, text in found)
 
 
-def named(name: str, anchor: str, detail: str = "") -> str:
-    """`name` as code with an anchor, and a few words behind it."""
-    return f"`{name}`{{#{anchor}}}{' ' + detail if detail else ''}"
+def named(name: str, detail: str = "") -> str:
+    """Return `name` as bold code, followed by `detail` in parentheses."""
+    return f"**`{name}`**" + (f" ({detail})" if detail else "")
 
 
 def first_line(documented: object) -> str:
-    """What a docstring says before its first empty line."""
+    """Return the first paragraph of an object's docstring."""
     return paragraph((inspect.getdoc(documented) or "").partition("\n\n")[0])
 
 
 def paragraph(text: str) -> str:
-    """On one line, so that it can stand in a list."""
+    """Return `text` on a single line."""
     return re.sub(r"\s+", " ", text).strip()
 
 
 def sentence(text: str) -> str:
-    """`text` with a capital letter and a full stop."""
+    """Return `text` with an initial capital and a final period."""
     return f"{text[:1].upper()}{text[1:].rstrip('.')}."
 
 
 def value(given: object) -> str:
-    """A default as people write it."""
+    """Format a default value as it is written in a settings file."""
     if isinstance(given, bool):
         return f"`{str(given).lower()}`"
     if isinstance(given, int) and given >= _MIB and given % _MIB == 0:

@@ -1,4 +1,4 @@
-"""Parts of the reference about what programs meet: SQL, errors, headers, actions, metrics."""
+"""The generated parts of the reference for SQL, errors, headers, actions and metrics."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Any
 import duckdb
 
 from docs_site import code
-from docs_site.source import attribute_texts, constants
+from docs_site.source import attribute_docstrings, constants
 from docs_site.text import entries, first_line, named, paragraph, sentence
 
 
 def errors() -> str:
-    """Every error, by family."""
+    """Return all errors, grouped by base class."""
     families = sorted(code.errors.AccelError.__subclasses__(), key=lambda one: one.__name__)
     alone = [family for family in families if not family.__subclasses__()]
     parts = []
@@ -25,7 +25,7 @@ def errors() -> str:
 
 
 def _tree(error: type) -> Iterator[type]:
-    """`error` and all below it."""
+    """Yield `error` and all of its subclasses."""
     yield error
     for inner in error.__subclasses__():
         if inner.__module__ == code.errors.__name__:
@@ -36,33 +36,32 @@ def _error(error: Any) -> str:
     notes = [text for text, holds in (
         ("may be retried", error.retryable), ("may fall back", error.falls_back),
     ) if holds]  # fmt: skip
-    told = f" *{sentence(', '.join(notes))}*" if notes else ""
-    return f"### {error.code}\n\n{first_line(error)}{told}\n\n**What to do:** {error.advice}"
+    flags = f" *{sentence(', '.join(notes))}*" if notes else ""
+    return f"### {error.code}\n\n{first_line(error)}{flags}\n\n**What to do:** {error.advice}"
 
 
 def limit_headers() -> str:
-    """Headers that lower a limit."""
-    texts = attribute_texts(code.Quota)
+    """Return the headers that lower a limit."""
+    docstrings = attribute_docstrings(code.Quota)
     return entries(
-        (named(code.PREFIX + name.replace("_", "-"), f"header-{name}"), texts[name])
-        for name in code.LIMITS
+        (named(code.PREFIX + name.replace("_", "-")), docstrings[name]) for name in code.LIMITS
     )
 
 
-def headers(*, are_sent: bool) -> str:
-    """Trailers that gateways send, or the other headers that they read."""
-    found = constants(code.gateway, code.PREFIX)
+def headers(*, trailers: bool) -> str:
+    """Return either the response trailers or the request headers that are not limits."""
+    trailer_names = constants(code.gateway, code.PREFIX, "_TRAILER")
     return entries(
-        (named(name, name), text)
-        for name, text in found.items()
-        if text.startswith("With ") == are_sent
+        (named(name), text)
+        for name, text in constants(code.gateway, code.PREFIX).items()
+        if (name in trailer_names) == trailers
     )
 
 
 def actions() -> str:
     return entries(
         (
-            named(name, f"action-{name.lower().replace('.', '-')}"),
+            named(name),
             first_line(action.run) if name.startswith("accel.") else sentence(action.description),
         )
         for name, action in code.ACTIONS.items()
@@ -70,7 +69,7 @@ def actions() -> str:
 
 
 def metrics(found: Iterable[Any]) -> str:
-    """What Prometheus sees."""
+    """Return the name, description, type and labels of each metric."""
     listed = []
     for metric in found:
         name = metric.name + ("_total" if metric.type == "counter" else "")
@@ -78,17 +77,17 @@ def metrics(found: Iterable[Any]) -> str:
         labels = [*getattr(metric, "_labelnames", ()), *(samples[0] if samples else ())]
         unique = [f"`{label}`" for label in dict.fromkeys(labels) if label != "le"]
         by = f" by {', '.join(unique)}" if unique else ""
-        listed.append((named(name, name), f"{sentence(metric.documentation)} A {metric.type}{by}."))
+        listed.append((named(name, f"{metric.type}{by}"), sentence(metric.documentation)))
     return entries(listed)
 
 
 def scheduler_metrics() -> list[Any]:
-    """As the master of an empty cluster has them."""
+    """Collect the metrics of the master of an empty cluster."""
     return [*code.AccelCollector(lambda: code.summarize(code.ClusterView(0, {}), 0)).collect()]
 
 
 def gateway_metrics() -> list[Any]:
-    """As a gateway has them that answered one query."""
+    """Collect the metrics of a gateway that has run one query."""
     admission: Any = SimpleNamespace(loads=list, shed=dict)
     fallback: Any = SimpleNamespace(engines=list)
     found = code.Metrics((code.SlotCollector(admission), code.FallbackCollector(fallback)))
@@ -100,9 +99,9 @@ def gateway_metrics() -> list[Any]:
 
 
 def refused_statements() -> str:
-    told = code.statement.UNSUPPORTED_STATEMENTS.items()
+    statements = code.statement.UNSUPPORTED_STATEMENTS.items()
     return entries(
-        (f"`{word.upper()}`", sentence(text)) for word, text in told if word != "explain"
+        (named(word.upper()), sentence(text)) for word, text in statements if word != "explain"
     )
 
 
@@ -112,14 +111,14 @@ def refused_parts() -> str:
 
 def sql_limits() -> str:
     return entries([
-        ("Values of an `IN` list", f"{code.statement.MAX_IN_LIST:,}"),
+        ("Values in an `IN` list", f"{code.statement.MAX_IN_LIST:,}"),
         ("Joins", "`max_joins` of the tenant's quota"),
         ("Set operations", "`max_set_operations` of the tenant's quota"),
         ("Names, values and operators in a lambda", f"{code.sized_calls.MAX_LAMBDA_SIZE:,}"),
-        ("Rows of a series whose bounds are no literals", f"{code.series.MAX_OPEN_SERIES:,}"),
+        ("Rows of a series whose bounds are not literals", f"{code.series.MAX_OPEN_SERIES:,}"),
         ("Values of all series in `unnest`", f"{code.series.MAX_UNNESTED:,}"),
-        ("Values of a series as a list in each row", f"{code.sized_calls.MAX_LIST:,}"),
-        ("Columns that a `PIVOT` makes", f"{code.clauses.MAX_PIVOT_COLUMNS:,}"),
+        ("Values of a series that is used as a list, per row", f"{code.sized_calls.MAX_LIST:,}"),
+        ("Columns that a `PIVOT` creates", f"{code.clauses.MAX_PIVOT_COLUMNS:,}"),
         ("Width in `format`, `printf`, `lpad` and `rpad`", f"{code.sized_calls.MAX_WIDTH:,}"),
         ("Depth of expressions", f"{code.statement.MAX_TREE_DEPTH:,}"),
     ])  # fmt: skip
@@ -130,7 +129,15 @@ def sql_types() -> str:
 
 
 def sql_functions() -> str:
-    """Every function that a query may call, with what the engine says of it."""
+    """Return the names of the supported functions, by group."""
+    return "\n\n".join(
+        f"### {group}\n\n{', '.join(f'`{name}`' for name in sorted(names))}"
+        for group, names in code.FUNCTION_GROUPS.items()
+    )
+
+
+def described_sql_functions() -> str:
+    """Return the supported functions with the signatures and descriptions that DuckDB reports."""
     with duckdb.connect() as connection:
         rows = connection.execute(
             "SELECT lower(function_name), parameters, description, alias_of "
@@ -147,5 +154,5 @@ def sql_functions() -> str:
         listed = [known.get(name, (name, "")) for name in sorted(names)]
         plain = [f"`{call}`" for call, text in listed if not text]
         parts += [f"### {group}", entries((f"`{call}`", text) for call, text in listed if text)]
-        parts += [f"And {', '.join(plain)}."] if plain else []
+        parts += [f"Also supported: {', '.join(plain)}."] if plain else []
     return "\n\n".join(parts)

@@ -1,5 +1,4 @@
-"""The docs site: its links lead somewhere, nothing of it is fetched from outside, and its reference
-has all that the code has."""
+"""The documentation has valid links, works offline, and has a complete and current reference."""
 
 from __future__ import annotations
 
@@ -9,10 +8,11 @@ import subprocess
 import sys
 import tomllib
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
 import pytest
-from docs_site.reference import PARTS
+from docs_site.reference import PAGES, PARTS, SECTION, fill
 from docs_site.source import constants
 
 import flightsql_gateway
@@ -35,7 +35,7 @@ def reference() -> dict[str, str]:
 
 
 def build(source: Path, site: Path) -> subprocess.CompletedProcess[str]:
-    """As `make docs` does."""
+    """Build the site as `make docs` does."""
     options = ["--fail-on-warning", "--keep-going", "--quiet"]
     return subprocess.run(
         [sys.executable, "-m", "sphinx", *options, str(source), str(site)],
@@ -43,7 +43,7 @@ def build(source: Path, site: Path) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
-def test_every_link_of_the_site_leads_somewhere_and_nothing_is_fetched(tmp_path: Path) -> None:
+def test_site_builds_without_broken_links_or_external_resources(tmp_path: Path) -> None:
     done = build(ROOT / "docs", tmp_path)
     assert done.returncode == 0, done.stderr
     pages = {path: path.read_text() for path in tmp_path.rglob("*.html")}
@@ -51,6 +51,7 @@ def test_every_link_of_the_site_leads_somewhere_and_nothing_is_fetched(tmp_path:
     assert {url for text in pages.values() for url in FETCHED.findall(text)} == set()
     styles = "".join(path.read_text() for path in tmp_path.rglob("*.css"))
     assert re.findall(r"url\(['\"]?(?:https?:)?//", styles) == []
+    assert "date_trunc(" in pages[tmp_path / "reference" / "sql.html"], "DuckDB's signatures"
 
 
 def test_every_error_says_what_to_do(reference: dict[str, str]) -> None:
@@ -63,9 +64,9 @@ def test_every_error_says_what_to_do(reference: dict[str, str]) -> None:
 
 def test_every_setting_is_explained(reference: dict[str, str]) -> None:
     for section, values in tomllib.loads(settings_to_toml(Settings())).items():
-        assert f"## [{section}]" in reference["settings"]
+        text = reference["settings"].split(f"## [{section}]")[1].partition("\n## ")[0]
         for name in values:
-            assert f"`{name}`{{#{section}-{name}}}" in reference["settings"]
+            assert f"- **`{name}`**" in text
 
 
 def test_every_field_of_a_quota_is_explained(reference: dict[str, str]) -> None:
@@ -73,10 +74,10 @@ def test_every_field_of_a_quota_is_explained(reference: dict[str, str]) -> None:
 
 
 def test_every_function_and_method_is_listed(reference: dict[str, str]) -> None:
-    assert [name for name in FUNCTIONS if f"`{name}" not in reference["sql-functions"]] == []
+    assert [name for name in FUNCTIONS if f"`{name}`" not in reference["sql-functions"]] == []
     public = [name for cls in (DataFrame, Session) for name in vars(cls) if name[0] != "_"]
-    missing = [name for name in public if f"`{name}" not in reference["client-classes"]]
-    assert set(missing) <= {"fetch", "stream", "explain", "options"}, "for the client's own parts"
+    missing = [name for name in public if f".{name}\n" not in reference["client-classes"]]
+    assert set(missing) <= {"fetch", "stream", "explain", "options"}, "these are internal"
 
 
 def test_every_header_is_explained() -> None:
@@ -85,19 +86,24 @@ def test_every_header_is_explained() -> None:
     assert [name for name, text in found.items() if not text] == []
 
 
+def test_headers_and_trailers_are_listed_separately(reference: dict[str, str]) -> None:
+    assert "x-accel-code" in reference["trailers"]
+    assert "x-accel-code" not in reference["headers"]
+    assert "x-accel-epochs" in reference["headers"]
+
+
 def test_every_part_is_on_a_page() -> None:
-    pages = "".join(page.read_text() for page in (ROOT / "docs" / "reference").glob("*.md"))
-    assert sorted(re.findall(r"{from-code} (\S+)", pages)) == sorted(PARTS)
+    pages = "".join(page.read_text() for page in PAGES)
+    assert sorted(SECTION.findall(pages)) == sorted(PARTS)
 
 
-def test_who_reads_the_reference_without_the_site_is_told_where_its_parts_are() -> None:
-    pages = "".join(page.read_text() for page in (ROOT / "docs" / "reference").glob("*.md"))
-    told = re.findall(r"{from-code} (\S+)\n`make docs` fills this in from ([\w/.]*\w)", pages)
-    assert sorted(part for part, _ in told) == sorted(PARTS)
-    assert [path for _, path in told if not (ROOT / path).exists()] == []
+def test_generated_sections_are_up_to_date(reference: dict[str, str]) -> None:
+    parts = {name: partial(str, text) for name, text in reference.items()}
+    stale = [page.name for page in PAGES if fill(page.read_text(), parts) != page.read_text()]
+    assert stale == [], "Run `make reference` and commit the result."
 
 
-def test_files_that_pages_name_are_there() -> None:
+def test_paths_in_pages_exist() -> None:
     pages = [*(ROOT / "docs").rglob("*.md"), ROOT / "CONTRIBUTING.md", ROOT / "README.md"]
     named = re.compile(r"(?:accel_dask|flightsql_gateway|tests|benchmarks|scripts)/[\w/.]*\w")
     found = {path for page in pages for path in named.findall(page.read_text())}
@@ -107,7 +113,7 @@ def test_files_that_pages_name_are_there() -> None:
 
 def test_functions_that_the_architecture_names_are_in_their_files() -> None:
     text = (ROOT / "docs" / "explanation" / "architecture.md").read_text()
-    rows = re.findall(r"^:   `([\w.]+)` in `([\w/.]+)`$", text, re.MULTILINE)
+    rows = re.findall(r"\| `([\w.]+)` in `([\w/.]+)` \|$", text, re.MULTILINE)
     assert len(rows) >= 10
     for names, file in rows:
         for name in names.split("."):
@@ -122,9 +128,12 @@ def test_the_architecture_names_every_folder() -> None:
     assert [name for name in (*packages, *around) if f"`{name}/`" not in text] == []
 
 
-def test_folders_begin_where_they_say() -> None:
+def test_packages_name_an_existing_entry_module() -> None:
     files = [file for root in CODE for file in (ROOT / root).rglob("__init__.py")]
-    entries = [(file, re.search(r"Entry: `(\w+)", file.read_text())) for file in files]
+    entries = [
+        (file, re.search(r"(?:Entry:|Start at|Start with)\s+`(\w+)", file.read_text()))
+        for file in files
+    ]
     named = [(file, entry[1]) for file, entry in entries if entry]
     assert len(named) > 20
     for file, name in named:
@@ -132,11 +141,12 @@ def test_folders_begin_where_they_say() -> None:
         assert any(place.exists() for place in places), f"{file}: {name}"
 
 
-def test_no_entry_is_without_a_text(reference: dict[str, str]) -> None:
+def test_every_entry_has_a_description(reference: dict[str, str]) -> None:
     empty = [
         f"{page}: {name}"
         for page, text in reference.items()
-        for name, said in re.findall(r"^(.+)\n: *(.*)$", text, re.MULTILINE)
-        if not said
+        for name in re.findall(r"^- (.+): +$", text, re.MULTILINE)
     ]
     assert empty == []
+    client = reference["client-classes"] + reference["client-functions"]
+    assert re.findall(r"^### (.+)\n\n(?:`.*`\n\n)?\n\n", client, re.MULTILINE) == []

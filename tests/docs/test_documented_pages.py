@@ -1,4 +1,4 @@
-"""What the tutorial and the how-tos tell people to do works, in order, on one cluster."""
+"""Runs the commands and code of the tutorial and the how-to guides, in order, on one cluster."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from accel_dask.client.connection_file import find_current
 
 DOCS = Path(__file__).parents[2] / "docs"
 BACK_UP = DOCS / "how-to" / "back-up.md"
-"""Last, for it ends the cluster."""
+"""This page runs last because it stops the cluster."""
 PAGES = [
     *sorted(set((DOCS / "how-to").glob("*.md")) - {BACK_UP}),
     DOCS / "how-to" / "tools" / "sqlalchemy.md",
@@ -33,7 +33,7 @@ Seen = list[tuple[Block, str]]
 
 @pytest.fixture(scope="module")
 def tutorial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Reader, Seen]]:
-    """A reader who has just worked through the tutorial."""
+    """Run the tutorial, and yield the reader and the output of each block."""
     home = tmp_path_factory.mktemp("home")
     mpl.use("agg")
     register_dialects()
@@ -49,7 +49,7 @@ def tutorial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Reader,
             assert current is not None
             reader.knows("grpc://127.0.0.1:31337", current.gateways[0])
             reader.knows("@127.0.0.1:31337", current.gateways[0].replace("grpc://", "@"))
-            reader.set("ACCEL_USER", "acme")  # as the page says that makes a second user
+            reader.set("ACCEL_USER", "acme")  # as connect-a-tool.md advises
             yield reader, seen
         finally:
             if find_current() is not None:
@@ -68,15 +68,15 @@ def test_the_status_has_the_keys_that_are_documented(tutorial: tuple[Reader, See
     reader, _ = tutorial
     status = json.loads(reader.type("accel-dask status --json"))
     text = (DOCS / "reference" / "status.md").read_text()
-    entries = re.findall(r"^(`.*)\n:(.*(?:\n(?: .*)?$)*)", text, re.MULTILINE)
+    entries = re.findall(r"^## (.*)\n((?:(?!## ).*\n)*)", text, re.MULTILINE)
     documented = {name for heading, _ in entries for name in re.findall(r"`(\w+)`", heading)}
     assert {"is_well", "datasets", "hosts", "gateways"} <= documented <= status.keys()
-    for heading, said in entries:
+    for heading, description in entries:
         rows = status[heading.strip("`")] if heading.count("`") == 2 else ""
         if isinstance(rows, list) and rows:
-            plain = re.sub(r"\([^)]*\)", "", said.strip())  # values stand in parentheses
-            listed = re.findall(r"^ *- ([^:\n]+)|^Each with (`.*)$", plain, re.MULTILINE)
-            names = {name for found in listed for name in re.findall(r"`(\w+)`", "".join(found))}
+            keys = "".join(re.findall(r"^- ([^:\n]+)", description, re.MULTILINE))
+            names = set(re.findall(r"`(\w+)`", keys))
+            assert names, heading
             assert names <= rows[0].keys(), heading
 
 
@@ -93,7 +93,7 @@ def test_the_scheduler_has_the_metrics_that_are_documented(tutorial: tuple[Reade
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_a_page_can_be_worked_through(tutorial: tuple[Reader, Seen], page: Path) -> None:
+def test_blocks_of_page_run(tutorial: tuple[Reader, Seen], page: Path) -> None:
     reader, _ = tutorial
     for _, printed in reader.work_through(page):
         token = re.search(r"user ann.*, token (\S+)", printed)
@@ -101,7 +101,7 @@ def test_a_page_can_be_worked_through(tutorial: tuple[Reader, Seen], page: Path)
             reader.set("TOKEN", token[1])
 
 
-def test_what_is_not_run_is_little_and_says_why() -> None:
+def test_skipped_blocks_are_few_and_give_a_reason() -> None:
     all_blocks = [block for page in (DOCS / "tutorial.md", *PAGES) for block in blocks(page)]
     left_out = [block for block in all_blocks if not block.runs]
     assert 0 < len(left_out) < len(all_blocks) / 3
