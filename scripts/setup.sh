@@ -50,7 +50,7 @@ report_missing() {
         say "$1 is not installed, and CI=true requires it. $2"
         exit 1
     fi
-    say "$1 is not installed, so the tests that need it will be skipped. $2"
+    say "$1 is not installed, so the tests and checks that need it will be skipped. $2"
 }
 
 "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
@@ -101,6 +101,12 @@ if has_extra test; then
 
     has_program actionlint || conda_install actionlint actionlint ||
         report_missing actionlint "Install it, or install micromamba and run this again."
+fi
+
+if has_extra check; then
+    # Vale's package on PyPI does not contain the program, but downloads it at the first run.
+    has_program vale || conda_install vale vale ||
+        report_missing Vale "Install it, or install micromamba and run this again."
 fi
 
 if has_extra test || has_extra demo; then

@@ -18,7 +18,7 @@ _COMMENT_DELIMITER: Final = re.compile(r"/\*|\*/")
 
 
 def tokens(sql: str) -> Iterator[tuple[str, str]]:
-    """Yield the kind and text of each token. The texts add up to `sql`.
+    """Yield the kind and text of each token. Concatenating the tokens reproduces `sql`.
 
     The kinds are `space` (whitespace or a comment), `value` (a string or a number), `quoted` (a
     quoted name) and `other`. A token that is not terminated extends to the end of `sql`.

@@ -324,7 +324,7 @@ def test_membership_and_missing_values(
               "i + g > 2", "d >= '2024-01-05'", "k.str.startswith('a')", "n != 2",
               "not (n == 2)", "n not in [1]", "y or n > 1", "not y and i < 5",
               "not (y and q > 0)"]))  # fmt: skip
-def test_query_texts(world: World, table: pa.Table, text: str) -> None:
+def test_query_strings(world: World, table: pa.Table, text: str) -> None:
     def apply(df: Any, _: Any) -> Any:
         wanted = [1, 2, 5]
         del wanted[3:]
@@ -411,7 +411,7 @@ def test_conversions(world: World, table: pa.Table, pair: tuple[str, str]) -> No
 @family(pick(["upper", "lower", "strip", "lstrip", "rstrip", "len", "capitalize", "slice", "get",
               "split", "replace", "regex", "find", "cat", "add", "negslice"]),
         st.integers(-2, 3), st.integers(0, 3), pick(["k", "w"]))  # fmt: skip
-def test_texts(
+def test_strings(
     world: World, table: pa.Table, op: str, start: int, length: int, column: str
 ) -> None:
     def apply(df: Any, _: Any) -> Any:
@@ -436,7 +436,7 @@ def test_texts(
 @family(pick(["contains", "regex", "nocase", "startswith", "endswith", "tuple", "match",
               "fullmatch"]), pick(["a", "b", ".", "é", " "]), st.booleans(),
         pick(["k", "w"]))  # fmt: skip
-def test_tests_of_texts(
+def test_tests_of_strings(
     world: World, table: pa.Table, op: str, text: str, negate: bool, column: str
 ) -> None:
     def apply(df: Any, _: Any) -> Any:
@@ -512,7 +512,7 @@ def test_reductions(world: World, table: pa.Table, func: str, column: str, filte
 
 
 @family(pick(["min", "max", "count", "nunique"]), pick(["k", "t", "d", "z"]))
-def test_reductions_of_texts_and_times(
+def test_reductions_of_strings_and_times(
     world: World, table: pa.Table, func: str, column: str
 ) -> None:
     if column == "k" and func in {"min", "max"}:

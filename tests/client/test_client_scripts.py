@@ -72,7 +72,7 @@ def fault(lines: list[str], lazy: dict[str, Any], local: dict[str, Any]) -> str 
         ours = result_of(lines, lazy, apd)
     except ClientError:
         return None
-    except Exception as error:  # noqa: BLE001 - neither an answer nor a refusal
+    except Exception as error:  # noqa: BLE001 - an unexpected kind of error
         return f"{type(error).__name__}: {error}"
     try:
         same(_shaped(ours), _shaped(theirs), ordered=False)

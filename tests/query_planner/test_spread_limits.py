@@ -1,4 +1,4 @@
-"""A LIMIT without ORDER BY needs only some parts, and its result is never wrong or short."""
+"""A LIMIT without ORDER BY needs only some parts, and still returns enough valid rows."""
 
 from __future__ import annotations
 

@@ -85,7 +85,7 @@ class ServerProcess:
             try:
                 if is_ready():
                     return
-            except Exception as error:  # noqa: BLE001 - a client's error while nobody listens yet
+            except Exception as error:  # noqa: BLE001 - the server is not listening yet
                 problem = str(error).splitlines()[0] if str(error) else type(error).__name__
             time.sleep(0.05)
         raise EngineUnavailable(

@@ -304,7 +304,7 @@ class Fetch:
                 lambda schema: self._take_schema(piece_fetch, schema),
                 lambda batch: self._take_batch(piece_fetch, batch),
             )
-        except Exception as error:  # noqa: BLE001 - raised again if nobody else can give it
+        except Exception as error:  # noqa: BLE001 - re-raised if no other replica responds
             self._close_call(call)
             has_hung_up = call.has_no_response and isinstance(error, ExecutorUnavailable)
             if has_hung_up and piece_fetch.hung_up is not call.source:
