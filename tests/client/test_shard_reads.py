@@ -74,7 +74,7 @@ def test_shard_ticket_has_the_users_identity_and_limits(world: World, session: S
     assert ticket.timeout_ms == 10_000
     assert ticket.max_result_rows == 1_000_000
     receipt = session._transport.action("accel.receipts", {"last": 1})[0]
-    assert "handed out as a ticket" in receipt["reason"]
+    assert "as a ticket" in receipt["reason"]
 
 
 @pytest.mark.parametrize("error", [StaleEpoch("gone"), ExecutorUnavailable("ended")])

@@ -38,7 +38,7 @@ class FakeEngine(flight.FlightServerBase):  # type: ignore[misc]
 
     def __init__(self) -> None:
         super().__init__("grpc://127.0.0.1:0")
-        self.asked = 0
+        self.queries = 0
         self.ended = threading.Event()
         """Set when the engine stops sending a result."""
         self.over = threading.Event()
@@ -52,7 +52,7 @@ class FakeEngine(flight.FlightServerBase):  # type: ignore[misc]
         if b"CommandGetSqlInfo" in descriptor.command:
             raise flight.FlightServerError("unimplemented")
         is_of_table = b"LIMIT 0" in descriptor.command
-        self.asked += not is_of_table
+        self.queries += not is_of_table
         schema = flights().schema if is_of_table else self.schema
         ticket = flight.Ticket(b"table" if is_of_table else b"query")
         return flight.FlightInfo(schema, descriptor, [flight.FlightEndpoint(ticket, [])], -1, -1)
@@ -142,7 +142,7 @@ def test_invalid_result_fails_and_opens_breaker(
     refused = world.refusal()
     assert refused.code == "ENGINE_UNAVAILABLE"
     assert "circuit breaker is open; retry after" in str(refused)
-    assert world.engine.asked == 5
+    assert world.engine.queries == 5
 
 
 def test_two_rows_for_one_aggregate_are_rejected(world: FakeEngineWorld) -> None:
@@ -200,16 +200,16 @@ def test_identical_queries_share_one_source_query(world: FakeEngineWorld) -> Non
     world.engine.set_result(RIGHT, late)
     under_way = world.app._fallback.of("acme")._running
     with ThreadPoolExecutor(100) as pool:
-        asked = [pool.submit(world.query) for _ in range(100)]
+        queries = [pool.submit(world.query) for _ in range(100)]
         deadline = time.monotonic() + 25
         while sum(one._readers for one in tuple(under_way.values())) < 100:
             assert time.monotonic() < deadline
             time.sleep(0.02)
         everybody.set()
-        answers = [one.result(30) for one in asked]
-    assert all(batches == answers[0] for batches in answers)
-    assert len(answers[0]) == 3
-    assert world.engine.asked == 1
+        results = [one.result(30) for one in queries]
+    assert all(batches == results[0] for batches in results)
+    assert len(results[0]) == 3
+    assert world.engine.queries == 1
 
 
 def test_broken_driver_error_includes_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -219,6 +219,6 @@ def test_broken_driver_error_includes_remedy(monkeypatch: pytest.MonkeyPatch) ->
         raise RuntimeError("INTERNAL: the driver is in unknown state")
 
     monkeypatch.setattr(dbapi, "connect", connect)
-    asked = open_engine(EngineSettings(kind="flightsql", uri="grpc://127.0.0.1:1"), "")
+    engine = open_engine(EngineSettings(kind="flightsql", uri="grpc://127.0.0.1:1"), "")
     with pytest.raises(EngineUnavailable, match="restart the gateway"):
-        asked.ping()
+        engine.ping()

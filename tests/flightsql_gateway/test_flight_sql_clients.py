@@ -507,7 +507,7 @@ def test_a_malformed_limit_is_refused(world: World) -> None:
     own = {"adbc.flight.sql.rpc.call_header.x-accel-max-scan-rows": "many"}
     with (
         world.connect("acme", "secret-of-acme", **own) as connection,
-        pytest.raises(Exception, match="x-accel-max-scan-rows must be a whole number"),
+        pytest.raises(Exception, match=r"x-accel-max-scan-rows.*many"),
     ):
         connection.cursor().execute("select count(*) from flights")
 

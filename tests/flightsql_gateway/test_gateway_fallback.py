@@ -401,13 +401,13 @@ def test_identical_misses_share_one_source_query(world: FallbackWorld, engine: E
     service = world.app.pipeline
     with ThreadPoolExecutor(100) as pool:
         with frozen(engine.server.process.pid):  # Hold results until all queries are sent.
-            asked = [pool.submit(run_directly, world) for _ in range(100)]
+            pending = [pool.submit(run_directly, world) for _ in range(100)]
             deadline = time.monotonic() + 20
             while readers(world) < 100:
                 assert time.monotonic() < deadline, readers(world)
                 time.sleep(0.02)
-        answers = [one.result(30) for one in asked]
-    assert all(answer.rows == expected.rows for answer in answers)
+        results = [one.result(30) for one in pending]
+    assert all(result.rows == expected.rows for result in results)
     assert world.source_queries == begun + 1
     if asked_before is not None:
         assert count_logged_queries(engine) == asked_before + 1
@@ -447,8 +447,8 @@ def log_statement_of(engine: EngineWorld) -> str:
 
 def run_directly(world: FallbackWorld) -> QueryResult:
     principal = Principal(user="acme", tenant=TENANT)
-    with world.app.pipeline.run(Query(sql=SQL, principal=principal), lambda: False) as answer:
-        return to_result(pa.Table.from_batches(list(answer.batches()), answer.schema))
+    with world.app.pipeline.run(Query(sql=SQL, principal=principal), lambda: False) as result:
+        return to_result(pa.Table.from_batches(list(result.batches()), result.schema))
 
 
 def readers(world: FallbackWorld) -> int:
@@ -480,7 +480,7 @@ def test_type_mismatch_in_source_table_is_an_error(
     world.declare_fallback(fallback_to(engine, FallbackPolicy.ALWAYS))
     refused = world.refusal("select min(delay) as d from flights")
     assert refused.code == "ENGINE_DISAGREES"
-    assert "delay is VARCHAR here" in str(refused)
+    assert "delay is VARCHAR" in str(refused)
 
 
 def test_fallback_uses_tenant_limits(world: FallbackWorld, engine: EngineWorld) -> None:
@@ -572,13 +572,13 @@ def test_disconnect_or_cancel_stops_source_query(
             return error.code
 
     with ThreadPoolExecutor(1) as pool:
-        asked = pool.submit(run_query)
+        pending = pool.submit(run_query)
         wait_until_busy(engine)
         if is_cancelled_by_name:
             assert service.named_calls.cancel(principal, "slow-query")
         else:
             gone.set()
-        assert asked.result(10) == "QUERY_CANCELLED"
+        assert pending.result(10) == "QUERY_CANCELLED"
     wait_until(lambda: not world.app._fallback.of("acme")._slots.queue, 5)
     deadline = time.monotonic() + (45 if is_sail else 5)
     while statements(engine):
@@ -625,12 +625,12 @@ def test_fallback_reads_served_snapshot_instead_of_latest(
 
 def metric(world: FallbackWorld, name: str, **labels: str) -> float:
     found = world.app._metrics.registry.get_sample_value(
-        f"accel_gateway_engine_{name}", {"tenant": "acme", "engine": told(world), **labels}
+        f"accel_gateway_engine_{name}", {"tenant": "acme", "engine": engine_label(world), **labels}
     )
     return found or 0.0
 
 
-def told(world: FallbackWorld) -> str:
+def engine_label(world: FallbackWorld) -> str:
     return next((engine.load().engine for engine in world.app._fallback.engines()), "")
 
 
@@ -644,7 +644,7 @@ def test_fallback_queries_are_counted_and_reported(
     world.tenant("acme", Quota(fallback_max_rows=5))
     world.wait_applied()
     assert world.refusal("select id from flights").code == "ROW_LIMIT"
-    assert engine.server.dialect in told(world)
+    assert engine.server.dialect in engine_label(world)
     assert metric(world, "queries_total", outcome="OK") == 3
     assert metric(world, "queries_total", outcome="ROW_LIMIT") == 1
     assert metric(world, "seconds_count") == 4

@@ -181,9 +181,9 @@ SLOW = {
 @pytest.mark.parametrize("sql", SLOW.values(), ids=SLOW)
 def test_deadline_fails_query_and_stops_cpu_use(site: SpreadSite, sql: str) -> None:
     started = time.monotonic()
-    kind, told = site.refusal(sql, {"x-accel-deadline-ms": "300"})
+    kind, message = site.refusal(sql, {"x-accel-deadline-ms": "300"})
     assert time.monotonic() - started < 2.5
-    assert (kind, "300 ms" in told) == (DeadlineExceeded, True)
+    assert (kind, "300 ms" in message) == (DeadlineExceeded, True)
     deadline = time.monotonic() + 2
     while any(in_flight(executor) for executor in site.executors.values()):
         assert time.monotonic() < deadline

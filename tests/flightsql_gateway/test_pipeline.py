@@ -95,7 +95,7 @@ def test_operators_see_no_string_of_a_mysql_statement(world: World) -> None:
     with mysql(world) as connection:
         fetch(connection, 'SELECT id, "hidden" = "hidden" AS same FROM flights')
     receipts(world)
-    assert "hidden" not in repr(world.app._figures._recent.activity(()))
+    assert "hidden" not in repr(world.app._statistics._recent.activity(()))
 
 
 def test_dialects_need_no_connection(world: World) -> None:
