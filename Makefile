@@ -61,10 +61,11 @@ prose: ## check spelling with codespell and terminology with Vale
 	@scripts/setup.sh $(VENV) test,check
 	@scripts/check_prose.sh $(VENV)
 
-check: ## check formatting, lint rules, types and import contracts
+check: ## check formatting, lint rules, spelling, terminology, types and import contracts
 	@scripts/setup.sh $(VENV) test,check
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	scripts/check_prose.sh $(VENV)
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m pytest -q tests/system/test_imports.py

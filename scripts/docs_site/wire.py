@@ -62,7 +62,9 @@ def actions() -> str:
     return entries(
         (
             named(name),
-            first_line(action.run) if name.startswith("accel.") else sentence(action.description),
+            paragraph(action.run.__doc__)
+            if name.startswith("accel.")
+            else sentence(action.description),
         )
         for name, action in code.ACTIONS.items()
     )

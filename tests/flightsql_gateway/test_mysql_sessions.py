@@ -34,7 +34,7 @@ def raw(gateway):
 
 @pytest.fixture
 def held(gateway, monkeypatch):
-    """The executor answers nothing. For each query that it got: whether it was given up."""
+    """Block the executor, and yield for each query that it receives a check for cancellation."""
     executor, release, got = gateway.executors[0], threading.Event(), []
 
     def hold(ticket):

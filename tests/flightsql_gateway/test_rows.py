@@ -1,4 +1,4 @@
-"""Columns become texts and rows. Each column is a slice, with a NULL in it."""
+"""Encoding of columns as strings and rows. Each test column is a slice that contains a NULL."""
 
 from __future__ import annotations
 
