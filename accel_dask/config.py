@@ -170,6 +170,9 @@ class GatewaySettings:
     """Maximum number of translations and plans that a gateway caches for one tenant."""
     cache_bytes_per_tenant: int = 32 * 1024 * 1024
     """Maximum estimated size of the translations and plans that a gateway caches for one tenant."""
+    compile_cpu_percent: float = 5.0
+    """Percentage of the time that a gateway spends on parsing one tenant's large new statements
+    while other tenants are active. Further large statements of that tenant wait."""
     retry_seconds: float = 5.0
     """How long a gateway retries a query while the executors that it needs are unavailable."""
     token_seconds: float = 0.0
@@ -184,6 +187,11 @@ class GatewaySettings:
     """TLS certificate that the gateway presents to clients. If set, all protocols require TLS."""
     tls_key_file: str = ""
     """Private key for `tls_cert_file`."""
+
+    def __post_init__(self) -> None:
+        for name in ("cache_entries_per_tenant", "cache_bytes_per_tenant", "compile_cpu_percent"):
+            if not (value := getattr(self, name)) > 0:
+                raise ConfigError(f"gateway.{name} must be greater than 0, but is {value}.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,6 +7,9 @@ no prepared statement is used except by ADBC, which always prepares. The clients
 blocks of 100 queries, so changes in the machine's speed affect all of them alike. With `--before`,
 the same queries also go to the version in OTHER_TREE, which must have its environment in `.venv`.
 
+The baseline reads a DuckDB file, as an executor does. An uncompressed in-memory table, which is
+faster, is shown for comparison.
+
 The exit status is 1 if a target is missed.
 """
 
@@ -131,9 +134,12 @@ def main() -> int:
         source = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="accel-benchmark-")))
         local = stack.enter_context(duckdb.connect())
         local.execute(f"CREATE TABLE sales AS {TABLE}")
-        local.table("sales").write_parquet(str(source / "sales.parquet"))
+        with duckdb.connect(source / "sales.duckdb") as writer:
+            writer.execute(f"CREATE TABLE sales AS {TABLE}")
+        stored = stack.enter_context(duckdb.connect(source / "sales.duckdb", read_only=True))
+        local.table("sales").write_parquet(str(source := source / "sales.parquet"))
         rows = local.execute("SELECT id, name FROM sales ORDER BY hash(id)").fetchall()
-        clients = {"DuckDB in process": row_count(local)}
+        clients = {"DuckDB in process": row_count(stored), "DuckDB uncompressed": row_count(local)}
         clients |= connect(stack.enter_context(cluster_of(HERE, source)), stack)
         if options.before:
             before = connect(stack.enter_context(cluster_of(options.before, source)), stack)
@@ -141,7 +147,7 @@ def main() -> int:
         medians = measure(clients, lookups(rows), options.queries)
     base = medians["DuckDB in process"]
     for name, median in medians.items():
-        print(f"{name:20}{median:7.2f} ms{median / base:7.2f} x")
+        print(f"{name:22}{median:7.2f} ms{median / base:7.2f} x")
     checks = [("PostgreSQL / DuckDB in process", medians["PostgreSQL"] / base, POSTGRES_TARGET)]
     if options.before:
         checks.append(("ADBC / ADBC before", medians["ADBC"] / medians["ADBC before"], ADBC_TARGET))

@@ -98,6 +98,7 @@ class GatewayApp:
                 observations=self._observations,
                 tenants=tenants,
                 cache_budget=budget,
+                compile_share=settings.compile_cpu_percent / 100,
             )
         )
         self._authenticator = Authenticator(self.routing, settings.token_seconds, tenants=tenants)

@@ -28,6 +28,7 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
@@ -40,6 +41,7 @@ MAX_FRAME_BYTES: Final = 2**31 - 1
 _HEAD: Final = struct.Struct("<II")
 _READ_BYTES: Final = MAX_SMALL_BYTES
 _ALIGNMENT: Final = 8
+_MAX_CACHED_SCHEMA_BYTES: Final = 4096
 _UNREADABLE: Final = (pa.ArrowException, OSError, EOFError, ValueError, KeyError, TypeError)
 """The exceptions that decoding a malformed payload can raise."""
 _KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
@@ -88,7 +90,14 @@ def read_schema(payload: memoryview) -> pa.Schema:
         ExecutorUnavailable: If the payload is malformed.
     """
     with _readable():
+        if len(payload) <= _MAX_CACHED_SCHEMA_BYTES:
+            return _cached_schema(bytes(payload))
         return pa.ipc.read_schema(pa.py_buffer(payload))
+
+
+@lru_cache(maxsize=256)
+def _cached_schema(message: bytes) -> pa.Schema:
+    return pa.ipc.read_schema(pa.py_buffer(message))
 
 
 def read_batch(payload: memoryview, schema: pa.Schema) -> pa.RecordBatch:

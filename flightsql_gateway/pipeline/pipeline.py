@@ -56,6 +56,8 @@ class PipelineParts:
     tenants: TenantStates
     cache_budget: CacheBudget
     """The capacity of the caches of one tenant."""
+    compile_share: float
+    """See `Turns`."""
 
 
 class Pipeline:
@@ -70,7 +72,7 @@ class Pipeline:
         routing, tenants, budget = parts.routing, parts.tenants, parts.cache_budget
         self.routing: Final = routing
         self.tenants: Final = tenants
-        self.turns: Final = Turns(tenants)
+        self.turns: Final = Turns(tenants, parts.compile_share)
         self.planner: Final = Planner(
             routing, parts.observations.heat, self.turns, tenants, budget.split(2)
         )

@@ -104,7 +104,9 @@ class Planner:
             table or self.routing.current(), tenant, query.options.pins, transaction
         )
         context = self._context(query.principal, query.options.limits, table)
-        plan = self._plan(query, context, avoid, self._turns.of(tenant, is_cancelled))
+        plan = self._plan(
+            query, context, avoid, self._turns.of(tenant, is_cancelled, len(query.sql))
+        )
         if record is not None:
             record.plan_ms += (time.monotonic() - started) * 1000
             record.plan = plan
@@ -140,19 +142,19 @@ class Planner:
             NotResident: If one of its datasets has never been loaded.
         """
         context = self._context(query.principal)
-        turn = self._turns.of(context.tenant, is_cancelled)
+        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         self._caches[context.tenant].check(query.sql, context, turn)
 
     def statement(self, query: Query) -> ParsedQuery:
         """Return the gated statement of `query`; see `PlanCache.statement`."""
         context = self._context(query.principal, query.options.limits)
-        turn = self._turns.of(context.tenant, _never)
+        turn = self._turns.of(context.tenant, _never, len(query.sql))
         return self._caches[context.tenant].statement(query.sql, context, turn)
 
     def form_key(self, query: Query) -> Hashable:
         """Return a key that is equal for queries that differ only in the values of conditions."""
         context = self._context(query.principal, query.options.limits)
-        turn = self._turns.of(context.tenant, _never)
+        turn = self._turns.of(context.tenant, _never, len(query.sql))
         return self._caches[context.tenant].form_key(query.sql, context, turn)
 
     def shards(self, sql: str, principal: Principal, table: RoutingTable) -> tuple[Scan, ...]:
@@ -161,7 +163,7 @@ class Planner:
         Raises:
             AccelError: If the query cannot be planned.
         """
-        with self._turns.of(principal.tenant, _never):
+        with self._turns.of(principal.tenant, _never, len(sql)):
             return shards_to_read(sql, self._context(principal, table=table))
 
     def lineage(self, query: Query) -> Lineage:
@@ -171,7 +173,7 @@ class Planner:
         """
         table, _ = seen_by(self.routing.current(), query.principal.tenant, query.options.pins, None)
         try:
-            with self._turns.of(query.principal.tenant, _never):
+            with self._turns.of(query.principal.tenant, _never, len(query.sql)):
                 return result_lineage(query.sql, self._context(query.principal, table=table))
         except (QueryError, NotResident):
             return Lineage()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -14,7 +16,8 @@ import pymysql
 import pytest
 from gateway_world import World
 
-from accel_dask.errors import QueryCancelled
+from accel_dask.config import GatewaySettings
+from accel_dask.errors import ConfigError, QueryCancelled
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
 from flightsql_gateway.pipeline.requests import turns
@@ -71,3 +74,46 @@ def test_translation_over_time_limit_fails_without_closing_connection(
             cursor.execute("SELECT 1")
     cursor.execute("SELECT 1")
     assert cursor.fetchone() == (1,)
+
+
+def test_large_statements_wait_for_their_share_only_while_other_tenants_are_active() -> None:
+    now = 100.0
+    gateway = Turns(share=0.05, clock=lambda: now)
+
+    def must_wait(length: int) -> bool:
+        try:
+            with gateway.of(ACME, lambda: True, length):
+                return False
+        except QueryCancelled:
+            return True
+
+    gateway.charge(ACME, 60)
+    gateway.of(OTHER, lambda: False)
+    assert not must_wait(turns.LARGE_STATEMENT), "time used while alone is free"
+    gateway.charge(ACME, turns.FREE_SECONDS + turns.BURST_SECONDS + 1)
+    assert must_wait(turns.LARGE_STATEMENT)
+    assert not must_wait(turns.LARGE_STATEMENT - 1)
+    now += 2 * turns.ACTIVE_SECONDS
+    assert not must_wait(turns.LARGE_STATEMENT)
+    gateway.of(OTHER, lambda: False)
+    assert must_wait(turns.LARGE_STATEMENT)
+    now += 1 / 0.05
+    gateway.of(OTHER, lambda: False)
+    assert not must_wait(turns.LARGE_STATEMENT)
+
+
+def test_interpreter_settings_are_restored_after_the_last_large_statement() -> None:
+    gateway, before = Turns(), sys.getswitchinterval()
+    with gateway.of(ACME, lambda: False, turns.LARGE_STATEMENT):
+        with pytest.raises(ValueError, match="failed"), gateway.of(OTHER, lambda: False, 10**5):
+            raise ValueError("failed")
+        assert sys.getswitchinterval() < before
+        assert not gc.isenabled()
+    assert sys.getswitchinterval() == pytest.approx(before, abs=2e-6)
+    assert gc.isenabled()
+
+
+@pytest.mark.parametrize("name", ["compile_cpu_percent", "cache_entries_per_tenant"])
+def test_limits_of_zero_are_rejected(name: str) -> None:
+    with pytest.raises(ConfigError, match=name):
+        GatewaySettings(**{name: 0})

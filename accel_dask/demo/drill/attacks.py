@@ -11,7 +11,15 @@ from dataclasses import dataclass
 
 from accel_dask.demo.drill.clients import Load, LoadResult, RunningLoad, Shape
 from accel_dask.demo.drill.site import VICTIM, DrillSite
-from accel_dask.demo.drill.workload import DASHBOARD, HEAVY, HOGS, LOOKUPS, Attack
+from accel_dask.demo.drill.workload import (
+    DASHBOARD,
+    HEAVY,
+    HOGS,
+    HUGE_RESULTS,
+    HUGE_STATEMENTS,
+    LOOKUPS,
+    Attack,
+)
 from accel_dask.errors import AccelError
 
 _SPARE_SECONDS = 3.0
@@ -61,6 +69,8 @@ def running_attack(site: DrillSite, attack: Attack, seconds: float) -> Iterator[
             Attack.HEAVY: (8, Shape.CLOSED, HEAVY),
             Attack.MEMORY: (8, Shape.CLOSED, HOGS),
             Attack.FLOOD: (64, Shape.FLOOD, LOOKUPS),
+            Attack.STATEMENTS: (8, Shape.CLOSED, HUGE_STATEMENTS),
+            Attack.RESULTS: (8, Shape.CLOSED, HUGE_RESULTS),
         }[attack]
         running = RunningLoad(
             Load(

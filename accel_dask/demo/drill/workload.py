@@ -13,6 +13,8 @@ class Attack(StrEnum):
     HEAVY = "heavy"
     MEMORY = "memory"
     FLOOD = "flood"
+    STATEMENTS = "statements"
+    RESULTS = "results"
     PYTHON = "python"
     REFRESH = "refresh"
 
@@ -23,6 +25,8 @@ class Attack(StrEnum):
             Attack.HEAVY: "8 clients running heavy scans and joins",
             Attack.MEMORY: "8 clients running queries that exceed the memory limit",
             Attack.FLOOD: "64 clients reconnecting for every query",
+            Attack.STATEMENTS: "8 clients sending statements of 40 KB that must all be parsed",
+            Attack.RESULTS: "8 clients reading results of 100,000 rows",
             Attack.PYTHON: "CPU-bound Python on every Dask worker thread",
             Attack.REFRESH: "continuous dataset refreshes",
         }[self]
@@ -87,6 +91,13 @@ HOGS: Final = (
     ),
 )
 """Queries that need more memory than the tenant's quota allows."""
+HUGE_STATEMENTS: Final = (
+    "SELECT count(*) AS c{n}_{day}_{store} FROM facts WHERE day = {day} AND product IN ("  # noqa: S608
+    + ", ".join(f"store * {number} + quantity" for number in range(1600))
+    + ")",
+)
+"""The alias makes each statement new to the gateway's caches."""
+HUGE_RESULTS: Final = ("SELECT * FROM facts WHERE day >= {day} LIMIT 100000",)
 LOOKUPS: Final = ("SELECT count(*) FROM facts WHERE day = {day} AND store = {store}",)
 
 

@@ -2,6 +2,10 @@
 
 A tenant compiles one statement at a time, so opening more connections gives it no larger share of
 the gateway. Statements that are found in a cache need no turn.
+
+A large statement takes hundreds of milliseconds, during which the queries of other tenants wait for
+the GIL and for the garbage collector. While other tenants are active, a tenant's large statements
+are therefore also limited to a share of the time.
 """
 
 from __future__ import annotations
@@ -9,17 +13,83 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Final
 
 from accel_dask.errors import QueryCancelled, ResourceExhausted, TextLimit
 from accel_dask.model.ids import TenantId
+from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_CPU_SECONDS: Final = 5.0
 """The CPU time limit of one turn. The longest plain list that fits into a statement takes 1 s."""
 MAX_WAIT_SECONDS: Final = 60.0
+LARGE_STATEMENT: Final = 2048
+"""The length in characters from which a statement is subject to its tenant's share."""
+FREE_SECONDS: Final = 0.05
+"""The CPU time of each turn that does not count against the share."""
+BURST_SECONDS: Final = 0.5
+"""The CPU time that a tenant may use in advance of its share."""
+ACTIVE_SECONDS: Final = 1.0
+"""How long a tenant counts as active after one of its statements."""
 _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
+
+
+@dataclass(slots=True)
+class _Account:
+    """The compilation state of one tenant."""
+
+    lock: threading.RLock = field(default_factory=threading.RLock)
+    paid_at: float = 0.0
+    """The monotonic time at which the tenant's share has covered the CPU time that it used."""
+
+
+class Turns:
+    """The turns of all tenants in one gateway. Thread-safe."""
+
+    def __init__(
+        self,
+        tenants: TenantStates | None = None,
+        share: float = 0.05,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """Limit each tenant's large statements to `share` of the time, between 0 and 1."""
+        self._accounts = TenantLocal(tenants, lambda _: _Account())
+        self._share = share
+        self._clock = clock
+        self._latest = self._previous = (TenantId(""), -ACTIVE_SECONDS)
+        """The two tenants that were most recently active, and when."""
+
+    def of(self, tenant: TenantId, is_cancelled: Callable[[], bool], length: int = 0) -> Turn:
+        """Return a turn for a statement of `tenant` that has `length` characters."""
+        if self._latest[0] != tenant:
+            self._previous = self._latest
+        self._latest = tenant, self._clock()
+        return Turn(self, tenant, is_cancelled, length >= LARGE_STATEMENT)
+
+    def try_acquire(self, tenant: TenantId, *, is_large: bool) -> threading.RLock | None:
+        """Return the tenant's acquired lock, or None after waiting briefly without success."""
+        account = self._accounts[tenant]
+        if not account.lock.acquire(timeout=_POLL_SECONDS):
+            return None
+        is_ahead = account.paid_at - self._clock() > BURST_SECONDS / self._share
+        if is_large and is_ahead and self._others_are_active(tenant):
+            account.lock.release()
+            time.sleep(_POLL_SECONDS)
+            return None
+        return account.lock
+
+    def charge(self, tenant: TenantId, cpu_seconds: float) -> None:
+        """Count a finished turn against the tenant's share. The caller must hold the lock."""
+        if cpu_seconds > FREE_SECONDS and self._others_are_active(tenant):
+            account = self._accounts[tenant]
+            cost = (cpu_seconds - FREE_SECONDS) / self._share
+            account.paid_at = max(account.paid_at, self._clock()) + cost
+
+    def _others_are_active(self, tenant: TenantId) -> bool:
+        since = self._clock() - ACTIVE_SECONDS
+        return any(other != tenant and at > since for other, at in (self._latest, self._previous))
 
 
 class Turn:
@@ -29,14 +99,14 @@ class Turn:
     if the wait exceeds `MAX_WAIT_SECONDS`.
     """
 
-    __slots__ = ("_cpu_at_start", "_is_cancelled", "_lock", "_next_check", "_tenant")
-
     def __init__(
-        self, tenant: TenantId, lock: threading.RLock, is_cancelled: Callable[[], bool]
+        self, turns: Turns, tenant: TenantId, is_cancelled: Callable[[], bool], is_large: bool
     ) -> None:
+        self._turns = turns
         self._tenant = tenant
-        self._lock = lock
         self._is_cancelled = is_cancelled
+        self._is_large = is_large
+        self._held: list[threading.RLock] = []
         self._cpu_at_start = 0.0
         self._next_check = float("inf")
 
@@ -46,25 +116,36 @@ class Turn:
 
     def __enter__(self) -> None:
         deadline = time.monotonic() + MAX_WAIT_SECONDS
-        while not self._lock.acquire(timeout=_POLL_SECONDS):
+        is_large = self._is_large and not self._held
+        while (lock := self._turns.try_acquire(self._tenant, is_large=is_large)) is None:
             self._check_client()
             if time.monotonic() > deadline:
                 raise ResourceExhausted(
                     f"New statements of tenant {self._tenant} are parsed one at a time, and this "
-                    f"one has waited {MAX_WAIT_SECONDS:g} s. Send fewer large statements at once, "
-                    "and retry after 1000 ms."
+                    f"one has waited {MAX_WAIT_SECONDS:g} s. Send fewer large statements or raise "
+                    "gateway.compile_cpu_percent, and retry after 1000 ms."
                 )
-        self._cpu_at_start = time.thread_time()
-        self._next_check = time.monotonic() + _POLL_SECONDS
+        if not self._held:
+            self._cpu_at_start = time.thread_time()
+            self._next_check = time.monotonic() + _POLL_SECONDS
+            if is_large:
+                LONG_COMPILATIONS.begin()
+        self._held.append(lock)
 
     def __exit__(self, *_: object) -> None:
-        self._lock.release()
+        lock = self._held.pop()
+        if not self._held:
+            if self._is_large:
+                LONG_COMPILATIONS.end()
+            self._turns.charge(self._tenant, time.thread_time() - self._cpu_at_start)
+            self._next_check = float("inf")
+        lock.release()
 
     def check(self) -> None:
         """Check the limits. A translation calls this at every step.
 
         Raises:
-            QueryCancelled: If the client has cancelled the statement or disconnected.
+            QueryCancelled: If the client has canceled the statement or disconnected.
             TextLimit: If the turn has used `MAX_CPU_SECONDS`.
         """
         if time.monotonic() < self._next_check:
@@ -79,15 +160,4 @@ class Turn:
 
     def _check_client(self) -> None:
         if self._is_cancelled():
-            raise QueryCancelled("The statement was cancelled before it ran.")
-
-
-class Turns:
-    """The turns of all tenants in one gateway. Thread-safe."""
-
-    def __init__(self, tenants: TenantStates | None = None) -> None:
-        self._locks = TenantLocal(tenants, lambda _: threading.RLock())
-
-    def of(self, tenant: TenantId, is_cancelled: Callable[[], bool]) -> Turn:
-        """Return a turn for one statement of `tenant`."""
-        return Turn(tenant, self._locks[tenant], is_cancelled)
+            raise QueryCancelled("The statement was canceled before it ran.")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import re
 from collections.abc import Callable, Iterable, Sequence
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Final, NamedTuple
 
 import pyarrow as pa
@@ -140,7 +140,7 @@ class Tables:
         self._read[route.dataset_id] = route
         return Relation(
             f"{quoted(route.dataset_id.tenant)}.{quoted(route.dataset_id.name)}",
-            tuple(map(_output, route.columns)),
+            _outputs(route.columns),
         )
 
     def catalog(self) -> CatalogFlavor | None:
@@ -163,6 +163,11 @@ class Tables:
                 raise StaleEpoch(
                     f"The columns of {route.dataset_id} have just changed. Run the query again."
                 )
+
+
+@lru_cache(maxsize=256)
+def _outputs(columns: tuple[Column, ...]) -> tuple[Output, ...]:
+    return tuple(map(_output, columns))
 
 
 def _output(column: Column) -> Output:

@@ -51,7 +51,9 @@ class TranslationStage:
         if pins:
             check_names(self._routing.current(), principal.tenant, pins)
             options = replace(options, pins=(*options.pins, *pins))
-        context = self.context(principal, options.pins, request.transaction, is_cancelled)
+        context = self.context(
+            principal, options.pins, request.transaction, is_cancelled, len(text)
+        )
         translation = request.dialect.translate(text, context)
         query = Query(
             sql=translation.sql,
@@ -75,8 +77,9 @@ class TranslationStage:
         pins: Pins,
         transaction: Transaction | None,
         is_cancelled: Callable[[], bool],
+        length: int,
     ) -> TranslationContext:
-        """Return what a dialect needs to parse or translate one statement."""
+        """Return what a dialect needs to parse or translate a statement of `length` characters."""
         tenant = principal.tenant
 
         def routing() -> RoutingTable:
@@ -86,7 +89,7 @@ class TranslationStage:
             query = Query(sql=f"FROM {quoted(name)}", principal=principal)
             self._planner.check(query, is_cancelled)
 
-        turn = self._turns.of(tenant, is_cancelled)
+        turn = self._turns.of(tenant, is_cancelled, length)
         return TranslationContext(
             principal, routing, check_dataset, self._translators[tenant], turn
         )

@@ -177,7 +177,7 @@ class Statements:
             )
 
     def _set(self, statement: str) -> None:
-        context = self._translation_context()
+        context = self._session.translation_context(self._process.is_cancelled, statement)
         session = Tables(self._dialect(), context).session_context()
         with context.turn:
             tree = parse(statement)

@@ -73,7 +73,7 @@ class Runner:
     def split(self, sql: str) -> tuple[Sequence[Statement | None], str]:
         """Return the statements of `sql`, and the AS OF clause of the last one, if any."""
         statements, pins = split_as_of(sql)
-        context = self.session.translation_context(self._backend.is_cancelled)
+        context = self.session.translation_context(self._backend.is_cancelled, sql)
         found = context.translators.postgres.split(statements, context.turn)
         return found or (None,), f"\n{sql[len(statements) :]}" if pins else ""
 

@@ -38,9 +38,13 @@ class Session:
 
     close = end
 
-    def translation_context(self, is_cancelled: Callable[[], bool]) -> TranslationContext:
+    def translation_context(
+        self, is_cancelled: Callable[[], bool], text: str = ""
+    ) -> TranslationContext:
         """Return the context for splitting SQL text and for evaluating session commands."""
-        return self.pipeline.translation.context(self.principal, (), self.transaction, is_cancelled)
+        return self.pipeline.translation.context(
+            self.principal, (), self.transaction, is_cancelled, len(text)
+        )
 
     def run(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryResult:
         """Run a translated query in the transaction that is open now. See `Pipeline.run`."""
