@@ -488,7 +488,7 @@ def test_remote_signing_errors_include_reason(
     with pytest.raises(AccessRefused, match="SignatureDoesNotMatch"):
         objects.read("s3://lake/signed/c", 2, 5)
     signer.knows = lambda _: False
-    with pytest.raises(AccessRefused, match=r"s3://lake: .*401 the token is over"):
+    with pytest.raises(AccessRefused, match=r"s3://lake: .*401 the token has expired"):
         objects.read("s3://lake/signed/d", 2, 5)
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS_KEY)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET_KEY)
