@@ -159,7 +159,7 @@ class GatewaySettings:
     login_seconds: float = 20.0
     """Time limit for a PostgreSQL or MySQL client to log in after connecting."""
     metrics_port: int = 0
-    """HTTP port for Prometheus metrics. With 0, metrics are not served."""
+    """HTTP port for Prometheus metrics. With 0, the metrics endpoint is disabled."""
     lease_seconds: float = 10.0
     """A gateway is considered lost if it does not renew its lease for this long."""
     concurrency: int = 64

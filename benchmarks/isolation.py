@@ -132,9 +132,9 @@ def median(rounds: Sequence[Round]) -> Round:
 
 def typical(attempts: Sequence[Measurement]) -> Measurement:
     one = sorted(attempts, key=lambda one: one.ratio)[len(attempts) // 2]
-    if one.kept is None:
+    if one.throughput_ratio is None:
         return one
-    kept = sorted(attempts, key=lambda one: one.kept or 0.0)[len(attempts) // 2]
+    kept = sorted(attempts, key=lambda one: one.throughput_ratio or 0.0)[len(attempts) // 2]
     return replace(one, noisy=kept.noisy, noisy_alone=kept.noisy_alone)
 
 

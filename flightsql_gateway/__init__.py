@@ -1,4 +1,7 @@
-"""The gateway for Flight SQL, PostgreSQL and MySQL clients. Start at `app`."""
+"""The gateway for Flight SQL, PostgreSQL and MySQL clients.
+
+Start reading at `app`.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""The `accel-dask` command line. Start at `main`."""
+"""The `accel-dask` command line.
+
+Start reading at `main`.
+"""

@@ -89,7 +89,10 @@ def noisy_neighbour(
             roots=(current.pid,) if current else (),
         )
         site = DrillSite(
-            target, rows=rows, directory=directory, say=lambda text: out.print(text, style="dim")
+            target,
+            rows=rows,
+            directory=directory,
+            on_progress=lambda text: out.print(text, style="dim"),
         )
         try:
             site.set_up()

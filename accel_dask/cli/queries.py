@@ -173,7 +173,7 @@ def _listing(transport: FlightTransport, sql: str) -> pa.Table | None:
     if described is None:
         return None
     table = described["table"]
-    query = f"SELECT * FROM {table}" if table else described["query"]  # noqa: S608 - the user's own
+    query = f"SELECT * FROM {table}" if table else described["query"]  # noqa: S608 - the user's own SQL
     schema = transport.describe(query)
     zones = _zones(transport, table) if table else {}
     types = [
@@ -252,8 +252,8 @@ def suggest(
         candidate = suggestion.candidate
         console.print(
             f"{candidate.dataset}: {suggestion.rows:,} rows -> about {suggestion.rollup_rows:,}. "
-            f"Covers {candidate.queries:,} queries ({len(candidate.answers)} shapes) that took "
-            f"{candidate.total_ms / 1000:.1f} s, and would save up to "
+            f"Covers {candidate.queries:,} queries ({len(candidate.covered_shapes)} shapes) "
+            f"that took {candidate.total_ms / 1000:.1f} s, and would save up to "
             f"{suggestion.saved_ms / 1000:.1f} s."
         )
         console.print(f"  {suggestion.command}")

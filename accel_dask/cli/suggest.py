@@ -147,7 +147,7 @@ def _select(measured: list[Suggestion], routing: RoutingTable) -> Iterable[Sugge
             left
             for suggestion in measured
             if room[suggestion.candidate.dataset]
-            and (left := _without(suggestion, covered)).candidate.answers
+            and (left := _without(suggestion, covered)).candidate.covered_shapes
             and left.saved_ms > 0
         ]
         best = max(measured, key=lambda one: one.saved_ms, default=None)
@@ -156,13 +156,13 @@ def _select(measured: list[Suggestion], routing: RoutingTable) -> Iterable[Sugge
         yield best
         measured.remove(best)
         room[best.candidate.dataset] -= 1
-        covered |= {(best.candidate.dataset, shape.sql) for shape in best.candidate.answers}
+        covered |= {(best.candidate.dataset, shape.sql) for shape in best.candidate.covered_shapes}
 
 
 def _without(one: Suggestion, covered: set[tuple[DatasetId, str]]) -> Suggestion:
     candidate = one.candidate
-    left = tuple(s for s in candidate.answers if (candidate.dataset, s.sql) not in covered)
-    return replace(one, candidate=replace(candidate, answers=left))
+    left = tuple(s for s in candidate.covered_shapes if (candidate.dataset, s.sql) not in covered)
+    return replace(one, candidate=replace(candidate, covered_shapes=left))
 
 
 def _measure(

@@ -277,7 +277,7 @@ class Session:
         """Return the error that explains why the dataset `name` cannot be queried."""
         quoted = name.replace('"', '""')
         try:
-            self._transport.describe(f'SELECT * FROM "{quoted}"')  # noqa: S608 - it is quoted
+            self._transport.describe(f'SELECT * FROM "{quoted}"')  # noqa: S608 - quoted names
         except NotResident as error:
             return error
         except AccelError:

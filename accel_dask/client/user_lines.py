@@ -37,7 +37,7 @@ class UserLine:
         return FunctionType(code, names)(step, value)
 
 
-_APPLY: Final = lambda step, value: step(value)  # noqa: E731 - on one line, as what it stands for
+_APPLY: Final = lambda step, value: step(value)  # noqa: E731 - a short alias
 
 
 def user_line() -> UserLine:

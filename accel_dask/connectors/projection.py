@@ -30,7 +30,7 @@ def select_columns(
         if name in refused:
             raise SchemaUnsupported(
                 f"{dataset.dataset_id}: {source}: Column {name!r} {refused[name]}. "
-                "Alternatively, list only the other columns in "
+                "To skip it, list only the other columns in "
                 f"--columns{_for_example(available)}."
             )
         if name not in available:

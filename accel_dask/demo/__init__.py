@@ -1,1 +1,4 @@
-"""The demo, the noisy-neighbor drill, and helpers for tests and benchmarks. Start at `steps`."""
+"""The demo, the noisy-neighbor drill, and helpers for tests and benchmarks.
+
+Start reading at `steps`.
+"""

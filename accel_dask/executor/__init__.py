@@ -1,1 +1,4 @@
-"""The executor: one process per tenant and host that runs queries on shards. Start at `main`."""
+"""The executor: one process per tenant and host that runs queries on shards.
+
+Start reading at `main`.
+"""

@@ -1,4 +1,7 @@
-"""Run a complete multi-process cluster on one machine. Start at `cluster`."""
+"""Run a complete multi-process cluster on one machine.
+
+Start reading at `cluster`.
+"""
 
 from __future__ import annotations
 

@@ -153,8 +153,8 @@ class LocalAccelCluster:
             )
             if is_enabled
         }
-        asked = RequestedPorts(gateway=options.gateway_port, dashboard=options.dashboard_port)
-        ports = self._reserved.reserve_all(asked, last, options.gateways)
+        requested = RequestedPorts(gateway=options.gateway_port, dashboard=options.dashboard_port)
+        ports = self._reserved.reserve_all(requested, last, options.gateways)
         return replace(ports, protocols=protocols)
 
     def _start(self, progress: Progress) -> None:

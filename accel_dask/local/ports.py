@@ -58,15 +58,17 @@ def save_ports(directory: Path, ports: Ports) -> None:
     (directory / _FILE).write_bytes(encode(ports))
 
 
-def port_notices(asked: RequestedPorts, last: Ports, gateway: str, dashboard: str) -> Iterator[str]:
+def port_notices(
+    requested: RequestedPorts, last: Ports, gateway: str, dashboard: str
+) -> Iterator[str]:
     """Yield a notice for each unrequested port that differs from its default or previous value."""
     last_gateway = last.gateways[0] if last.gateways else 0
-    for part, url, default, requested, before in (
-        ("gateway", gateway, GATEWAY_PORT, asked.gateway, last_gateway),
-        ("dashboard", dashboard, DASHBOARD_PORT, asked.dashboard, last.dashboard),
+    for part, url, default, requested_port, before in (
+        ("gateway", gateway, GATEWAY_PORT, requested.gateway, last_gateway),
+        ("dashboard", dashboard, DASHBOARD_PORT, requested.dashboard, last.dashboard),
     ):
         port = urlsplit(url).port
-        if requested is not None or port == default == (before or default):
+        if requested_port is not None or port == default == (before or default):
             continue
         if port == before:
             yield (
@@ -91,9 +93,9 @@ class ReservedPorts:
     """Reserves ports for child processes, from before they start listening until `close`."""
 
     def __init__(self) -> None:
-        self._held: list[ReservedPort] = []
+        self._reserved: list[ReservedPort] = []
 
-    def reserve_all(self, asked: RequestedPorts, last: Ports, gateways: int) -> Ports:
+    def reserve_all(self, requested: RequestedPorts, last: Ports, gateways: int) -> Ports:
         """Reserve the ports for the scheduler, the dashboard and `gateways` gateways.
 
         Each port is the first available of: the requested port, the port of the `last` start, the
@@ -102,10 +104,10 @@ class ReservedPorts:
         Raises:
             ConfigError: If a port that was requested, now or previously, is in use.
         """
-        gateway = last.asked.gateway if asked.gateway is None else asked.gateway
-        dashboard = last.asked.dashboard if asked.dashboard is None else asked.dashboard
-        gateway_before = last.gateways[:1] if asked.gateway is None else ()
-        dashboard_before = (last.dashboard,) if asked.dashboard is None else ()
+        gateway = last.asked.gateway if requested.gateway is None else requested.gateway
+        dashboard = last.asked.dashboard if requested.dashboard is None else requested.dashboard
+        gateway_before = last.gateways[:1] if requested.gateway is None else ()
+        dashboard_before = (last.dashboard,) if requested.dashboard is None else ()
         more = islice(chain(last.gateways[1:], repeat(0)), gateways - 1)
         preferences = (
             (dashboard, (*dashboard_before, DASHBOARD_PORT)),
@@ -127,15 +129,17 @@ class ReservedPorts:
             scheduler=found[1],
         )
 
-    def reserve_protocol(self, protocol: str, asked: int | None, last: Ports, default: int) -> int:
+    def reserve_protocol(
+        self, protocol: str, requested: int | None, last: Ports, default: int
+    ) -> int:
         """Reserve the port for `protocol`, with the same preferences as `reserve_all`.
 
         Raises:
             ConfigError: If the requested port is in use.
         """
-        if asked:
-            return self.reserve(asked, f"--{protocol}-port")
-        before = last.protocols.get(protocol, 0) if asked is None else 0
+        if requested:
+            return self.reserve(requested, f"--{protocol}-port")
+        before = last.protocols.get(protocol, 0) if requested is None else 0
         return self._first_free((before, default)) or self.reserve_any()
 
     def _first_free(self, ports: Iterable[int]) -> int:
@@ -169,12 +173,12 @@ class ReservedPorts:
     def _take(self, port: int) -> int:
         """Reserve `port` and return its number, or return 0 if it is in use."""
         try:
-            held = ReservedPort(port)
+            reserved = ReservedPort(port)
         except OSError:
             return 0
-        self._held.append(held)
-        return held.port
+        self._reserved.append(reserved)
+        return reserved.port
 
     def close(self) -> None:
-        while self._held:
-            self._held.pop().close()
+        while self._reserved:
+            self._reserved.pop().close()

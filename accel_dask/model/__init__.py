@@ -1,1 +1,4 @@
-"""The cluster's records and the rules for changing them. No I/O. Start with `cluster`."""
+"""The cluster's records and the rules for changing them. No I/O.
+
+Start reading at `cluster`.
+"""

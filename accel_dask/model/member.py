@@ -144,7 +144,7 @@ class Gateway:
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
     """Replaced epochs that the gateway's open transactions still read."""
     life_sign_in: str = ""
-    """Where the gateway holds its life sign, or empty if it has none. See `system.life_sign`."""
+    """The scope of the gateway's liveness marker, or empty if none. See `system.liveness`."""
     started_ns: int = 0
     """When the gateway started counting queries. It is 0 for older gateway versions."""
     queries: int = 0

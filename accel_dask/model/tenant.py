@@ -98,8 +98,8 @@ class Quota:
     cold_threads: int = 1
     """The number of DuckDB threads in each cold executor."""
     cold_concurrency: int = 2
-    """The maximum number of concurrent queries in each cold executor. The same number of parts of
-    distributed queries can run in addition.
+    """The maximum number of concurrent queries in each cold executor. Parts of distributed
+    queries are counted separately and have the same limit.
     """
     max_cold_scan_bytes: int = 512 * MIB
     """The maximum size of the cold shards that a query reads, measured by their source files."""

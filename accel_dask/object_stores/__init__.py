@@ -1,1 +1,4 @@
-"""Access to the object stores that contain source files. Start with `objects.Objects`."""
+"""Access to the object stores that contain source files.
+
+Start reading at `objects.Objects`.
+"""

@@ -1,1 +1,4 @@
-"""The query planner, which turns SQL into a plan for the executors. Start at `pipeline`."""
+"""The query planner, which turns SQL into a plan for the executors.
+
+Start reading at `pipeline`.
+"""

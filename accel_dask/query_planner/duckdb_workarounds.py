@@ -16,7 +16,7 @@ from accel_dask.model.duckdb_workarounds.date_part import TYPES, PartOfTime, par
 from accel_dask.model.duckdb_workarounds.date_trunc import Truncation, short_truncations
 from accel_dask.model.names import folded
 from accel_dask.query_planner.bind.scopes import Names
-from accel_dask.query_planner.gate.implicit_names import check_field_names, kept_names
+from accel_dask.query_planner.gate.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.query_planner.plan import Edit, ParsedQuery, PlanContext, QueryDraft
 
 _TIMES: Final = TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
@@ -53,7 +53,7 @@ def work_around_engine_bugs(draft: QueryDraft, context: PlanContext) -> QueryDra
         raise UnsupportedQuery(f"The query {duckdb_workarounds.refusal(parsed.text)}.")
     edits = [Edit(start=a, end=b, replacement=new) for call in calls for a, b, new in call.edits]
     check_field_names(parsed, edits)
-    edits = [*edits, *kept_names(parsed, edits)]
+    edits = [*edits, *name_preserving_edits(parsed, edits)]
     edited = replace(parsed, edits=(*parsed.edits, *edits))
     reasons = [_DATE_TRUNC_REASON] * bool(truncated) + [_DATE_PART_REASON] * bool(parts)
     return replace(draft, parsed=edited, reasons=(*draft.reasons, *reasons))

@@ -24,7 +24,7 @@ from accel_dask.model.type_names import abbreviated, enum_labels, enum_type, par
 from accel_dask.query_planner.bind.nodes import bare, column_at
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.bind.sources import UNKNOWN_OUTPUT, OutputColumn
-from accel_dask.query_planner.gate.implicit_names import check_field_names, kept_names
+from accel_dask.query_planner.gate.implicit_names import check_field_names, name_preserving_edits
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.gate.sized_calls import is_generated
 from accel_dask.query_planner.physical import SPAN, SplicedText, apply_edits, placeholders
@@ -76,7 +76,7 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         return draft
     check_field_names(draft.parsed, edits)
     try:
-        return rewritten(draft, [*edits, *kept_names(draft.parsed, edits)], context)
+        return rewritten(draft, [*edits, *name_preserving_edits(draft.parsed, edits)], context)
     except TextLimit as error:
         raise TextLimit(
             f"{error} Each string that is ordered against or combined with an ENUM adds all of "

@@ -31,7 +31,7 @@ class PlanContext:
     tenant: TenantId
     routing: RoutingTable
     quota: Quota = field(default_factory=Quota)
-    asked: tuple[tuple[str, int], ...] = ()
+    requested_limits: tuple[tuple[str, int], ...] = ()
     """The limits that the client set for this query. `quota` already includes them."""
     seed: str = ""
     """Determines the order of a plan's candidate executors. Equal seeds give equal orders."""

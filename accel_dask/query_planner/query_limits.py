@@ -54,7 +54,7 @@ def _series(draft: QueryDraft, context: PlanContext) -> tuple[Series, ...]:
 
 
 def _limit_origin(name: str, limit: int, context: PlanContext) -> str:
-    if dict(context.asked).get(name) == limit:
+    if dict(context.requested_limits).get(name) == limit:
         return "the client's own limit"
     return f"the limit of tenant {context.tenant}"
 

@@ -15,7 +15,7 @@ from sqlglot import exp
 from accel_dask.model.names import folded
 from accel_dask.query_planner.bind.nodes import column_at
 from accel_dask.query_planner.bind.scopes import Names
-from accel_dask.query_planner.gate.implicit_names import kept_names
+from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
 from accel_dask.query_planner.gate.parse import session_value
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit, PlanContext, QueryDraft
@@ -42,7 +42,7 @@ def replace_session_values(draft: QueryDraft, context: PlanContext) -> QueryDraf
             edits.append(Edit(start=span[0], end=span[1], replacement=value))
     if not edits:
         return draft
-    return rewritten(draft, [*edits, *kept_names(parsed, edits)], context)
+    return rewritten(draft, [*edits, *name_preserving_edits(parsed, edits)], context)
 
 
 def _session_references(tree: exp.Expr, names: Names) -> Iterator[exp.Column]:

@@ -1,1 +1,4 @@
-"""Verifying and reading the source files of a shard. Start at `source_files`."""
+"""Verifying and reading the source files of a shard.
+
+Start reading at `source_files`.
+"""

@@ -72,7 +72,7 @@ def collect_vectors(
             is_created = True
         bits = deleted_bits(_bitmap(vector, path_of, read), file)
         connection.execute(
-            f"INSERT INTO {relation} VALUES ($1, CAST($2 AS BIT))",  # noqa: S608 - a name of ours
+            f"INSERT INTO {relation} VALUES ($1, CAST($2 AS BIT))",  # noqa: S608 - an internal name
             [path_of(file.path), bits],
         )
     return sum(f.deletion_vector.record_count for f in files if f.deletion_vector is not None)

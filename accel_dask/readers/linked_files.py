@@ -127,7 +127,7 @@ class LinkedFiles(AbstractFileSystem):  # type: ignore[misc]
         plain = _ESCAPED.sub(r"\1", path)
         return [plain] if plain in self._sizes else []
 
-    def modified(self, path: str) -> datetime:  # noqa: ARG002 - nothing is kept by it
+    def modified(self, path: str) -> datetime:  # noqa: ARG002 - required by the interface
         return _LONG_AGO
 
     def read(self, location: str, start: int, end: int) -> bytes:

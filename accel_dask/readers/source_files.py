@@ -219,9 +219,9 @@ def select_rows(
     """Return a SELECT of the shard's columns, in the task's order, that excludes deleted rows.
 
     Args:
-        gone_rows: The relation of position deletes, which must exist if there are any.
+        deleted_rows: The relation of position deletes, which must exist if there are any.
         vectors: The relation of deletion vectors, which must exist if there are any.
-        by_value: Builds the joins for equality deletes.
+        equality_joins: Builds the joins for equality deletes.
         distrusted: The columns whose footer statistics DuckDB must not use to skip rows.
         file_column: If given, the name of an additional column with the path of each row's file.
 

@@ -13,7 +13,7 @@ from accel_dask.scheduler_plugin.pages import dashboard
 from accel_dask.scheduler_plugin.pages.web_guard import check_guarded, guard_pages
 from accel_dask.scheduler_plugin.pages.webhook import PublishHandler
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_scheduler
-from accel_dask.system import server_extra  # noqa: F401 - before what it looks for
+from accel_dask.system import server_extra  # noqa: F401 - the import order matters
 from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_history import shorten_history
 from accel_dask.system.heap import share_one_arena

@@ -1,6 +1,6 @@
 """The context of one round of the control loop, and queries that several decisions share.
 
-Everything here is pure.
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

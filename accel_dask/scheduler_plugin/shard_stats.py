@@ -1,4 +1,4 @@
-"""Selects the shard statistics that an epoch's record stores for pruning. This is pure.
+"""Selects the shard statistics that an epoch's record stores for pruning.
 
 An epoch opens with the source's statistics. When it begins serving, and when shards are admitted
 later, measured statistics replace them in every loaded shard.
@@ -6,6 +6,8 @@ later, measured statistics replace them in every loaded shard.
 The whole record is rewritten at each state change, so the statistics of all shards share a fixed
 part of one transaction. Sort columns have priority, followed by the columns whose bounds vary most
 between shards.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

@@ -56,7 +56,7 @@ def has_autogroups(proc: Path = PROC) -> bool:
 def may_lower() -> bool:
     """Return whether this process may lower a thread's nice value back to 0.
 
-    This is tested on a temporary thread, because even root often lacks the right in a container.
+    Even root often lacks this privilege in a container, so a temporary thread tries it.
     """
     done = threading.Event()
 

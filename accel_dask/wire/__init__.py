@@ -1,1 +1,4 @@
-"""The wire protocols between clients, gateways and executors. Start at `frames`."""
+"""The wire protocols between clients, gateways and executors.
+
+Start reading at `frames`.
+"""

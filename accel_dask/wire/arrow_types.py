@@ -74,7 +74,7 @@ def arrow_type(name: str) -> pa.DataType:
     return pa.string()
 
 
-def answer_type(name: str) -> pa.DataType:
+def result_arrow_type(name: str) -> pa.DataType:
     """Return the Arrow type of a result column that has the DuckDB type `name`.
 
     This differs from `arrow_type` for 128-bit integers, which executors send as 64-bit integers.
@@ -88,7 +88,7 @@ def schema_of(columns: tuple[Column, ...], catalog: str, db_schema: str, table: 
         [
             pa.field(
                 column.name,
-                answer_type(column.type),
+                result_arrow_type(column.type),
                 nullable=column.nullable or column.type in FLOATS,  # NaN is loaded as NULL.
                 metadata={
                     "ARROW:FLIGHT:SQL:CATALOG_NAME": catalog,

@@ -19,8 +19,8 @@ class Incoming:
 
     def __init__(self) -> None:
         self.schema: pa.Schema | None = None
-        self.is_whole = False
-        self.has_told = False
+        self.is_complete = False
+        self.has_error_frame = False
         """Whether the response ended with an ERROR frame from the executor."""
         self._measured = b""
 
@@ -34,7 +34,7 @@ class Incoming:
         """
         if frame.kind is FrameKind.ERROR:
             error = read_error(frame.payload)
-            self.has_told = True
+            self.has_error_frame = True
             raise error
         if frame.kind is FrameKind.SCHEMA and self.schema is None:
             self.schema = read_schema(frame.payload)
@@ -43,7 +43,7 @@ class Incoming:
             return read_batch(frame.payload, self.schema)
         if frame.kind is FrameKind.END and self.schema is not None:
             self._measured = bytes(frame.payload)
-            self.is_whole = True
+            self.is_complete = True
             return None
         raise ExecutorUnavailable(f"Unexpected {frame.kind.name} frame.")
 

@@ -315,7 +315,7 @@ class Connections:
         deadline = time.monotonic() + seconds
         response, batches = Incoming(), []
         with contextlib.closing(self.send(address, ticket)) as call:
-            while not response.is_whole:
+            while not response.is_complete:
                 found = call.poll()
                 if found is not None:
                     batch = response.take(found)
@@ -352,7 +352,7 @@ class Connections:
                 return
             self._pinged.add(address)
         thread = threading.Thread(
-            target=self.is_answering, args=(address,), name="ping", daemon=True
+            target=self.is_responsive, args=(address,), name="ping", daemon=True
         )
         try:
             thread.start()
@@ -360,7 +360,7 @@ class Connections:
             log.warning("Cannot ping the executor at %s: %s", address, error)
             self._pinged.discard(address)
 
-    def is_answering(self, address: str) -> bool:
+    def is_responsive(self, address: str) -> bool:
         """Ping the executor at `address` and return whether it responded.
 
         Blocks for up to `PING_SECONDS` plus the time to connect.

@@ -1,1 +1,4 @@
-"""A host of the cluster, which runs in a Dask worker and its nanny. Start at `plugin`."""
+"""A host of the cluster, which runs in a Dask worker and its nanny.
+
+Start reading at `plugin`.
+"""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 
-from accel_dask.system import server_extra  # noqa: F401 - before what it looks for
+from accel_dask.system import server_extra  # noqa: F401 - the import order matters
 from accel_dask.system.access import warn_if_open
 from accel_dask.system.dask_history import shorten_history
 from accel_dask.system.heap import share_one_arena

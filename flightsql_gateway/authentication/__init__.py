@@ -1,4 +1,4 @@
-"""Authentication for all protocols. Start at `authenticator`.
+"""Authentication for all protocols. Start reading at `authenticator`.
 
 `credentials` defines each kind of credential and how it is verified, `session_tokens` signs the
 bearer tokens of sessions, and `login_limits` limits the rate of logins.

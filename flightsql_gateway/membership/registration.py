@@ -57,7 +57,7 @@ class Registration:
     ) -> None:
         """Prepare the registration. Its lease is renewed only while routing makes progress."""
         self.gateway = GatewayId(f"gateway-{secrets.token_hex(4)}")
-        self._life_sign = LivenessMarker(self.gateway)
+        self._liveness = LivenessMarker(self.gateway)
         self._store = store
         self._statistics = statistics
         self._admission = admission
@@ -99,7 +99,7 @@ class Registration:
             self._thread.join(10)
         if self._lease is not None:
             self._lease.close()
-        self._life_sign.close()
+        self._liveness.close()
 
     def _run(self) -> None:
         while not self._is_closing:
@@ -149,7 +149,7 @@ class Registration:
             endpoints=tuple(self._urls.values()),
             applied_revision=applied,
             held_epochs=self._transactions.held(),
-            life_sign_in=self._life_sign.seen_in,
+            life_sign_in=self._liveness.seen_in,
             admission=self._admission.loads(),
             engines=tuple(engine.load() for engine in self._fallback.engines()),
         )

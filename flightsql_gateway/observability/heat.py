@@ -120,7 +120,7 @@ def _ms_per_byte(
     """Return the milliseconds per source byte for reads from memory and for cold reads.
 
     Each cost is the greater of elapsed time and CPU time. Return None if the costs cannot be
-    attributed, because a cold executor replaced a hot one or a satisfied LIMIT cancelled parts.
+    attributed, because a cold executor replaced a hot one or a satisfied LIMIT canceled parts.
     """
     inputs = plan.fragments[0].inputs
     parts = [part for source in inputs for part in source.parts]

@@ -152,7 +152,7 @@ class Receipt:
 
     @property
     def has_failed(self) -> bool:
-        """Whether the query failed. A cancelled query does not count as failed."""
+        """Whether the query failed. A canceled query does not count as failed."""
         return self.outcome not in {"OK", "QUERY_CANCELLED"}
 
 

@@ -64,7 +64,7 @@ class Pipeline:
     """Runs the statements of all protocols. Thread-safe.
 
     A statement runs on the caller's thread from start to finish. In every method, `is_cancelled`
-    reports whether the client has cancelled the statement or disconnected, and an AccelError
+    reports whether the client has canceled the statement or disconnected, and an AccelError
     leaves a receipt with the client's own SQL text.
     """
 

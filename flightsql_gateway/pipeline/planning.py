@@ -183,4 +183,6 @@ class Planner:
     ) -> PlanContext:
         table = table or self.routing.current()
         quota = lowered(table.quota_of(principal.tenant), limits)
-        return PlanContext(tenant=principal.tenant, routing=table, quota=quota, asked=limits)
+        return PlanContext(
+            tenant=principal.tenant, routing=table, quota=quota, requested_limits=limits
+        )

@@ -1,4 +1,4 @@
-"""The result of a query: a stream of batches that completes, fails or is cancelled."""
+"""The result of a query: a stream of batches that completes, fails or is canceled."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class QueryResult:
         """Return the next batch, or None at the end of the result.
 
         Raises:
-            AccelError: If the query fails, times out or is cancelled.
+            AccelError: If the query fails, times out or is canceled.
         """
         if self._is_closed:
             return None

@@ -1,1 +1,4 @@
-"""Tracks which executors serve which epochs, by watching the metastore. Start at `cache`."""
+"""Tracks which executors serve which epochs, by watching the metastore.
+
+Start reading at `cache`.
+"""

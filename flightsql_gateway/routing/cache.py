@@ -59,9 +59,7 @@ class RoutingCache:
                 lambda: self._view.revision > 0, max(deadline - time.monotonic(), 1.0)
             )
         if not is_routing:
-            raise StoreUnavailable(
-                "The metastore was read, but the routing table was not built in time."
-            )
+            raise StoreUnavailable("Timed out while building the routing table from the metastore.")
 
     def _apply(self, view: ClusterView) -> None:
         self._applying_since = time.monotonic()

@@ -36,7 +36,7 @@ from accel_dask.query_planner.fallback_sql.tree import Node
 from accel_dask.query_planner.fallback_sql.write import EngineTable
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.plan import PlanContext, QueryDraft
-from accel_dask.wire.arrow_types import answer_type
+from accel_dask.wire.arrow_types import result_arrow_type
 
 TENANT = TenantId("acme")
 RANDOM_SEED = int(os.environ.get("ACCEL_OLAP_SEED", "7"))
@@ -103,7 +103,9 @@ def compile_sql(
 
 
 def schema_of(query: PortableQuery) -> pa.Schema:
-    return pa.schema([pa.field(one.name, answer_type(str(one.type))) for one in query.outputs])
+    return pa.schema(
+        [pa.field(one.name, result_arrow_type(str(one.type))) for one in query.outputs]
+    )
 
 
 LIMITS = RunLimits(seconds=20.0, max_rows=1_000_000, max_bytes=1 << 28)

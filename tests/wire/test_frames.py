@@ -385,9 +385,9 @@ def test_ping_needs_no_authentication() -> None:
             for sent in (b"", b"what are you doing?"):
                 send(stranger, frame(FrameKind.PING, sent))
                 assert stranger.recv(100) == struct.pack("<II", FrameKind.PING, 0)
-        assert here.pool.is_answering(here.address)
+        assert here.pool.is_responsive(here.address)
         assert rows_of(frames(here.send())).num_rows == 3, "on the same connection"
-        assert here.pool.is_answering(here.address)
+        assert here.pool.is_responsive(here.address)
         assert here.pool._open == 2
 
 
@@ -429,7 +429,7 @@ def test_full_executor_counts_as_alive(
     with site(lambda _: answering) as here:
         call = here.send()
         assert here.asked.wait(DEADLINE)
-        assert here.pool.is_answering(here.address)
+        assert here.pool.is_responsive(here.address)
         answered.set()
         assert rows_of(frames(call)).num_rows == 3
 
@@ -441,12 +441,12 @@ def test_silent_executor_is_temporarily_tried_last(
     connections = Connections()
     with socket.create_server(("127.0.0.1", 0)) as hung:  # The kernel accepts connections.
         address = f"127.0.0.1:{hung.getsockname()[1]}"
-        assert not connections.is_answering(address)
+        assert not connections.is_responsive(address)
         assert connections.was_silent(address)
     with site(lambda _: Answering([ROWS])) as here:
-        assert connections.is_answering(here.address)
+        assert connections.is_responsive(here.address)
         assert not connections.was_silent(here.address)
-    assert not connections.is_answering(address), "nobody listens there any more"
+    assert not connections.is_responsive(address), "nobody listens there any more"
     assert connections._open == 0
 
 
@@ -464,7 +464,7 @@ def test_a_process_has_a_bounded_number_of_connections_to_executors(
         in_use = [connections.connect(one.address) for _ in range(2)]
         with pytest.raises(ResourceExhausted, match="2 connections"):
             connections.connect(two.address)
-        assert connections.is_answering(two.address), "nothing speaks against it"
+        assert connections.is_responsive(two.address), "nothing speaks against it"
         in_use.pop().close()
         connections.connect(two.address).close()
         in_use.pop().close()

@@ -161,7 +161,7 @@ def _check_row_filter(dataset: Dataset, row_filter: str, description: SourceDesc
     with duckdb.connect(config={"enable_external_access": "false"}) as database:
         database.execute(f"CREATE TABLE data ({columns})")
         try:
-            database.execute(f"SELECT count(*) FROM data WHERE ({row_filter})")  # noqa: S608 - the user's own
+            database.execute(f"SELECT count(*) FROM data WHERE ({row_filter})")  # noqa: S608 - the user's own SQL
         except duckdb.Error as error:
             reason = str(error).splitlines()[0]
             raise SchemaUnsupported(f"{dataset.dataset_id}: row_filter: {reason}") from error

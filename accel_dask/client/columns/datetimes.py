@@ -323,7 +323,7 @@ class DateTimes(ReadOnlyAttributes):
     def tz_localize(self, tz: Any) -> Series:
         """Attach the time zone `tz` to naive timestamps, or remove the zone if `tz` is None.
 
-        Unlike pandas, the client can attach only UTC. In other zones, a wall-clock time can be
+        Unlike in pandas, `tz` must be UTC or None, because a local time in another zone can be
         ambiguous or nonexistent.
 
         Examples:

@@ -136,8 +136,8 @@ def _like(value: Expr, column: Expr) -> Expr:
         return operations.time_literal(value, column.dtype)
     if column.dtype.kind is Kind.DECIMAL:
         return operations.as_decimal(value)
-    is_whole = isinstance(value.value, float) and value.value.is_integer()
-    if column.dtype.kind is Kind.INT and (is_whole or value.dtype.kind is Kind.INT):
+    is_integer = isinstance(value.value, float) and value.value.is_integer()
+    if column.dtype.kind is Kind.INT and (is_integer or value.dtype.kind is Kind.INT):
         whole = int(value.value)
         keeps_type = column.dtype.has_na or not column.may_null
         if keeps_type and dtypes.fits(column.dtype, whole):

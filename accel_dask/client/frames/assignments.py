@@ -1,7 +1,7 @@
 """Assignments to frames and series, which either behave as in pandas or are rejected.
 
-An assignment is compiled to SQL if possible. If the rows have labels and an order, as groups do,
-pandas applies the remaining forms to the fetched result.
+An assignment is compiled to SQL if possible. Otherwise, pandas applies it to the fetched result,
+which requires an index and a defined row order (as after a `groupby` aggregation).
 """
 
 from __future__ import annotations

@@ -128,7 +128,10 @@ class DataFrame(Aggregates, ColumnWise):
         )
 
     def _check_unchanged(self) -> None:
-        """Reject an earlier `df.columns.name = ...`, which cannot be intercepted directly."""
+        """Raise an error if the user has modified `df.columns` in place.
+
+        An assignment such as `df.columns.name = ...` cannot be intercepted, so it is detected here.
+        """
         if self._columns_read is None:
             return
         labels, index = self._columns_read
@@ -419,7 +422,8 @@ class DataFrame(Aggregates, ColumnWise):
              inplace: bool = False, errors: str = "raise") -> DataFrame:  # fmt: skip
         """Return a frame without the given columns.
 
-        Rows can be dropped by label only if they have an index and an order, as groups do.
+        Rows can be dropped by label only if the frame has an index and a defined row order, like
+        the result of a `groupby` aggregation.
 
         Raises:
             UnknownColumn: If a column does not exist, unless `errors` is `"ignore"`.
@@ -453,7 +457,8 @@ class DataFrame(Aggregates, ColumnWise):
                axis: Any = 0, inplace: bool = False) -> DataFrame:  # fmt: skip
         """Rename columns according to a dict or function.
 
-        Index labels can be renamed only if the rows have an index and an order, as groups do.
+        Index labels can be renamed only if the frame has an index and a defined row order, like
+        the result of a `groupby` aggregation.
 
         Examples:
             >>> orders.rename(columns={"amount": "total"}).columns
@@ -760,7 +765,7 @@ class DataFrame(Aggregates, ColumnWise):
     def drop_duplicates(self, subset: Any = None, *, keep: Any = "first") -> DataFrame:
         """Remove duplicate rows.
 
-        Sorted rows keep their order of first appearance.
+        If the frame is sorted, the remaining rows stay in that order.
 
         Args:
             subset: The columns to compare. The default is all columns.

@@ -129,10 +129,10 @@ def rows_at(owner: Any, key: Any) -> Any:
         if period is not None:
             return owner._like(view.filtered(period))
         key = (key,)
-    return _looked_up(owner, view, key)
+    return _look_up(owner, view, key)
 
 
-def _looked_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = False) -> Any:
+def _look_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = False) -> Any:
     """Return the value, row or rows whose leading index levels match `key`.
 
     `slice(None)` matches any label. With `has_rows`, the result is always a set of rows.
@@ -181,7 +181,7 @@ def cross_section(owner: Any, key: Any, level: Any) -> Any:
     labels = key if isinstance(key, tuple) else (key,)
     wanted = dict(zip(_level_positions(view, level), labels, strict=True))
     parts = tuple(wanted.get(place, slice(None)) for place in range(len(view.index)))
-    return _looked_up(owner, view, parts, has_rows=True)
+    return _look_up(owner, view, parts, has_rows=True)
 
 
 def _names(view: View) -> str:

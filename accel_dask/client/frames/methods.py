@@ -329,7 +329,7 @@ class Aggregates:
     def sum(self, *, numeric_only: bool = False, min_count: int = 0) -> Any:
         """Return the sum, ignoring missing values.
 
-        The sum of no values is 0. If there are fewer than `min_count` values, the sum is missing.
+        The sum is 0 if there are no values. It is missing if there are fewer than `min_count`.
 
         Examples:
             >>> orders.amount.sum()
@@ -417,7 +417,9 @@ class Aggregates:
     kurtosis = kurt
 
     def prod(self, *, numeric_only: bool = False) -> Any:
-        """Return the product, which is 1 for no values. Unlike in pandas, it is always a float.
+        """Return the product of the values.
+
+        The product is 1 if there are no values. Unlike in pandas, it is always a float.
 
         Examples:
             >>> orders.id.prod()

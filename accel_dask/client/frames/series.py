@@ -491,8 +491,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def map(self, func: Any) -> Series:
         """Look up each value in `func`, which is a dict or a pandas Series.
 
-        Values that are not found become missing. A Python function is accepted only if the rows
-        have an index and an order, as groups do.
+        Values that are not found become missing. A Python function is accepted only if the series
+        has an index and a defined row order, like the result of a `groupby` aggregation.
 
         Examples:
             >>> cities.city.map({"Oslo": "NOK", "Rome": "EUR"}).compute()
@@ -574,7 +574,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def rename(self, index: Any = None) -> Series:
         """Return the series with a new name.
 
-        If the rows have an index and an order, as groups do, a dict or function renames the labels.
+        Pass a dict or function to rename the index labels instead. This requires an index and a
+        defined row order, which the result of a `groupby` aggregation has.
 
         Examples:
             >>> orders.amount.rename("total").name
@@ -832,7 +833,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._of_frame(lambda df: df.sample(n, random_state=random_state))
 
     def drop_duplicates(self) -> Series:
-        """Remove duplicate values. Sorted rows keep their order of first appearance.
+        """Remove duplicate values. If the series is sorted, the remaining values stay in order.
 
         Examples:
             >>> orders.city.drop_duplicates().compute()

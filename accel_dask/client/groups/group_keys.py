@@ -136,7 +136,7 @@ def _first_of(frame: DataFrame) -> Callable[[Expr], Expr]:
         minimum = Series._of(frame._session, frame._view.rows, None, times).agg(["min"]).compute()
         first = literal(minimum["min"])
         if first.value is None:  # There are no rows to bin, so any origin works.
-            first = literal(dt.datetime(1970, 1, 1))  # noqa: DTZ001 - as the clock shows it
+            first = literal(dt.datetime(1970, 1, 1))  # noqa: DTZ001 - local wall-clock time
         return pinned(operations.time_literal(first, times.dtype), epochs_of(minimum))
 
     return query_earliest

@@ -400,7 +400,7 @@ class DataFrameGroupBy(Groups):
         return (self._view.find(label) or result or self._view.get(label)).expr
 
     def transform(self, func: Any) -> DataFrame:
-        """Return, for each row, the aggregate `func` of the row's group in each non-key column.
+        """Replace each value with the aggregate `func` of its group, omitting the key columns.
 
         Examples:
             >>> orders.groupby("city")[["id", "amount"]].transform("max").compute()

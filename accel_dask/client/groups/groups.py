@@ -234,7 +234,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
     def _aggregated(self, wanted: Sequence[AggregateSpec]) -> View:
         """Return a view with the aggregates of each group, sorted by key.
 
-        With `sort=False`, groups of sorted rows are in order of first appearance.
+        With `sort=False`, if the input is sorted, groups are ordered by their first row.
         """
         rows = self._grouped_rows()
         items = [*self._keys.items, *(Item(one.label, _expression(one, rows)) for one in wanted)]

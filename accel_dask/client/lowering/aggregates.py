@@ -100,7 +100,7 @@ def result_type(func: str, dtype: DType) -> DType | None:
     return dtypes.nullable(result)
 
 
-def _result_type(func: str, dtype: DType) -> DType | None:  # noqa: PLR0911 - a table in words
+def _result_type(func: str, dtype: DType) -> DType | None:  # noqa: PLR0911 - one return per case
     kind = dtype.kind
     if func in _COUNTING:
         return dtypes.INT

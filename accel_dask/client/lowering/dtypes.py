@@ -124,7 +124,7 @@ def nullable(dtype: DType, has_na: bool = True) -> DType:
     return replace(dtype, has_na=has_na)
 
 
-def of_arrow(kind: pa.DataType) -> DType:  # noqa: PLR0911 - a table in words
+def of_arrow(kind: pa.DataType) -> DType:  # noqa: PLR0911 - one return per case
     """Return the type of an Arrow column that an executor sends."""
     types = pa.types
     if types.is_boolean(kind):

@@ -330,13 +330,13 @@ def time_literal(expr: Expr, beside: DType) -> Expr:
     if beside.kind is Kind.DATE:
         return _day(value)
     if not isinstance(value, dt.datetime):
-        value = dt.datetime(value.year, value.month, value.day)  # noqa: DTZ001 - has none
+        value = dt.datetime(value.year, value.month, value.day)  # noqa: DTZ001 - the value has no time zone
     return literal(value)
 
 
 def _localized(value: dt.date, zone: str) -> dt.datetime:
     if not isinstance(value, dt.datetime):
-        value = dt.datetime(value.year, value.month, value.day)  # noqa: DTZ001 - gets one here
+        value = dt.datetime(value.year, value.month, value.day)  # noqa: DTZ001 - the time zone is attached here
     return value.replace(tzinfo=ZoneInfo(zone))
 
 

@@ -27,7 +27,7 @@ from accel_dask.client.lowering.nodes import Node
 from accel_dask.errors import EpochRetired
 
 _ENUM_COLUMN: Final = "enum_column"
-"""The key in a node's `meta` for the ENUM column whose codes the node computes."""
+"""A key of sqlglot's `meta`. If a node computes ENUM codes, it stores the original column here."""
 
 
 class Reference(NamedTuple):

@@ -97,8 +97,8 @@ def _as_numpy(value: Any) -> Any:
 
     if isinstance(value, float):
         return np.float64(value)
-    is_whole = isinstance(value, int) and not isinstance(value, bool)
-    return np.int64(value) if is_whole and abs(value) < 2**63 else value
+    is_integer = isinstance(value, int) and not isinstance(value, bool)
+    return np.int64(value) if is_integer and abs(value) < 2**63 else value
 
 
 def _missing(dtype: DType) -> Any:

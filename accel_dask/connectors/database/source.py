@@ -92,7 +92,7 @@ class DatabaseSource(SnapshotSource):
         return self._planned(order, pin, done.notices)
 
     def preview(self, snapshot: str | None) -> SourceSnapshot:  # noqa: ARG002 - only the master can read pinned files
-        with tempfile.TemporaryDirectory(prefix="accel-look-") as directory:
+        with tempfile.TemporaryDirectory(prefix="accel-preview-") as directory:
             seconds = min(self._seconds, _PREVIEW_SECONDS)
             order = replace(self._order(directory), is_empty=True, seconds=seconds)
             done = extract(order)

@@ -96,7 +96,7 @@ class ParquetSource(SnapshotSource):
 
         Args:
             place: The files, if another connector provides them.
-            called: The name of that connector's source, for messages.
+            display_name: The name of that connector's source, for messages.
             types: Column types that replace the option `schema`.
 
         Raises:
@@ -267,8 +267,8 @@ class ParquetSource(SnapshotSource):
         for name in names:
             if name in schema.conflicts and name in stored:
                 raise SchemaUnsupported(
-                    f"{self._where}: Column {name!r} {schema.conflicts[name]}. Alternatively, "
-                    "omit the column with --columns."
+                    f"{self._where}: Column {name!r} {schema.conflicts[name]}. To skip the column, "
+                    "leave it out of --columns."
                 )
         selected = {name: types[name] for name in names}
         keys = PartitionKeys({name: kind for name, kind in keys.types.items() if name in selected})
@@ -359,7 +359,7 @@ class ParquetSource(SnapshotSource):
         """Raise `SchemaUnsupported` if a column's values would lose precision during the load."""
         for name, why in lost_digits(files, selected).items():
             raise SchemaUnsupported(
-                f"{self._where}: Column {name!r} {why}. Alternatively, omit the column with "
+                f"{self._where}: Column {name!r} {why}. To skip the column, leave it out of "
                 "--columns."
             )
 

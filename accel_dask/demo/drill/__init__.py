@@ -1,1 +1,4 @@
-"""Measure one tenant's latency while another tenant overloads the cluster. Start at `drill`."""
+"""Measure one tenant's latency while another tenant overloads the cluster.
+
+Start reading at `drill`.
+"""

@@ -79,7 +79,7 @@ class LoadResult:
     failures: dict[str, int] = field(default_factory=dict)
 
     @property
-    def answered(self) -> int:
+    def succeeded(self) -> int:
         return len(self.latencies_ms)
 
     @property
@@ -89,7 +89,7 @@ class LoadResult:
     @property
     def per_second(self) -> float:
         """Successful queries per second."""
-        return self.answered / self.seconds if self.seconds else 0.0
+        return self.succeeded / self.seconds if self.seconds else 0.0
 
     def percentile(self, share: float) -> float:
         """Return a latency quantile in milliseconds. `share` is between 0 and 1."""

@@ -89,9 +89,11 @@ def _percentiles(axes: Any, measured: Sequence[Measurement], limits: Limits) -> 
     for place, step in enumerate(attacked):
         passed = all(v.has_passed for v in verdicts([step], limits))
         axes.bar(place, step.ratio, width=0.55, color=_CALM if passed else _OVER)
-        kept = f"\nkeeps {step.kept:.0%}" if step.kept is not None else ""
+        throughput = (
+            f"\nkeeps {step.throughput_ratio:.0%}" if step.throughput_ratio is not None else ""
+        )
         axes.annotate(
-            f"{step.ratio:.2f} x{kept}",
+            f"{step.ratio:.2f} x{throughput}",
             (place, step.ratio),
             xytext=(0, -4),
             textcoords="offset points",

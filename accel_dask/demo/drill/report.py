@@ -48,9 +48,13 @@ def attack_summary(step: Measurement) -> str:
         return f"{step.refreshes} refreshes"
     if step.noisy is None:
         return ""
-    kept = f", {step.kept:.0%} of its rate alone" if step.kept is not None else ""
+    throughput = (
+        f", {step.throughput_ratio:.0%} of its rate alone"
+        if step.throughput_ratio is not None
+        else ""
+    )
     refused = f", {step.noisy.failed} rejected or failed" if step.noisy.failed else ""
-    return f"{step.noisy.per_second:.1f} queries/s{kept}{refused}"
+    return f"{step.noisy.per_second:.1f} queries/s{throughput}{refused}"
 
 
 def as_data(measured: Sequence[Measurement], limits: Limits, *, rows: int) -> dict[str, Any]:
@@ -89,7 +93,9 @@ def _measurement_data(step: Measurement) -> dict[str, Any]:
         "p99_ratio": round(step.ratio, 3),
         "noisy": _load_data(step.noisy) if step.noisy else None,
         "noisy_alone": _load_data(step.noisy_alone) if step.noisy_alone else None,
-        "noisy_kept": round(step.kept, 3) if step.kept is not None else None,
+        "noisy_kept": round(step.throughput_ratio, 3)
+        if step.throughput_ratio is not None
+        else None,
         "refreshes": step.refreshes,
         "other_work_cores": round(waits.others_cores, 2) if waits else None,
         "processes": {
@@ -109,7 +115,7 @@ def _load_data(seen: LoadResult) -> dict[str, Any]:
         f"p{share * 100:.0f}_ms": round(seen.percentile(share), 2) for share in _SHARES
     }
     return percentiles | {
-        "answered": seen.answered,
+        "answered": seen.succeeded,
         "per_second": round(seen.per_second, 2),
         "failures": seen.failures,
     }

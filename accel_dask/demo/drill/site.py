@@ -94,7 +94,7 @@ class DrillSite:
         rows: int,
         directory: Path | None = None,
         shares_one_tenant: bool = False,
-        say: OnProgress = lambda _: None,
+        on_progress: OnProgress = lambda _: None,
     ) -> None:
         """Prepare the site without creating anything.
 
@@ -105,11 +105,11 @@ class DrillSite:
                 one.
             shares_one_tenant: Run the victim and the attacks as one tenant, to show the effect of
                 having no isolation.
-            say: Called with progress messages.
+            on_progress: Called with progress messages.
         """
         self.target = target
         self.rows = rows
-        self.say = say
+        self.on_progress = on_progress
         self.tokens: dict[str, str] = {}
         self.noisy: Final = VICTIM if shares_one_tenant else NOISY
         self._shares_one_tenant = shares_one_tenant
@@ -143,11 +143,11 @@ class DrillSite:
             self._parent.mkdir(parents=True, exist_ok=True)
         self._directory = Path(tempfile.mkdtemp(prefix="accel-drill-", dir=self._parent))
         self._directory.chmod(0o755)
-        self.say(f"Generating two versions of {self.rows:,} rows")
+        self.on_progress(f"Generating two versions of {self.rows:,} rows")
         for generation in (0, 1):
-            write_facts(self._directory / "kept", self.rows, generation)
+            write_facts(self._directory / "prepared", self.rows, generation)
         for tenant in self._tenants:
-            self.say(f"Creating tenant {tenant} and loading its data")
+            self.on_progress(f"Creating tenant {tenant} and loading its data")
             self._place(tenant, 0)
             self._create(tenant)
         revision = self.target.store.read("gateway/").revision
@@ -189,7 +189,7 @@ class DrillSite:
         The files are written in advance, so that generating them does not affect the measurement.
         """
         assert self._directory is not None
-        prepared = self._directory / "kept" / f"facts-{generation % 2}.parquet"
+        prepared = self._directory / "prepared" / f"facts-{generation % 2}.parquet"
         data = self._data(tenant)
         data.mkdir(exist_ok=True)
         os.link(prepared, data / f"facts-{generation}.parquet")
@@ -216,7 +216,7 @@ class DrillSite:
 
     def take_down(self) -> None:
         """Remove the tenants and their data. Log a warning if the tenants cannot be removed."""
-        self.say("Removing the drill's tenants")
+        self.on_progress("Removing the drill's tenants")
         try:
             self._remove_tenants()
         except AccelError as error:

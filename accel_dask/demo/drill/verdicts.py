@@ -20,7 +20,7 @@ class Limits:
 
     ratio: float | None = 1.3
     """Maximum ratio of the victim's p99 during an attack to its baseline, or None for no limit."""
-    kept: float = 0.8
+    throughput_ratio: float = 0.8
     """Minimum throughput of the noisy tenant, as a fraction of its throughput without the victim.
     """
 
@@ -47,7 +47,7 @@ class Measurement:
         return self.victim.percentile(0.99) / max(self.alone.percentile(0.99), 0.001)
 
     @property
-    def kept(self) -> float | None:
+    def throughput_ratio(self) -> float | None:
         """The noisy tenant's throughput relative to running alone, or None if not measured."""
         if self.noisy is None or self.noisy_alone is None:
             return None
@@ -91,13 +91,13 @@ def _verdicts_of(step: Measurement, attack: Attack, limits: Limits) -> Iterator[
             f"during {attack}, the victim's p99 is {step.ratio:.2f} x baseline (<= "
             f"{limits.ratio} x)"
         )
-        yield Verdict(attack, step.victim.answered > 0 and step.ratio <= limits.ratio, text)
+        yield Verdict(attack, step.victim.succeeded > 0 and step.ratio <= limits.ratio, text)
     if step.victim.failures:
         failures = "; ".join(f"{count} x {text}" for text, count in step.victim.failures.items())
         yield Verdict(attack, False, f"during {attack}, queries of the victim failed: {failures}")
-    if limits.ratio is not None and step.kept is not None:
+    if limits.ratio is not None and step.throughput_ratio is not None:
         text = (
-            f"during {attack}, the noisy tenant keeps {step.kept:.0%} of its throughput (>= "
-            f"{limits.kept:.0%})"
+            f"during {attack}, the noisy tenant keeps {step.throughput_ratio:.0%} of its "
+            f"throughput (>= {limits.throughput_ratio:.0%})"
         )
-        yield Verdict(attack, step.kept >= limits.kept, text)
+        yield Verdict(attack, step.throughput_ratio >= limits.throughput_ratio, text)

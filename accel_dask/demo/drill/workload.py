@@ -118,7 +118,7 @@ def write_facts(directory: Path, rows: int, seed: int) -> Path:
                     CAST(hash(i, {seed}, 3) % 50 AS INTEGER) AS quantity,
                     CAST(hash(i, {seed}, 4) % 100000 AS DECIMAL(12, 2)) / 100 AS amount
                 FROM range({rows}) t(i)
-            ) TO '{file}.tmp' (FORMAT parquet)"""  # noqa: S608 - numbers, and a path of ours
+            ) TO '{file}.tmp' (FORMAT parquet)"""  # noqa: S608 - numbers and an internal path
         )
     Path(f"{file}.tmp").rename(file)
     return file

@@ -47,8 +47,10 @@ class SeaweedServer:
         self.endpoint = f"http://127.0.0.1:{process.port}"
         names = ["master.port", "volume.port", "filer.port", "s3.port.iceberg"]
         names += [f"{name}.port.grpc" for name in ("master", "volume", "filer", "s3")]
-        self._held = {name: ReservedPort() for name in names}
-        ports = {"s3.port": process.port} | {name: held.port for name, held in self._held.items()}
+        self._reserved = {name: ReservedPort() for name in names}
+        ports = {"s3.port": process.port} | {
+            name: reserved.port for name, reserved in self._reserved.items()
+        }
         self._ports = ports
         self.catalog_uri = f"http://127.0.0.1:{ports['s3.port.iceberg']}"
         self.warehouse = f"s3://{_TABLE_BUCKET}"
@@ -148,7 +150,7 @@ class SeaweedServer:
             request_timeout=5,
         )
         store.create_dir(BUCKET)
-        with urlopen(f"{self.catalog_uri}/v1/config", timeout=5) as response:  # noqa: S310 - ours
+        with urlopen(f"{self.catalog_uri}/v1/config", timeout=5) as response:  # noqa: S310 - an internal URL
             return bool(response.status == 200)
 
     def _has_login(self) -> bool:
@@ -179,5 +181,5 @@ class SeaweedServer:
     def close(self) -> None:
         self.process.send(signal.SIGKILL)  # A graceful shutdown is slow.
         self.process.stop()
-        for held in self._held.values():
-            held.close()
+        for reserved in self._reserved.values():
+            reserved.close()

@@ -1,1 +1,4 @@
-"""The catalog process, which runs SQL queries on a tenant's table metadata. Start at `main`."""
+"""The catalog process, which runs SQL queries on a tenant's table metadata.
+
+Start reading at `main`.
+"""

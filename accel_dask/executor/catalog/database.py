@@ -18,7 +18,7 @@ from accel_dask.errors import (
     ReadOnly,
     UnsupportedQuery,
 )
-from accel_dask.executor.catalog.messages import MAX_ANSWER_BYTES, Question, Reply
+from accel_dask.executor.catalog.messages import MAX_RESULT_BYTES, CatalogRequest, Reply
 from accel_dask.executor.engine.batches import plain_batch, plain_schema
 from accel_dask.executor.engine.engine import LOCK, SETTINGS
 from accel_dask.executor.engine.errors import is_duckdb_error, may_be_broken, translate
@@ -46,7 +46,7 @@ class CatalogDatabase:
         self._tenant = tenant
         self._open(())
 
-    def execute(self, request: Question) -> Reply:
+    def execute(self, request: CatalogRequest) -> Reply:
         """Run a request and return its reply, which contains either rows or an error.
 
         Raises:
@@ -85,7 +85,7 @@ class CatalogDatabase:
             "SELECT system.main.current_database() || '.' || system.main.current_schema() || '.'"
         ).fetchall()
 
-    def _run(self, request: Question) -> Reply:
+    def _run(self, request: CatalogRequest) -> Reply:
         statements = self._engine.extract_statements(request.sql)
         if len(statements) != 1:
             raise InvalidQuery(f"Expected one statement, but received {len(statements)}.")
@@ -135,9 +135,9 @@ def _serialized(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> bytes:
     with pa.ipc.new_stream(sink, schema) as writer:
         for batch in batches:
             writer.write_batch(plain_batch(batch, schema))
-            if sink.tell() > MAX_ANSWER_BYTES:
+            if sink.tell() > MAX_RESULT_BYTES:
                 raise ByteLimit(
                     "The result of a catalog query exceeded the limit of "
-                    f"{MAX_ANSWER_BYTES // MIB} MiB. Query fewer tables at a time."
+                    f"{MAX_RESULT_BYTES // MIB} MiB. Query fewer tables at a time."
                 )
     return bytes(sink.getvalue())

@@ -15,7 +15,7 @@ from contextlib import suppress
 from multiprocessing.connection import Connection
 from typing import Final
 
-from accel_dask.executor.catalog.messages import Question
+from accel_dask.executor.catalog.messages import CatalogRequest
 from accel_dask.executor.confinement.landlock import restrict_file_access
 from accel_dask.executor.confinement.life_line import die_with
 from accel_dask.executor.confinement.limits import apply_limits
@@ -39,7 +39,9 @@ def main(socket: int, life_line: int, tenant: str) -> None:
     os.nice(_NICE)
     with Connection(socket) as gateway, suppress(EOFError, ConnectionError):
         while gateway.poll(_IDLE_SECONDS):
-            gateway.send_bytes(encode(database.execute(decode(gateway.recv_bytes(), Question))))
+            gateway.send_bytes(
+                encode(database.execute(decode(gateway.recv_bytes(), CatalogRequest)))
+            )
 
 
 if __name__ == "__main__":

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-MAX_ANSWER_BYTES: Final = 32 * 1024 * 1024
+MAX_RESULT_BYTES: Final = 32 * 1024 * 1024
 """The maximum size of a result's Arrow buffers. The gateway buffers the entire result."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Question:
+class CatalogRequest:
     """A request to run one catalog statement."""
 
     sql: str

@@ -1,1 +1,4 @@
-"""Limits on an executor's file access, memory and lifetime. Start at `landlock`."""
+"""Limits on an executor's file access, memory and lifetime.
+
+Start reading at `landlock`.
+"""

@@ -124,7 +124,7 @@ def _allow(ruleset: int, path: str, rights: int) -> None:
     with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
         descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
         try:
-            if not os.path.isdir(path):  # noqa: PTH112 - many files, and a start to be short
+            if not os.path.isdir(path):  # noqa: PTH112 - pathlib is too slow here
                 rights &= ~_READ_DIR
             rule = struct.pack("=Qi", rights, descriptor)
             _checked(_ADD_RULE, ruleset, _PATH_BENEATH, rule, 0)

@@ -1,1 +1,4 @@
-"""An executor's DuckDB instance, which runs queries within their limits. Start at `engine`."""
+"""An executor's DuckDB instance, which runs queries within their limits.
+
+Start reading at `engine`.
+"""

@@ -421,7 +421,7 @@ def _reason(text: str) -> str:
 def _file_id(path: str) -> tuple[int, int] | None:
     """Return the device and inode numbers of a file, or None if it does not exist."""
     try:
-        status = os.stat(path)  # noqa: PTH116 - of many files
+        status = os.stat(path)  # noqa: PTH116 - pathlib is too slow here
     except OSError:
         return None
     return status.st_dev, status.st_ino

@@ -135,7 +135,7 @@ class Engine:
                     relation = cursor.sql(f"FROM {shard_relation(shard_id)}")
                     column = quoted(str(relation.columns[0]))
                     row = cursor.execute(
-                        f"SELECT count(*), count({column}) "  # noqa: S608 - our own names
+                        f"SELECT count(*), count({column}) "  # noqa: S608 - internal names
                         f"FROM {shard_relation(shard_id)}"
                     ).fetchone()
                 except duckdb.Error as error:

@@ -70,7 +70,10 @@ class EngineThread:
             raise failure
 
     def wait_for(self, connection: socket.socket) -> None:
-        """Block until `connection` is readable or `wake` is called. Runs on this thread."""
+        """Block until `connection` is readable or `wake` is called.
+
+        Only work that runs on this object's thread may call this method.
+        """
         poller = select.poll()
         poller.register(connection, select.POLLIN)
         poller.register(self._wake_fd, select.POLLIN)
@@ -257,7 +260,7 @@ def _run_catching(work: Callable[[], None]) -> BaseException | None:
     """Run `work` and return the exception that it raised, or None."""
     try:
         work()
-    except BaseException as error:  # noqa: BLE001 - raised again where it is waited for
+    except BaseException as error:  # noqa: BLE001 - re-raised in the waiting thread
         return _without_frames(error)
     return None
 

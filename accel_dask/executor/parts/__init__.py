@@ -1,1 +1,4 @@
-"""Fetching the parts of a query from the tenant's other executors. Start at `inputs`."""
+"""Fetching the parts of a query from the tenant's other executors.
+
+Start reading at `inputs`.
+"""

@@ -289,7 +289,7 @@ class Fetch:
 
     def _handle(self, message: _Sent | _Stop) -> None:
         if isinstance(message, _Stop):
-            raise QueryCancelled("stopped")
+            raise QueryCancelled("The query was canceled.")
         piece_fetch, call = message.piece_fetch, message.call
         if piece_fetch.call is not call:
             return  # The call has already been abandoned.

@@ -154,7 +154,7 @@ class PartCall:
                 raise
             except AccelError as error:
                 raise self._failed(error) from error
-            if self._response.is_whole:
+            if self._response.is_complete:
                 return True
             if batch is None:
                 self._wants_rows = on_schema(self._response.schema)
@@ -165,7 +165,7 @@ class PartCall:
 
     def _failed(self, error: AccelError) -> AccelError:
         """Log `error` and return an error for the client that omits the address of the peer."""
-        if not self._response.has_told:  # The connection cannot be reused.
+        if not self._response.has_error_frame:  # The connection cannot be reused.
             assert self._call is not None
             self._call.cancel()
         log.warning("%s: %s", self, error)

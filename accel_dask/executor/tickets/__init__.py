@@ -1,1 +1,4 @@
-"""The network server through which an executor receives tickets. Start at `server`."""
+"""The network server through which an executor receives tickets.
+
+Start reading at `server`.
+"""

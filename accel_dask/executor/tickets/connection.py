@@ -224,7 +224,7 @@ class TicketConnection:
             except BaseException:
                 close()
                 raise
-        except Exception as error:  # noqa: BLE001 - told and logged
+        except Exception as error:  # noqa: BLE001 - reported to the caller and logged
             return _Reply(error_frame(_client_error(error)), None, None, _nothing)
 
     def _has_ended(self) -> bool:
@@ -244,7 +244,7 @@ class TicketConnection:
                     self._send(end_frame(query.measured_text()), deadline)
             except ClientDisconnected:
                 raise
-            except Exception as error:  # noqa: BLE001 - told and logged
+            except Exception as error:  # noqa: BLE001 - reported to the caller and logged
                 self._send(error_frame(_client_error(error)), deadline)
         self._tracker.mark_idle(self._connection)
 

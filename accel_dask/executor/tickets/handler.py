@@ -77,7 +77,7 @@ class TicketHandler:
         Return the query and a function that the caller must call exactly once to close it.
 
         Args:
-            is_gone: Returns whether the sender has disconnected. Another thread polls it.
+            is_disconnected: Returns whether the sender has disconnected. Another thread polls it.
             started_at: The monotonic time at which the ticket arrived.
 
         Raises:

@@ -1,4 +1,7 @@
-"""The etcd implementation of the metastore, and an embedded etcd server. Start with `store`."""
+"""The etcd implementation of the metastore, and an embedded etcd server.
+
+Start reading at `store`.
+"""
 
 from __future__ import annotations
 

@@ -141,7 +141,7 @@ class Epoch:
     same_rows_as: EpochNumber | None = None
     """For an epoch created by a merge, the published epoch with the same rows. Otherwise None."""
     merges_between: tuple[EpochNumber, ...] = ()
-    """Epochs created by earlier merges that also served the same rows."""
+    """The epochs that earlier merges created since `same_rows_as`. They have the same rows too."""
     busy_hosts: tuple[WorkerId, ...] = ()
     """While LOADING, the hosts whose Dask worker is too busy with other tasks to start the loads.
     """

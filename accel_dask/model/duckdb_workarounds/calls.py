@@ -35,7 +35,8 @@ def calls_of(sql: str, names: Set[str]) -> Iterator[FunctionCall]:
     """Yield the calls to the functions in `names` (lower case), ordered by where they end."""
     tokens = [token for token in _TOKEN.finditer(sql) if token["skipped"] is None]
     open_calls: list[list[int] | None] = []
-    """For each open bracket, the token indexes of the call's `(` and commas, or None if no call."""
+    """One entry per open bracket: the token indexes of a call's `(` and commas, or None if the
+    bracket does not start a call."""
     for index, token in enumerate(tokens):
         match token["other"]:
             case "(" | "[" | "{":

@@ -177,7 +177,7 @@ def verify_begun(head: bytes | memoryview, size: int, key: bytes) -> None:
     """Verify the signature of a signed payload of `size` bytes.
 
     Args:
-        begun: The entire signed payload if it is small. For a large one, the first `HEAD_BYTES` are
+        head: The entire signed payload if it is small. For a large one, the first `HEAD_BYTES` are
             enough to verify the signature and the size.
 
     Raises:

@@ -1,1 +1,4 @@
-"""Name resolution, performed once per statement for all passes. Start at `scopes.Names`."""
+"""Name resolution, performed once per statement for all passes.
+
+Start reading at `scopes.Names`.
+"""

@@ -129,7 +129,11 @@ def is_by_chance(sample: exp.Expr) -> bool:
 
 
 def column_at(node: exp.Expr) -> exp.Column | None:
-    """Return `node` as a column, or None. For `name.upper()`, create a column node for `name`."""
+    """Return the column that `node` refers to, or None if it is not a column reference.
+
+    In a call with dot syntax, such as `name.upper()`, sqlglot parses `name` as an identifier, so
+    a column node is created for it.
+    """
     if isinstance(node, exp.Dot) and isinstance(node.this, exp.Identifier):
         return exp.Column(this=node.this.copy())
     return node if isinstance(node, exp.Column) else None

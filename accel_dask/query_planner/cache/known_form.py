@@ -48,7 +48,10 @@ class KnownForm:
             return plans.find(form.text, values, context, has_tree=True) if has_tree else None
 
     def plan(self, form: Form, context: PlanContext) -> CachedPlan:
-        """Plan a statement that fits `parsed`. Raises the same errors as `plan_query`."""
+        """Plan a statement that has the same form as `parsed`.
+
+        This raises the same errors as `plan_query`.
+        """
         with self._tree() as has_tree:
             if not has_tree:
                 plan = plan_query(form.text, context)

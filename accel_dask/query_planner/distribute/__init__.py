@@ -1,1 +1,4 @@
-"""Splits a query into parts for several executors and merges their results. Start at `split`."""
+"""Splits a query into parts for several executors and merges their results.
+
+Start reading at `split`.
+"""

@@ -169,7 +169,7 @@ def merge_edits(merge: Merge, text: SplicedText, own: str, input_name: str) -> l
         f"{column.state.format(column.name)} AS {column.name}" if column.state else column.name
         for column in merge.columns
     )
-    parts = [f"SELECT {arrived} FROM {quoted(input_name)}"]  # noqa: S608 - our own names
+    parts = [f"SELECT {arrived} FROM {quoted(input_name)}"]  # noqa: S608 - internal names
     if own:
         parts.insert(0, own)
     source = f"({' UNION ALL '.join(parts)}) AS accel_u"

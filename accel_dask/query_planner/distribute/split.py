@@ -8,7 +8,7 @@ from accel_dask.query_planner.bind.columns import UsedColumns
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.spread import spread_fragment
 from accel_dask.query_planner.distribute.ties import first_rows_edits, tie_edits
-from accel_dask.query_planner.gate.implicit_names import kept_names
+from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
 from accel_dask.query_planner.physical import (
     SplicedText,
     kind_at,
@@ -47,7 +47,7 @@ def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         text.edits.extend(numbered_marks(draft.parsed))
     guards = guard_edits(draft.series, text)
     ties = [*tie_edits(draft.parsed.tree, text, names)]
-    text.edits.extend([*guards, *kept_names(draft.parsed, [*prefixes, *guards, *ties])])
+    text.edits.extend([*guards, *name_preserving_edits(draft.parsed, [*prefixes, *guards, *ties])])
     if ties:
         text.edits.extend([*ties, *first_rows_edits(draft.parsed.tree, text, names)])
     fragment = Fragment(

@@ -42,7 +42,7 @@ from accel_dask.query_planner.distribute.merge import Merge, merge_edits, part_s
 from accel_dask.query_planner.distribute.samples import Sample, sample_of
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.distribute.ties import tie_edits
-from accel_dask.query_planner.gate.implicit_names import kept_names
+from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
 from accel_dask.query_planner.physical import (
     SplicedText,
     kind_at,
@@ -121,7 +121,7 @@ class _Splitter:
         edits.extend(self._names.own_prefixes(self._text, context.tenant))
         edits.extend(guard_edits(draft.series, self._text))
         edits.extend(tie_edits(draft.parsed.tree, self._text, self._names))
-        edits.extend(kept_names(draft.parsed, edits[len(draft.parsed.edits) :]))
+        edits.extend(name_preserving_edits(draft.parsed, edits[len(draft.parsed.edits) :]))
         self._columns = UsedColumns(self._names)
         self._merges: list[Merge] = []
         self._gather_reasons: dict[int, str] = {}
@@ -353,10 +353,11 @@ class _Splitter:
         self._text.edits.append(table_edit(scan.reference, f"({relation})"))
 
     def _shares_of(self, scan: Scan, enough: int | None) -> tuple[tuple[ShardId, ...], _Shares]:
-        """Return the shards that the coordinator's statement reads itself, and those of the parts.
+        """Return the shards that the coordinator reads directly, and the shards of each part.
 
-        If a few rows are `enough`, the coordinator's shards become a part too. Their rows then
-        count toward the LIMIT before the statement runs, so that it need not wait for any peer.
+        `enough` is the number of rows that satisfies the query's LIMIT, or None. If it is small,
+        the coordinator also reads its own shards as a part. Their rows then count toward the
+        LIMIT, so the query may finish without waiting for other executors.
         """
         own, shares = self._by_executor(scan)
         max_rows = min(_MAX_OWN_PART_ROWS, self._limits.max_gather_rows // (len(shares) + 1))

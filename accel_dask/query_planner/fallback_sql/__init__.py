@@ -1,1 +1,4 @@
-"""Compiles a gated statement into the SQL dialect of a fallback engine. Start at `compile`."""
+"""Compiles a gated statement into the SQL dialect of a fallback engine.
+
+Start reading at `compile`.
+"""

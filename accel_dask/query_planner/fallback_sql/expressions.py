@@ -306,8 +306,8 @@ class Reader:
         if len(sides) != 2:
             refuse(describe(node))
         value, divisor = adapted([self.read(side) for side in sides])
-        is_whole = value.type.kind is TypeKind.INT and divisor.type.kind is TypeKind.INT
-        if not is_whole or divisor.op != "literal" or int(divisor.text) == 0 or value.is_wide:
+        is_integer = value.type.kind is TypeKind.INT and divisor.type.kind is TypeKind.INT
+        if not is_integer or divisor.op != "literal" or int(divisor.text) == 0 or value.is_wide:
             refuse(
                 describe(node),
                 "the dividend must be an integer, and the divisor a nonzero integer literal",

@@ -108,7 +108,7 @@ class QueryReader:
             return None
         try:
             parsed = sqlglot.parse_one(
-                f"SELECT 1 FROM t WHERE ({table.row_filter})",  # noqa: S608 - it is only read
+                f"SELECT 1 FROM t WHERE ({table.row_filter})",  # noqa: S608 - the SQL is only parsed
                 read="duckdb",
             )
         except SqlglotError as error:

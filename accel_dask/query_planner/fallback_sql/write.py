@@ -4,7 +4,7 @@ Every level of the SQL has a fixed, simple form and uses generated names, so tha
 engine never has to resolve an alias, a position, a star or a difference in letter case.
 """
 
-# ruff: noqa: S608 - what is put together here is typed, quoted and of our own naming
+# ruff: noqa: S608 - SQL is built from typed, quoted values and internal names
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping

@@ -1,1 +1,4 @@
-"""The gate, which accepts one read-only statement and rejects all else. Start at `parse`."""
+"""The gate, which accepts one read-only statement and rejects all else.
+
+Start reading at `parse`.
+"""

@@ -152,7 +152,10 @@ class Parser(DuckDBParser):
             self._pivot_width = outer
 
     def _parse_pivot_in(self) -> exp.In:
-        """Check the number of value combinations before sqlglot generates a name for each."""
+        """Parse a PIVOT's IN list and enforce the limit on the number of result columns.
+
+        The check must run here, before sqlglot generates a name for each combination of values.
+        """
         field = super()._parse_pivot_in()
         self._pivot_width *= len(field.expressions) or 1
         check_pivot_width(self._pivot_width)

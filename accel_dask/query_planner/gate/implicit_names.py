@@ -52,7 +52,7 @@ def is_part_of_name(node: exp.Expr) -> bool:
     return False
 
 
-def kept_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
+def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
     """Yield aliases for the columns whose derived names `edits` would change.
 
     A column whose derived name is unknown is named after its SQL text.

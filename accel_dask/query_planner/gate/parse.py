@@ -15,7 +15,7 @@ from accel_dask.model.names import folded, quoted_text
 from accel_dask.query_planner.gate.ctes import cte_of, find_ctes
 from accel_dask.query_planner.gate.functions import SIZED
 from accel_dask.query_planner.gate.grammar import LACKS_FROM
-from accel_dask.query_planner.gate.implicit_names import kept_names
+from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
 from accel_dask.query_planner.gate.lexemes import Lexeme, LexemeKind, check_calls, render, tokenize
 from accel_dask.query_planner.gate.sized_calls import called, is_generated, is_series
 from accel_dask.query_planner.gate.statement import check_tree, parse_statement
@@ -90,8 +90,8 @@ def _parse(sql: str, context: PlanContext) -> ParsedQuery:
         token_starts=tuple(token.start for token in tokens),
     )
     replaced = [Edit(start=table.start, end=table.end, replacement="") for table in tables]
-    kept = kept_names(parsed, [*parsed.edits, *replaced])
-    return replace(parsed, edits=(*parsed.edits, *kept))
+    aliases = name_preserving_edits(parsed, [*parsed.edits, *replaced])
+    return replace(parsed, edits=(*parsed.edits, *aliases))
 
 
 def _parameters(lexemes: list[Lexeme]) -> list[tuple[int, int]]:

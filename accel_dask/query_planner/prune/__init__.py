@@ -1,1 +1,4 @@
-"""Shard pruning, which determines the shards that a query must read. Start at `prune`."""
+"""Shard pruning, which determines the shards that a query must read.
+
+Start reading at `prune`.
+"""

@@ -201,7 +201,7 @@ def _like(node: exp.Expr, resolve: Resolve) -> Predicate:
     if wild is None:
         predicate = Comparison(operand, "=", Range(text, text))
     else:
-        predicate = Prefix(operand, text[:wild], is_whole=text[wild:].strip("%") == "")
+        predicate = Prefix(operand, text[:wild], is_plain_prefix=text[wild:].strip("%") == "")
     return Not(predicate) if node.args.get("negate") else predicate
 
 
@@ -212,7 +212,7 @@ def _starts_with(node: exp.Expr, resolve: Resolve) -> Predicate:
     start = constant_of(node.expression)
     if operand is None or operand.kind != "text" or start is None or start.kind != "string":
         return UNKNOWN
-    return Prefix(operand, str(start.value), is_whole=True)
+    return Prefix(operand, str(start.value), is_plain_prefix=True)
 
 
 _CONVERSIONS: Final[dict[type[exp.Expr], Callable[[exp.Expr, Resolve], Predicate]]] = {

@@ -155,11 +155,14 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class Prefix:
-    """The predicate `operand LIKE 'prefix%'`. If `is_whole` is false, the pattern continues."""
+    """The predicate `operand LIKE 'prefix%'`.
+
+    If `is_plain_prefix` is false, the pattern has further conditions after the prefix.
+    """
 
     operand: Operand
     prefix: str
-    is_whole: bool
+    is_plain_prefix: bool
 
     def truths(self, shards: Shards) -> Sequence[int]:
         bounds = shards.bounds(self.operand)
@@ -173,7 +176,7 @@ class Prefix:
         size, prefix = len(self.prefix), self.prefix
         first = lower[:size] if isinstance(lower, str) else lower
         last = upper[:size] if isinstance(upper, str) else upper
-        if self.is_whole and first == prefix == last:
+        if self.is_plain_prefix and first == prefix == last:
             return TRUE
         may_match = first <= prefix <= last  # type: ignore[operator]
         return may_match * TRUE | FALSE

@@ -1,1 +1,4 @@
-"""Rewrites queries to read a rollup instead of a table's rows. Start at `rollups`."""
+"""Rewrites queries to read a rollup instead of a table's rows.
+
+Start reading at `rollups`.
+"""

@@ -55,7 +55,7 @@ _FORMATS: Final = {
     **dict.fromkeys("HIp", "hour"),
     "M": "minute",
 }
-"""For each strftime code, the coarsest grain within which its output is constant."""
+"""The time grain that each strftime code needs. For example, `%m` needs only the month."""
 
 _CALL_BEFORE: Final = r'(?<![\w.$"])(?:{})\s*\(\s*'
 """A pattern template that matches a function call up to its first argument."""

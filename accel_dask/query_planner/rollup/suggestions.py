@@ -33,7 +33,7 @@ _MAX_DIMENSIONS = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueryShape:
-    """The queries of one shape, with their count and total run time."""
+    """A group of queries that differ only in their literals, with their count and total time."""
 
     sql: str
     queries: int
@@ -46,15 +46,15 @@ class Candidate:
 
     dataset: DatasetId
     rollup: Rollup
-    answers: tuple[QueryShape, ...]
+    covered_shapes: tuple[QueryShape, ...]
 
     @property
     def total_ms(self) -> float:
-        return sum(shape.total_ms for shape in self.answers)
+        return sum(shape.total_ms for shape in self.covered_shapes)
 
     @property
     def queries(self) -> int:
-        return sum(shape.queries for shape in self.answers)
+        return sum(shape.queries for shape in self.covered_shapes)
 
 
 @dataclass
@@ -119,11 +119,13 @@ def _of_dataset(route: DatasetRoute, blocks: Sequence[_Block]) -> Iterable[Candi
             table = rollup_table(route.dataset_id, rollup, route.columns)
         except AccelError:
             continue
-        answers = {id(b.shape): b.shape for b in inside if b.match.matches(table)}
-        if answers:
+        covered_shapes = {id(b.shape): b.shape for b in inside if b.match.matches(table)}
+        if covered_shapes:
             taken.add(name)
             yield Candidate(
-                dataset=route.dataset_id, rollup=rollup, answers=tuple(answers.values())
+                dataset=route.dataset_id,
+                rollup=rollup,
+                covered_shapes=tuple(covered_shapes.values()),
             )
 
 

@@ -1,1 +1,4 @@
-"""Keeps the most beneficial shards in memory and evicts the others. Start with `balancer`."""
+"""Keeps the most beneficial shards in memory and evicts the others.
+
+Start reading at `balancer`.
+"""

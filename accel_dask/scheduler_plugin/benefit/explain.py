@@ -1,6 +1,6 @@
 """Explains to operators why each shard is hot or cold, and what more memory would save.
 
-Everything here is pure.
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

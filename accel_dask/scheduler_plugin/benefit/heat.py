@@ -1,8 +1,10 @@
-"""Estimates a shard's future reads per hour from its counted reads. Everything here is pure.
+"""Estimates a shard's future reads per hour from its counted reads.
 
 No single decay rate works well. A fast rate mistakes noise and one-off scans for heat, and a slow
 rate lags behind real changes. Reads are therefore counted at several rates, and the slowest count
 is used unless a faster one differs from it significantly.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

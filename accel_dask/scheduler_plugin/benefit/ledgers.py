@@ -1,4 +1,7 @@
-"""Keeps a dataset's ledger consistent with its serving epoch. Everything here is pure."""
+"""Keeps a dataset's ledger consistent with its serving epoch.
+
+The functions in this module have no side effects.
+"""
 
 from __future__ import annotations
 

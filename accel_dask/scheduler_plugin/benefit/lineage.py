@@ -1,7 +1,9 @@
-"""Finds the shards of an earlier epoch that a new shard replaces. Everything here is pure.
+"""Finds the shards of an earlier epoch that a new shard replaces.
 
 A shard's ID changes whenever one of its files does. Queries select shards by their bounds, however,
 so a new shard will be read by the queries that read the old shards within its bounds.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""The commits that admit and evict shards of a serving epoch. Everything here is pure.
+"""The commits that admit and evict shards of a serving epoch.
 
 Only the epoch's placement changes. Cold executors can read every shard of the epoch, so all shards
 stay queryable throughout. Victims are evicted first, and new shards are admitted only after the
 victims' files are gone, so no budget is ever exceeded.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

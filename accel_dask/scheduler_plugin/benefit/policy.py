@@ -1,9 +1,11 @@
-"""Decides which of a tenant's shards to admit to memory and which to evict. This is pure.
+"""Decides which of a tenant's shards to admit to memory and which to evict.
 
 Pinned shards come first, then shards within their dataset's guarantee, then all others by benefit.
 Free memory goes to any shard that is being read. To displace other shards, a shard must save
 clearly more than they do together, the difference must soon repay its load time, and the tenant's
 turnover limit must allow it.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Builds the residency policy's input from a cluster view. Everything here is pure."""
+"""Builds the residency policy's input from a cluster view.
+
+The functions in this module have no side effects.
+"""
 
 from __future__ import annotations
 

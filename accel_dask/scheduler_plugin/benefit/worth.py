@@ -1,4 +1,7 @@
-"""Computes a shard's benefit: time saved per read × reads per hour / bytes. This is pure."""
+"""Computes a shard's benefit: time saved per read × reads per hour / bytes.
+
+The functions in this module have no side effects.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""Turns publish requests into open epochs, which `reconcile` advances. Start with `requests`."""
+"""Turns publish requests into open epochs, which `reconcile` advances.
+
+Start reading at `requests`.
+"""

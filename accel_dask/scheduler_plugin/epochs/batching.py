@@ -1,7 +1,9 @@
-"""Lets datasets that a tenant publishes together share executor generations. This is pure.
+"""Lets datasets that a tenant publishes together share executor generations.
 
 Each generation attaches all of the tenant's shards on its host, so one generation per dataset would
 take time quadratic in the number of datasets.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

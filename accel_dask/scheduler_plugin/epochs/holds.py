@@ -1,4 +1,7 @@
-"""Removes a hold whose snapshot could not be loaded. Everything here is pure."""
+"""Removes a hold whose snapshot could not be loaded.
+
+The functions in this module have no side effects.
+"""
 
 from __future__ import annotations
 

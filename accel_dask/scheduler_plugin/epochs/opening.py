@@ -1,4 +1,4 @@
-"""Resolves a publish request into an open epoch, or a FAILED one with a reason. This is pure.
+"""Resolves a publish request into an open epoch, or a FAILED one with a reason.
 
 The commit that resolves a request also removes it (`complete_request`). To wait for a request, wait
 until it is gone and then look for the epoch whose `publish_nonce` is the request's nonce. If there
@@ -7,6 +7,8 @@ is no such epoch, the dataset already serves that snapshot or a later request re
 An epoch's number is one more than the highest number in any record of its dataset. The highest
 epoch's record is retained while the dataset is declared, and `LastEpoch` preserves the number after
 the dataset is deleted, so numbers are never reused.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

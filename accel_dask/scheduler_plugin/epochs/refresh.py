@@ -1,7 +1,9 @@
-"""Shards a snapshot so that a refresh loads little more than what changed. This is pure.
+"""Shards a snapshot so that a refresh loads little more than what changed.
 
 Serving shards whose files all still exist are reused, shards that lost a few files are trimmed, and
 the remaining files become new shards. `merges/` combines these as they age.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

@@ -271,10 +271,10 @@ class Publishing:
     def _resolve(self, round_: Round, request: PublishRequest, job: Job) -> Commit | None:
         taken, outcome = job.subject, job.outcome
         assert isinstance(taken, ActiveRequest)
-        is_held_up = isinstance(outcome, PlannedPublish) and is_blocked_by_merge(
+        is_blocked = isinstance(outcome, PlannedPublish) and is_blocked_by_merge(
             round_.view, taken.dataset, outcome.plan.tasks
         )
-        if is_held_up or not job.is_wanted or not is_current(round_.view, taken):
+        if is_blocked or not job.is_wanted or not is_current(round_.view, taken):
             logger.info(
                 "Planning %s again because its request or settings have changed.",
                 request.dataset_id,
@@ -437,10 +437,10 @@ class Publishing:
     def _sweeping(self, round_: Round, dataset: Dataset) -> _SourceAction:
         assert round_.view.meta is not None
         prefix = pin_prefix(round_.view.meta.cluster_id, dataset.dataset_id)
-        held = needed_labels(round_.view, dataset.dataset_id)
+        labels = needed_labels(round_.view, dataset.dataset_id)
 
         def sweep(source: SnapshotSource) -> tuple[str, ...]:
-            source.renew_pins(held)
+            source.renew_pins(labels)
             return source.pinned_labels(prefix)
 
         return sweep

@@ -1,4 +1,7 @@
-"""Chooses the initially hot shards of a new epoch; `benefit` moves them later. This is pure."""
+"""Chooses the initially hot shards of a new epoch; `benefit` moves them later.
+
+The functions in this module have no side effects.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ class Residency:
     hosts: Hosts
     cold_because: str = ""
     is_short: bool = False
-    """Whether fewer shards fit in memory than the settings ask for."""
+    """Whether fewer shards fit in memory than the settings request."""
 
     @property
     def hot_count(self) -> int:

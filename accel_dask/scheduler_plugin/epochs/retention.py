@@ -1,6 +1,8 @@
-"""Retains replaced epochs in memory for `AS OF` queries and rollbacks. This is pure.
+"""Retains replaced epochs in memory for `AS OF` queries and rollbacks.
 
 A retained epoch is never reloaded, and is retired as soon as a serving epoch needs its memory.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Epoch sets: publishing one member publishes all, and they switch atomically. This is pure.
+"""Epoch sets: publishing one member publishes all, and they switch atomically.
 
 The first request creates a `SetSwitch`, which adds requests for the other members. Their epochs
 load concurrently, validate once all are loaded, and begin serving in a single commit. Later
 requests wait for the next switch.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded
 
 
 def set_commits(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
-    """Yield the commit that starts a switch for a request of `dataset`, or ends its switch."""
+    """Yield the commit, if any, that starts or ends the publish of the epoch set of `dataset`."""
     view = round_.view
     switch = view.find(SetSwitch, (SetSwitch.KIND, *dataset))
     if switch is not None:

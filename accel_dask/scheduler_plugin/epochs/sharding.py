@@ -1,10 +1,12 @@
-"""Divides a snapshot into shards deterministically. Everything here is pure.
+"""Divides a snapshot into shards deterministically.
 
 The sorted partitions are split recursively, each time before the partition whose name has the
 lowest hash, until every piece is small enough. The split points depend only on the partition names
 and never on cumulative sizes. When a partition changes, only its shard changes, and all other
 shards are shared with earlier epochs. `refresh.py` shares even more for datasets that merge their
 shards.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

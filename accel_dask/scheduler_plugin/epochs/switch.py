@@ -1,4 +1,7 @@
-"""The switch: the single commit with which validated epochs begin serving. This is pure."""
+"""The switch: the single commit with which validated epochs begin serving.
+
+The functions in this module have no side effects.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""Uses file statistics to find the rows of removed files in a shard. Everything here is pure.
+"""Uses file statistics to find the rows of removed files in a shard.
 
 A shard does not record which file each row came from. However, if the values of some column
 distinguish the removed files from the others, a host can copy the shard and delete by those values.
 This is several times faster than loading and sorting the remaining files again.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

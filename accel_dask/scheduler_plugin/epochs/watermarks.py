@@ -1,4 +1,7 @@
-"""The watermarks of an epoch set, measured from rows and never from statistics. This is pure."""
+"""The watermarks of an epoch set, measured from rows and never from statistics.
+
+The functions in this module have no side effects.
+"""
 
 from __future__ import annotations
 

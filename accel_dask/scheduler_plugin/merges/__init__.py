@@ -1,1 +1,4 @@
-"""Merges small shards into larger ones in the background. Start with `merging`."""
+"""Merges small shards into larger ones in the background.
+
+Start reading at `merging`.
+"""

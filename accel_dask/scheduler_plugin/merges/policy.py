@@ -1,8 +1,10 @@
-"""Chooses which shards of a dataset to merge next. Everything here is pure.
+"""Chooses which shards of a dataset to merge next.
 
 Only shards that are adjacent in sort order are merged, so that pruning stays effective. A large
 shard is rewritten only if it grows by a quarter. Each row is therefore merged a logarithmic number
 of times, and shards get smaller towards the end where new data arrives.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Decides when a merge starts, is abandoned, or gets its own epoch. Everything here is pure."""
+"""Decides when a merge starts, is abandoned, or gets its own epoch.
+
+The functions in this module have no side effects.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""The operator pages on the Dask dashboard, and the webhook. Start with `dashboard`."""
+"""The operator pages on the Dask dashboard, and the webhook.
+
+Start reading at `dashboard`.
+"""

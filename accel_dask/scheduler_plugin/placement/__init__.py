@@ -1,1 +1,4 @@
-"""Pure functions that assign shards and executors to hosts. Start with `hosts`."""
+"""Pure functions that assign shards and executors to hosts.
+
+Start reading at `hosts`.
+"""

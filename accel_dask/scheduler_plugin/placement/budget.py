@@ -1,6 +1,8 @@
-"""The master's accounting of each host's used and free memory. Everything here is pure.
+"""The master's accounting of each host's used and free memory.
 
 Placement, admission and the size limits of individual loads all use this ledger.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

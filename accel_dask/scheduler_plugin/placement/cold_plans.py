@@ -1,7 +1,9 @@
-"""Decides which cold executors a tenant should have. Everything here is pure.
+"""Decides which cold executors a tenant should have.
 
 They run on a few hosts and attach every shard of the epochs that may be read cold, so that they can
 serve any shard that is not in memory.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

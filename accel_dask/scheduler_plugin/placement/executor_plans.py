@@ -1,8 +1,10 @@
-"""Decides which executors each host should run. Everything here is pure.
+"""Decides which executors each host should run.
 
 One new generation starts at a time for each tenant, host and kind. A generation is immutable, and
 its number is the revision of the view on which it was decided. Revisions only increase, so numbers
 are never reused, even after all plans have been deleted.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

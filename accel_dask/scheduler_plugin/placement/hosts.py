@@ -1,7 +1,9 @@
-"""Chooses the hosts of each shard, for a new epoch or when hosts join or leave. This is pure.
+"""Chooses the hosts of each shard, for a new epoch or when hosts join or leave.
 
 Shards never move unnecessarily: a shard on a live host stays there. A lost host's replicas are
 assigned to other hosts or, if none has room, remain assigned to it until it returns.
+
+The functions in this module have no side effects.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Checks that a new epoch fits in its tenant's budget before hosts are chosen. This is pure."""
+"""Checks that a new epoch fits in its tenant's budget before hosts are chosen.
+
+The functions in this module have no side effects.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Derives the loads to run: every placed shard that is not READY on a live host. This is pure."""
+"""Derives the loads to run: every placed shard that is not READY on a live host.
+
+The functions in this module have no side effects.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""Cluster status for operators: the summary, health checks and metrics. Start with `summary`."""
+"""Cluster status for operators: the summary, health checks and metrics.
+
+Start reading at `summary`.
+"""

@@ -203,16 +203,16 @@ class TranslationCache(Generic[_C, _R]):
 
 def _filled(template: _Template[_C, _R], values: Values, context: _C, turn: Turn) -> str | None:
     conditions = template.conditions
-    texts = [condition.known_sql(context, values) or "" for condition in conditions]
-    if not all(texts):
-        changed = [(n, conditions[n]) for n, text in enumerate(texts) if not text]
+    fragments = [condition.known_sql(context, values) or "" for condition in conditions]
+    if not all(fragments):
+        changed = [(n, conditions[n]) for n, text in enumerate(fragments) if not text]
         work = sum(len(c.first_sql) + len(identity(values, c.slots)) for _, c in changed)
         with turn() if work > MAX_INLINE_LENGTH else nullcontext():
             try:
                 for number, condition in changed:
-                    texts[number] = condition.term.translate(context, values, None) or ""
+                    fragments[number] = condition.term.translate(context, values, None) or ""
             except (AccelError, RecursionError):  # The ordinary translation decides the error.
                 return None
-        if not all(texts):
+        if not all(fragments):
             return None
-    return template.sql.fill(texts)
+    return template.sql.fill(fragments)

@@ -38,7 +38,7 @@ from accel_dask.sql_dialects.mysql.values import (
 def cast(value: Value, to: exp.Expr) -> Value:
     name = to.this.name if isinstance(to.this, exp.DType) else ""
     if not all(size.name.isdecimal() and len(size.name) < 10 for size in to.expressions):
-        raise refused(f"this length or precision for {name}", "use integer constants")
+        raise refused(f"the given length or precision of {name}", "use integer constants")
     sizes = [int(size.name) for size in to.expressions]
     if name == "CHAR" or (name == "CHARACTER_SET" and to.text("kind").lower() in CHARACTER_SETS):
         if value.kind is Kind.TEXT and (value.enum or value.type.engine != TEXT.engine):

@@ -11,7 +11,7 @@ from mysql_mimic.packets import make_column_definition_41
 from mysql_mimic.types import ColumnDefinition, ColumnType
 
 from accel_dask.sql_dialects.mysql.values import Kind, Type
-from accel_dask.wire.arrow_types import answer_type
+from accel_dask.wire.arrow_types import result_arrow_type
 
 _TEXT_LENGTH: Final = 16_383
 """The length of MySQL's longest VARCHAR.
@@ -81,7 +81,7 @@ def mysql_type(arrow: pa.DataType, places: int | None = None) -> MySqlType:
 @lru_cache(maxsize=1024)
 def sql_type(engine: str) -> Type:
     """Return the type that the translator uses for a column of the DuckDB type `engine`."""
-    kind = mysql_type(answer_type(engine))
+    kind = mysql_type(result_arrow_type(engine))
     return Type(kind.kind, engine, kind.places, kind.places if kind.kind is Kind.DECIMAL else 0)
 
 

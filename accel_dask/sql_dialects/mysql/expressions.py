@@ -54,7 +54,7 @@ def translate_expression(node: exp.Expr, scope: Scope) -> Value:
             raise InvalidQuery("Syntax error: an expression is missing.")
         raise refused(_NAMES.get(node.key, f"the expression {type(node).__name__}"))
     if isinstance(node, _PREDICATES) and _is_between(node.this):
-        raise refused("a predicate directly after BETWEEN", "use >= and <= in parentheses")
+        raise refused("a predicate on the result of BETWEEN", "use >= and <= in parentheses")
     value = rule(node, scope)
     return _negated(value) if node.args.get("negate") else value
 

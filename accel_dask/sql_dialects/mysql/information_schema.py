@@ -25,7 +25,7 @@ from accel_dask.sql_dialects.mysql.values import (
     datetime,
     literal,
 )
-from accel_dask.wire.arrow_types import answer_type
+from accel_dask.wire.arrow_types import result_arrow_type
 
 Row = Mapping[str, Constant]
 """Values by lowercase column name. Omitted columns are NULL."""
@@ -129,7 +129,7 @@ def _select(table: str, rows: Iterable[Row]) -> str:
 
 def column_row(column: Column) -> Row:
     """Return the row of information_schema.columns for `column`, without table and position."""
-    kind = mysql_type(answer_type(column.type))
+    kind = mysql_type(result_arrow_type(column.type))
     row: dict[str, Constant] = {
         **dict.fromkeys(["column_key", "extra", "column_comment", "generation_expression"], ""),
         "column_name": column.name,

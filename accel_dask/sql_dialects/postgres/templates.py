@@ -74,11 +74,11 @@ def translate_template(
     builder: TemplateBuilder[Context],
 ) -> tuple[str, Metadata]:
     """Translate `tree` again. `kinds` are the parameter types before the first translation."""
-    fresh = _new_context(context, Parameters(list(kinds), context.parameters.texts), {})
+    fresh = _new_context(context, Parameters(list(kinds), context.parameters.text_values), {})
     fresh.check = context.check
     # Type inference depends on the order of evaluation, and catalog queries suppress errors.
     is_typed = types.UNKNOWN not in kinds and len(kinds) == len(context.parameters.kinds)
-    has_values = len(context.parameters.texts or ()) == len(kinds)
+    has_values = len(context.parameters.text_values or ()) == len(kinds)
     if builder.defers and is_typed and has_values and not context.reads_catalog:
         slots = _Slots(form)
         builder.uses.update(slots.used_in(tree))

@@ -48,9 +48,9 @@ class PostgresTranslator:
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
         self._translations = TranslationCache[Context, Metadata](budget.split(2), NOT_INPUTS)
         self._scripts = BoundedCache[str, tuple[Statement, ...]](budget.split(8))
-        """The texts that are not just one query."""
+        """The statements of each SQL text that is not a single query."""
         self._query_forms = BoundedCache[Hashable, bool](budget.split(8))
-        """The keys of the forms that are just one query."""
+        """The keys of the statement forms that consist of a single query."""
         self._trees = BoundedCache[str, QueryTree](budget.split(4))
         """Saves `translate` from parsing a query again after `split`."""
         self._last_form = "", POSTGRES.form("")
@@ -93,9 +93,14 @@ class PostgresTranslator:
             RecursionError: If the query is nested too deeply.
         """
         form, parameters = self._form(text), context.parameters
-        kinds, texts = tuple(parameters.kinds), parameters.texts
-        values = [*POSTGRES.values(form), *(texts or ())]
-        key = form.key, texts is None, len(values), *[(kind.name, kind.engine) for kind in kinds]
+        kinds, text_values = tuple(parameters.kinds), parameters.text_values
+        values = [*POSTGRES.values(form), *(text_values or ())]
+        key = (
+            form.key,
+            text_values is None,
+            len(values),
+            *[(kind.name, kind.engine) for kind in kinds],
+        )
         if found := self._translations.find(key, values, context, turn):
             sql, (translation, datasets, inferred) = found
             context.datasets.update(datasets)

@@ -1,1 +1,4 @@
-"""The host agent, which reconciles a host with the cluster's records. Start at `agent`."""
+"""The host agent, which reconciles a host with the cluster's records.
+
+Start reading at `agent`.
+"""

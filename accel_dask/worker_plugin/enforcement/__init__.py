@@ -1,1 +1,4 @@
-"""Enforcement of memory and CPU budgets with the kernel's facilities. Start at `enforcer`."""
+"""Enforcement of memory and CPU budgets with the kernel's facilities.
+
+Start reading at `enforcer`.
+"""

@@ -56,7 +56,7 @@ class BackgroundGroups:
         self._apply(DASK_WORKER, self._worker)
 
     def compete(self) -> None:
-        """Give the Dask worker the normal weight, because no executor is running."""
+        """Restore the Dask worker's normal CPU weight. Call this when no executor is running."""
         if self._worker is not None:
             self._group_cpu.apply(DASK_WORKER, GroupShare(weight=DEFAULT_WEIGHT, limit_percent=0))
 

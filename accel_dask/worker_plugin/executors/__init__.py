@@ -1,1 +1,4 @@
-"""Starting, monitoring, restarting and stopping a host's executors. Start at `pool`."""
+"""Starting, monitoring, restarting and stopping a host's executors.
+
+Start reading at `pool`.
+"""

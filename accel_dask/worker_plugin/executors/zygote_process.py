@@ -54,7 +54,7 @@ class ZygoteProcess:
         return self._process.poll() is None
 
     def fork(self, incarnation: str, control: socket.socket) -> None:
-        """Ask the zygote to fork an executor that uses `control` as its control socket.
+        """Make the zygote fork an executor that uses `control` as its control socket.
 
         Raises:
             OSError: If the zygote has exited.

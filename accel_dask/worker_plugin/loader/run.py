@@ -37,8 +37,8 @@ def run_loader(
 
     Args:
         join_files: The files through which the process joins its control group.
-        why_end: Polled with the process ID. It returns a reason to abort, or an empty string.
-        tell: Receives progress updates while the loader downloads from an object store.
+        abort_reason: Polled with the process ID. It returns a reason to abort, or an empty string.
+        on_progress: Receives progress updates while the loader downloads from an object store.
 
     Raises:
         LoadError: If the loader reported a failure.

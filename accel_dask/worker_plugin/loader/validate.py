@@ -44,7 +44,7 @@ def validate(
     """Validate `main.data` against `task` and compute its statistics in a single pass.
 
     Args:
-        promised_rows: The expected number of rows, or None if it is not known.
+        expected_rows: The expected number of rows, or None if it is not known.
 
     Raises:
         ValidationFailed: If the shard's columns or row count are not as expected.

@@ -102,7 +102,7 @@ class AdmissionController:
         Raises:
             ResourceExhausted: If the queue is full or no slot becomes free in time.
             Unauthenticated: If the tenant is deleted during the wait.
-            QueryCancelled: If the query is cancelled during the wait.
+            QueryCancelled: If the query is canceled during the wait.
         """
         started = time.monotonic()
         with self._lock:

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from accel_dask.errors import ExecutorUnavailable, error_class
-from accel_dask.executor.catalog.messages import MAX_ANSWER_BYTES, Question, Reply
+from accel_dask.executor.catalog.messages import MAX_RESULT_BYTES, CatalogRequest, Reply
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
@@ -73,7 +73,7 @@ class _Process:
         Raises:
             EOFError, OSError: If the process has exited.
         """
-        request = Question(
+        request = CatalogRequest(
             sql=query.sql,
             parameters=query.parameters,
             describe_only=query.describe_only,
@@ -82,7 +82,7 @@ class _Process:
         scope.on_end(self._child.kill)
         try:
             self._connection.send_bytes(encode(request))
-            return decode(self._connection.recv_bytes(2 * MAX_ANSWER_BYTES), Reply)
+            return decode(self._connection.recv_bytes(2 * MAX_RESULT_BYTES), Reply)
         finally:
             scope.on_end(None)
 

@@ -39,7 +39,7 @@ class Attempt:
 
     @property
     def has_ended(self) -> bool:
-        return self._first is not None or self._response.is_whole or self.failure is not None
+        return self._first is not None or self._response.is_complete or self.failure is not None
 
     def advance(self) -> None:
         """Read the frames that have arrived, up to the first batch."""
@@ -48,7 +48,7 @@ class Attempt:
             while not self.has_ended and (found := self.call.poll()) is not None:
                 self._first = self._response.take(found)
         except (AccelError, pa.ArrowException) as error:
-            self.is_lost = not self._response.has_told
+            self.is_lost = not self._response.has_error_frame
             self.failure = (
                 error
                 if isinstance(error, AccelError)

@@ -82,7 +82,7 @@ class Execution:
         """Run `order` and return its result stream once the first batch has arrived.
 
         Raises:
-            QueryError: If the query itself is at fault. It is not retried.
+            QueryError: If the query itself caused the failure. It is not retried.
             NotResident, StaleEpoch, ExecutorUnavailable, ResourceExhausted: If no executor could
                 run the query within `retry_seconds` and its deadline.
             DeadlineExceeded, QueryCancelled: If `scope` has ended.

@@ -43,7 +43,7 @@ class Stream:
         self._first = first
         self._clients = clients
         self._is_lost = False
-        self._is_done = response.is_whole
+        self._is_done = response.is_complete
         self._is_closed = False
 
     def read(self) -> pa.RecordBatch | None:

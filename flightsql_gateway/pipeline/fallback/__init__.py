@@ -1,1 +1,4 @@
-"""Runs queries at a fallback engine when they cannot run in memory. Start at `request`."""
+"""Runs queries at a fallback engine when they cannot run in memory.
+
+Start reading at `request`.
+"""

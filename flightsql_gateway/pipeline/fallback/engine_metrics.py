@@ -39,7 +39,7 @@ class EngineCounts:
 
     @property
     def failed(self) -> int:
-        """The number of queries that neither succeeded nor were cancelled."""
+        """The number of queries that neither succeeded nor were canceled."""
         return sum(n for outcome, n in self.outcomes if outcome not in {"OK", "QUERY_CANCELLED"})
 
 

@@ -140,7 +140,7 @@ class TenantFallback:
             FallbackError: If the fallback engine cannot or must not run the query.
             ResourceExhausted: If all of the tenant's fallback slots are in use.
             LimitExceeded: If the result exceeds the tenant's fallback limits.
-            DeadlineExceeded, QueryCancelled: If the request timed out or was cancelled.
+            DeadlineExceeded, QueryCancelled: If the request timed out or was canceled.
         """
         query, reason, error = request.query, request.reason, request.error
         if not query.options.may_fall_back:

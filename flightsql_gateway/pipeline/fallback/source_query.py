@@ -68,7 +68,7 @@ class SourceQuery:
         """
         if self._is_abandoned:
             raise QueryCancelled(
-                "The fallback query was cancelled because no client is waiting for its result."
+                "The fallback query was canceled because no client is waiting for its result."
             )
 
     def _run(self) -> None:
@@ -124,7 +124,7 @@ class SourceQuery:
             self._check_alive()
         with self._changed:
             if reader.is_cancelled:
-                raise QueryCancelled("The query was cancelled.")
+                raise QueryCancelled("The query was canceled.")
             if index < len(self._batches):
                 return self._batches[index]
             if self._error is not None:
@@ -160,7 +160,7 @@ class SourceQuery:
             self._thread.join(_GRACE_SECONDS)
         self._end(
             QueryCancelled(
-                "The fallback query was cancelled because no client is waiting for its result."
+                "The fallback query was canceled because no client is waiting for its result."
             )
         )
 
@@ -179,9 +179,9 @@ class SharedReader:
         """Return the next batch, or None at the end of the result.
 
         Raises:
-            AccelError: If the query failed or this reader was cancelled.
+            AccelError: If the query failed or this reader was canceled.
         """
-        batch = self._query._read(self, self._next)  # noqa: SLF001 - two halves of one thing
+        batch = self._query._read(self, self._next)  # noqa: SLF001 - the classes are closely coupled
         self._next += 1
         return batch
 

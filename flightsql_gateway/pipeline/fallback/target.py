@@ -28,7 +28,7 @@ from accel_dask.query_planner.fallback_sql.write import EngineTable, Writer
 from accel_dask.query_planner.plan import (
     ParsedQuery,
 )
-from accel_dask.wire.arrow_types import answer_type
+from accel_dask.wire.arrow_types import result_arrow_type
 from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_routes
 from flightsql_gateway.pipeline.requests.query import Query
 
@@ -101,7 +101,10 @@ def target_of(request: FallbackRequest, table: RoutingTable) -> Target:
         dialect=dialect,
         sql=write.write(portable.query),
         schema=pa.schema(
-            [pa.field(output.name, answer_type(str(output.type))) for output in portable.outputs]
+            [
+                pa.field(output.name, result_arrow_type(str(output.type)))
+                for output in portable.outputs
+            ]
         ),
         query=portable,
         tables=tuple(

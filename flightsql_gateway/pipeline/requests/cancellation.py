@@ -140,7 +140,7 @@ class CancelScope:
             if self._ended is None and not self._is_closed:
                 # Hold the lock, so that `close` cannot return while the call's context is in use.
                 if checks_client and self.is_cancelled():
-                    self._ended = QueryCancelled("The client cancelled the query or disconnected.")
+                    self._ended = QueryCancelled("The client canceled the query or disconnected.")
                 elif until is not None:
                     if self._clock() >= until:
                         self._ended = DeadlineExceeded(self._client_limit.message)
@@ -239,7 +239,7 @@ class CancelMonitor:
 
 
 class _Flag:
-    """Whether a query was cancelled by name."""
+    """Whether a query was canceled by name."""
 
     is_set = False
 

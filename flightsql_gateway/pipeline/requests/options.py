@@ -1,7 +1,7 @@
 """The options that a client sets in request headers.
 
 They include limits, the epochs or the shard to read, whether fallback is allowed, and a name by
-which the query can be cancelled.
+which the query can be canceled.
 """
 
 from __future__ import annotations

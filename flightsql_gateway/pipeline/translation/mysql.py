@@ -25,7 +25,7 @@ from accel_dask.sql_dialects.mysql.show import NAME, as_select
 from accel_dask.sql_dialects.mysql.translator import Description
 from accel_dask.sql_dialects.mysql.values import TEXT, Constant
 from accel_dask.sql_dialects.mysql.variables import NO_LIMIT, SERVER_VERSION, Variables
-from accel_dask.wire.arrow_types import answer_type
+from accel_dask.wire.arrow_types import result_arrow_type
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
@@ -177,5 +177,5 @@ def _output(column: Column) -> Output:
 
 def _row(values: Sequence[Constant], columns: Sequence[Output]) -> pa.RecordBatch:
     pairs = zip(values, columns, strict=True)
-    arrays = [pa.array([value], answer_type(column.type.engine)) for value, column in pairs]
+    arrays = [pa.array([value], result_arrow_type(column.type.engine)) for value, column in pairs]
     return pa.record_batch(arrays, [column.engine_name for column in columns])

@@ -22,7 +22,7 @@ from accel_dask.sql_dialects.mysql.show import NAME, check_database, unquoted
 from accel_dask.sql_dialects.mysql.translator import Description
 from accel_dask.sql_dialects.mysql.values import Constant
 from accel_dask.sql_dialects.mysql.variables import DEFAULTS, Variables
-from accel_dask.wire.arrow_types import answer_type
+from accel_dask.wire.arrow_types import result_arrow_type
 from flightsql_gateway.pipeline.requests.options import DEFAULTS as NO_OPTIONS
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
@@ -237,4 +237,4 @@ def _typed(columns: Sequence[Output], types: Iterable[pa.DataType]) -> Columns:
 
 
 def _declared(columns: Sequence[Output]) -> Columns:
-    return _typed(columns, (answer_type(column.type.engine) for column in columns))
+    return _typed(columns, (result_arrow_type(column.type.engine) for column in columns))

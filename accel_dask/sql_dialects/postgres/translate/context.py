@@ -23,7 +23,7 @@ class Parameters:
 
     kinds: list[PgType]
     """The parameter types. The translation infers unknown and missing types from their usage."""
-    texts: Sequence[str | None] | None = None
+    text_values: Sequence[str | None] | None = None
     """The values in text format, or None if the statement is only being described."""
 
 

@@ -125,7 +125,8 @@ class Expressions:
         value = self.value(node)
         if any(one.sql not in value.sql for one in self._unnested):
             raise not_supported(
-                "a set-returning function whose values are not used", "call the function in FROM"
+                "a set-returning function whose result does not affect the output column",
+                "call the function in FROM",
             )
         return value
 
@@ -218,11 +219,11 @@ class Expressions:
         return operate(self._context, "*", (count, constant(f"1{unit}", types.INTERVAL)))
 
     def _parameter(self, index: int) -> Value:
-        kinds, texts = self._context.parameters.kinds, self._context.parameters.texts
-        if not 0 < index <= (MAX_ITEMS if texts is None else len(texts)):
+        kinds, text_values = self._context.parameters.kinds, self._context.parameters.text_values
+        if not 0 < index <= (MAX_ITEMS if text_values is None else len(text_values)):
             raise State.UNDEFINED_PARAMETER.error(f"there is no parameter ${index}")
         kinds += [types.UNKNOWN] * (index - len(kinds))
-        value = constant(None if texts is None else texts[index - 1], types.UNKNOWN)
+        value = constant(None if text_values is None else text_values[index - 1], types.UNKNOWN)
         if kinds[index - 1] == types.UNKNOWN:
             return replace(value, parameter=index)
         return convert(self._context, value, kinds[index - 1])

@@ -27,9 +27,9 @@ _CORRECTIONS: Final = {
 
 
 def corrected(name: str, result: Value, arguments: list[Value], tail: str) -> Value:
-    """Return the `result` of the function `name` as PostgreSQL computes it for non-finite input.
+    """Adjust a call of the function `name` to treat NaN and infinity as PostgreSQL does.
 
-    `tail` holds the call's FILTER and OVER clauses.
+    `result` is the translated call, and `tail` contains the call's FILTER and OVER clauses.
     """
     if name not in _CORRECTIONS:
         return result

@@ -87,7 +87,8 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
 def _remainder(left: Value, right: Value, kind: PgType) -> Value:
     if kind != types.NUMERIC:
         raise not_supported(
-            "the % operator for a float or a quotient", "cast the operands to numeric(38, 6)"
+            "the % operator on a float or on the result of a division",
+            "cast the operands to numeric(38, 6)",
         )
     # DuckDB would use doubles for decimals that do not fit a common type.
     is_narrow = max(map(_magnitude, (left, right))) < 10 ** (_NARROW_DIGITS - kind.scale)

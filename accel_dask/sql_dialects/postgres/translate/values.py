@@ -129,8 +129,9 @@ def listed(values: Iterable[Value]) -> str:
 
 
 def raising(condition: str, message: str, otherwise: str) -> str:
-    """Return SQL that fails with `message` if `condition` holds, and is the number `otherwise` if
-    not.
+    """Return a SQL expression that raises `message` if `condition` is true.
+
+    If the condition is not true, its value is the numeric expression `otherwise`.
     """
     return f"CASE WHEN {condition} THEN CAST('error: {message}' AS SMALLINT) ELSE {otherwise} END"
 
