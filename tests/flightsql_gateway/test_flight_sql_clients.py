@@ -1,4 +1,4 @@
-"""What clients do: ADBC, pandas, plain Flight, against a gateway over fake executors."""
+"""ADBC, pandas, Polars and plain Flight clients against a gateway with fake executors."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def rows(connection: Any, sql: str, parameters: Any = None) -> list[tuple[Any, .
         return found
 
 
-def test_a_query_over_two_shards_and_a_join(connection: Any) -> None:
+def test_query_over_two_shards_with_join(connection: Any) -> None:
     found = rows(
         connection,
         "select c.name, count(*) n from flights f join carriers c using (carrier) "
@@ -52,7 +52,7 @@ def test_statements_without_tables(connection: Any) -> None:
     assert rows(connection, "select version()")[0][0].startswith("v2.")
 
 
-def test_a_tenant_without_data_can_be_connected_to(world: World) -> None:
+def test_tenant_without_datasets_can_connect(world: World) -> None:
     token = world.tenant("fresh")
     world.wait_applied()
     with world.connect("fresh", token) as connection:
@@ -69,9 +69,9 @@ def test_a_tenant_without_data_can_be_connected_to(world: World) -> None:
         assert connection.adbc_get_objects(depth="tables").read_all().num_rows == 1
         statement = adbc_driver_manager.AdbcStatement(connection.adbc_connection)
         statement.set_sql_query("SELECT upper('x')")
-        for ask in (statement.execute_query, statement.execute_schema):
+        for execute in (statement.execute_query, statement.execute_schema):
             with pytest.raises(dbapi.Error, match=r"NOT_RESIDENT.*SELECT 1") as refused:
-                ask()
+                execute()
             assert "Detail" not in str(refused.value)
         statement.close()
 
@@ -82,7 +82,7 @@ def test_parameters_of_every_plain_type(connection: Any) -> None:
     assert rows(connection, "select ?, ?, ? is null", [1.5, "x", None]) == [(1.5, "x", True)]
 
 
-def test_a_parameter_has_the_type_of_the_very_column_that_it_is_compared_with(
+def test_parameter_has_type_of_compared_column(
     connection: Any,
 ) -> None:
     sql = (
@@ -94,30 +94,30 @@ def test_a_parameter_has_the_type_of_the_very_column_that_it_is_compared_with(
 
 
 @pytest.mark.parametrize("nan", [math.nan, " -NaN"])
-def test_a_parameter_may_be_nan_which_is_more_than_any_number(connection: Any, nan: object) -> None:
+def test_nan_parameter_is_greater_than_any_number(connection: Any, nan: object) -> None:
     sql = "select count(*) from flights where {}id::double < ?"
     assert rows(connection, sql.format("-"), [nan]) == [(100,)]
     assert rows(connection, sql.format("0 - "), [nan]) == [(100,)]
     assert rows(connection, sql.format("-"), [-90.0]) == [(9,)]
 
 
-def test_the_same_prepared_statement_runs_with_other_values(connection: Any) -> None:
+def test_prepared_statement_can_be_rebound(connection: Any) -> None:
     with connection.cursor() as cursor:
         for value in (3, 4, 5):
             cursor.execute("select id, version from flights where id = ?", [value])
             assert cursor.fetchall() == [(value, 1)]
 
 
-def test_values_count_for_clients_that_keep_the_handle_they_had(world: World) -> None:
+def test_bound_values_apply_to_original_handle(world: World) -> None:
     client, options = world.client("acme", "secret-of-acme")
 
-    def act(name: str, message: Any) -> list[bytes]:
+    def run_action(name: str, message: Any) -> list[bytes]:
         action = flight.Action(name, messages.wrap(message))
         return [result.body.to_pybytes() for result in client.do_action(action, options)]
 
     def prepare() -> bytes:
         sql = "select id from flights where id = ?"
-        (made,) = act(
+        (made,) = run_action(
             "CreatePreparedStatement",
             messages.new("ActionCreatePreparedStatementRequest", query=sql),
         )
@@ -145,7 +145,7 @@ def test_values_count_for_clients_that_keep_the_handle_they_had(world: World) ->
     assert (run(first), run(second), run(first)) == ([3], [4], [3])
     bind(first, 5)
     assert (run(first), run(second)) == ([5], [4])
-    act(
+    run_action(
         "ClosePreparedStatement",
         messages.new("ActionClosePreparedStatementRequest", prepared_statement_handle=first),
     )
@@ -156,8 +156,8 @@ def test_values_count_for_clients_that_keep_the_handle_they_had(world: World) ->
 
 
 @pytest.mark.parametrize("values", [[], [1, 2]])
-def test_the_wrong_number_of_parameters_is_an_error(connection: Any, values: list[int]) -> None:
-    with pytest.raises(dbapi.ProgrammingError, match="has 1 parameters"):
+def test_wrong_parameter_count_is_rejected(connection: Any, values: list[int]) -> None:
+    with pytest.raises(dbapi.ProgrammingError, match=rf"INVALID_QUERY\D+1\D+{len(values)}"):
         rows(connection, "select * from flights where id = ?", values or None)
 
 
@@ -170,7 +170,7 @@ def test_arrow_results_and_their_schema(connection: Any) -> None:
     assert table["id"].to_pylist() == list(range(100))
 
 
-def test_an_empty_result_has_its_columns(connection: Any) -> None:
+def test_empty_result_has_schema(connection: Any) -> None:
     with connection.cursor() as cursor:
         cursor.execute("select id, carrier from flights where false")
         table = cursor.fetch_arrow_table()
@@ -217,9 +217,7 @@ def test_updates_and_ingestion_are_read_only(connection: Any) -> None:
 @pytest.mark.parametrize(
     "zone", ["SET timezone = 'UTC'", "set TimeZone='utc'", "SET TIME ZONE 'UTC';"]
 )
-def test_setting_the_zone_that_is_set_changes_nothing_and_is_accepted(
-    connection: Any, zone: str
-) -> None:
+def test_setting_current_time_zone_is_accepted(connection: Any, zone: str) -> None:
     statement = adbc_driver_manager.AdbcStatement(connection.adbc_connection)
     statement.set_sql_query(zone)
     assert statement.execute_update() in (0, -1)
@@ -300,7 +298,7 @@ def test_filters_on_catalog_schema_and_type(connection: Any) -> None:
     assert tables(db_schema_filter="rival") == 0
 
 
-def test_a_tables_schema_is_what_a_query_gives(connection: Any) -> None:
+def test_table_schema_matches_query_schema(connection: Any) -> None:
     schema = connection.adbc_get_table_schema("flights", db_schema_filter="acme")
     with connection.cursor() as cursor:
         cursor.execute("select * from flights limit 0")
@@ -355,7 +353,7 @@ def test_metadata_streams_have_exactly_the_announced_schema(
     client.close()
 
 
-def test_clients_that_read_no_stream_without_a_schema_are_told_it(world: World) -> None:
+def test_flight_info_has_schema_for_non_adbc_clients(world: World) -> None:
     query = command(
         "CommandStatementQuery", query="select id, sum(delay) s from flights group by 1"
     )
@@ -371,9 +369,7 @@ def test_clients_that_read_no_stream_without_a_schema_are_told_it(world: World) 
         client.close()
 
 
-def test_a_statement_is_described_once_for_all_values_of_its_conditions(
-    world: World, connection: Any
-) -> None:
+def test_schema_is_cached_across_filter_values(world: World, connection: Any) -> None:
     def described(sql: str) -> tuple[list[str], int]:
         with connection.cursor() as cursor:
             types = [str(kind) for kind in cursor.adbc_execute_schema(sql).types]
@@ -407,21 +403,21 @@ def test_polars_reads_whole_in_batches_and_with_parameters(connection: Any) -> N
     assert sorted(few["id"]) == [number for number in whole["id"] if number < 10]
 
 
-# Plain Flight: one round trip, receipts, plans, cancelling
+# Plain Flight: single round trips, receipts, plans and cancellation
 
 
 def statement_ticket(sql: str) -> flight.Ticket:
     return flight.Ticket(messages.wrap(messages.new("CommandStatementQuery", query=sql)))
 
 
-def test_a_statement_is_its_own_ticket(world: World) -> None:
+def test_statement_command_works_as_ticket(world: World) -> None:
     client, options = world.client("acme", "secret-of-acme")
     table = client.do_get(statement_ticket("select count(*) n from flights"), options).read_all()
     assert table.to_pydict() == {"n": [100]}
     client.close()
 
 
-def test_receipts_tell_of_the_tenants_own_queries(world: World, connection: Any) -> None:
+def test_receipts_list_only_own_tenants_queries(world: World, connection: Any) -> None:
     rows(connection, "select id from flights order by id limit 7")
     with pytest.raises(dbapi.Error):
         rows(connection, "select nonsense from flights")
@@ -447,7 +443,7 @@ def test_receipts_tell_of_the_tenants_own_queries(world: World, connection: Any)
     client.close()
 
 
-def test_a_query_that_its_client_named_has_a_receipt_of_that_name(world: World) -> None:
+def test_receipt_can_be_found_by_request_name(world: World) -> None:
     named = {"adbc.flight.sql.rpc.call_header.x-accel-request": "monthly-report"}
     with world.connect("acme", "secret-of-acme", **named) as connection:
         rows(connection, "select id from flights where id < 3")
@@ -468,7 +464,7 @@ def test_explain_shows_the_plan(world: World) -> None:
     client.close()
 
 
-def test_the_clients_own_deadline_is_kept(world: World) -> None:
+def test_client_deadline_is_enforced(world: World) -> None:
     release = threading.Event()
     world.executors[0].before = lambda _: release.wait(10) and None
     client = flight.FlightClient(world.url)
@@ -482,7 +478,7 @@ def test_the_clients_own_deadline_is_kept(world: World) -> None:
     client.close()
 
 
-def test_a_clients_own_limits_are_those_of_its_tickets_and_no_other_clients(world: World) -> None:
+def test_client_limits_apply_only_to_its_own_tickets(world: World) -> None:
     own = {"adbc.flight.sql.rpc.call_header.x-accel-max-result-rows": "7"}
     sql = "select count(*) from flights"
     for options, rows in ((own, 7), ({}, Quota().max_result_rows), (own, 7)):
@@ -493,26 +489,26 @@ def test_a_clients_own_limits_are_those_of_its_tickets_and_no_other_clients(worl
         assert world.executors[0].tickets[-1].max_result_rows == rows
 
 
-def test_a_clients_own_scan_limit_is_checked_before_the_query_runs(world: World) -> None:
+def test_client_scan_limit_is_checked_before_execution(world: World) -> None:
     own = {"adbc.flight.sql.rpc.call_header.x-accel-max-scan-rows": "99"}
     with (
         world.connect("acme", "secret-of-acme", **own) as connection,
-        pytest.raises(Exception, match=r"100 rows.*client's own limit.*flights"),
+        pytest.raises(Exception, match=r"100 rows.*client.*flights"),
     ):
         connection.cursor().execute("select count(*) from flights")
     assert world.executors[0].tickets == []
 
 
-def test_a_malformed_limit_is_refused(world: World) -> None:
+def test_malformed_limit_is_rejected(world: World) -> None:
     own = {"adbc.flight.sql.rpc.call_header.x-accel-max-scan-rows": "many"}
     with (
         world.connect("acme", "secret-of-acme", **own) as connection,
-        pytest.raises(Exception, match=r"x-accel-max-scan-rows.*many"),
+        pytest.raises(Exception, match=r"INVALID_QUERY.*x-accel-max-scan-rows.*many"),
     ):
         connection.cursor().execute("select count(*) from flights")
 
 
-def test_a_cancelled_query_is_cancelled_at_the_executor_before_its_first_batch(
+def test_cancel_reaches_executor_before_first_batch(
     world: World,
 ) -> None:
     executor = world.executors[0]
@@ -546,7 +542,7 @@ def test_a_cancelled_query_is_cancelled_at_the_executor_before_its_first_batch(
         assert len(errors) == 1
 
 
-def test_a_client_that_stops_reading_frees_its_place(world: World) -> None:
+def test_client_that_stops_reading_releases_its_slot(world: World) -> None:
     big = pa.table({"id": pa.array(range(300_000), pa.int64())})
     world.serve("acme", {"big": (1, [big])}, worker="w2")
     client, options = world.client("acme", "secret-of-acme")

@@ -1,4 +1,4 @@
-"""Flight SQL's messages, types and patterns by themselves."""
+"""Unit tests of Flight SQL messages, types, handles and name patterns."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ TYPES = [
 
 
 @pytest.mark.parametrize("name", TYPES)
-def test_a_columns_arrow_type_is_the_one_that_the_engine_sends(name: str) -> None:
+def test_arrow_type_matches_duckdb(name: str) -> None:
     with duckdb.connect() as connection:
         connection.execute("SET TimeZone = 'UTC'")
         relation = connection.sql(f"SELECT CAST(NULL AS {name}) AS c")
@@ -50,11 +50,11 @@ def test_a_columns_arrow_type_is_the_one_that_the_engine_sends(name: str) -> Non
     assert arrow_type(name).equals(arrow_type(spelled))
 
 
-def test_an_unknown_type_is_text() -> None:
+def test_unknown_type_maps_to_string() -> None:
     assert arrow_type("GEOMETRY") == pa.string()
 
 
-def test_messages_survive_the_wire() -> None:
+def test_messages_round_trip() -> None:
     command = messages.new("CommandGetTables", catalog="", table_types=["a"], include_schema=True)
     name, decoded = messages.unwrap(messages.wrap(command))
     assert name == "CommandGetTables"
@@ -63,7 +63,7 @@ def test_messages_survive_the_wire() -> None:
     assert not decoded.HasField("db_schema_filter_pattern")
 
 
-def test_our_messages_do_not_enter_the_process_wide_pool() -> None:
+def test_messages_are_not_in_default_descriptor_pool() -> None:
     from google.protobuf import descriptor_pool
 
     with pytest.raises(KeyError):
@@ -84,7 +84,7 @@ def test_our_messages_do_not_enter_the_process_wide_pool() -> None:
         ).SerializeToString(),
     ],
 )
-def test_what_is_no_message_is_an_error(data: bytes) -> None:
+def test_malformed_message_is_rejected(data: bytes) -> None:
     with pytest.raises(InvalidQuery):
         messages.unwrap(data)
 
@@ -107,11 +107,11 @@ def test_what_is_no_message_is_an_error(data: bytes) -> None:
         ("%" * 200, "x", True),
     ],
 )
-def test_patterns_are_those_of_like(pattern: str | None, name: str, expected: bool) -> None:
+def test_patterns_follow_like_semantics(pattern: str | None, name: str, expected: bool) -> None:
     assert matches(pattern, name) is expected
 
 
-def test_a_handle_is_the_tenants_own() -> None:
+def test_handle_is_valid_only_for_its_tenant() -> None:
     handle = StatementHandle(tenant=TenantId("acme"), sql="select 1", parameters=b"\x00\xff")
     data = issue(handle, b"key")
     assert redeem(data, TenantId("acme"), b"key") == handle
@@ -126,7 +126,7 @@ def test_a_handle_is_the_tenants_own() -> None:
         assert "acme" not in str(refused.value)
 
 
-def test_a_query_sent_as_an_update_is_told_so() -> None:
+def test_query_sent_as_update_mentions_executemany() -> None:
     with pytest.raises(UnsupportedQuery, match="executemany"):
         refuse_update("  select 1")
 
@@ -136,7 +136,7 @@ def test_sql_info_is_complete_and_typed() -> None:
     call = SimpleNamespace(
         table=build_routing(ClusterView(0, {})), principal=Principal("ann", "acme")
     )
-    table = get_sql_info.answer(command, call)
+    table = get_sql_info.result(command, call)
     table.validate(full=True)
     names = table["info_name"].to_pylist()
     assert set(range(9)) <= set(names)
@@ -144,7 +144,7 @@ def test_sql_info_is_complete_and_typed() -> None:
     assert names == sorted(set(names))
 
 
-def test_columns_tell_what_is_known_of_missing_values() -> None:
+def test_column_metadata_describes_missing_values() -> None:
     columns = (
         Column(name="id", type="BIGINT", nullable=False),
         Column(name="x", type="DOUBLE", nullable=False),
@@ -166,14 +166,14 @@ def test_columns_tell_what_is_known_of_missing_values() -> None:
     )  # fmt: skip
     assert [missing_metadata(null_counts(route), column) for column in columns] == [
         {"accel:nulls": "never"},
-        {"accel:nan": "0", "accel:nulls": "0"},  # required, but NaN becomes NULL
+        {"accel:nan": "0", "accel:nulls": "0"},  # NOT NULL in the source, but NaN becomes NULL
         {"accel:nulls": "0"},
         {"accel:nulls": "some"},
         {},
     ]
 
 
-def test_the_client_is_told_the_zone_that_the_source_has_times_in() -> None:
+def test_column_metadata_has_source_time_zone() -> None:
     instant = "TIMESTAMP WITH TIME ZONE"
     route = DatasetRoute(
         dataset_id=DatasetId(TenantId("acme"), "t"), epoch=EpochNumber(1), snapshot_id=None,
@@ -188,7 +188,7 @@ def test_the_client_is_told_the_zone_that_the_source_has_times_in() -> None:
     assert [field.dtype.zone for field in _fields(schema)] == ["Europe/Berlin", "UTC", "UTC"]
 
 
-def test_the_client_is_told_which_columns_had_a_nullable_type_of_pandas() -> None:
+def test_column_metadata_marks_pandas_nullable_types() -> None:
     route = DatasetRoute(
         dataset_id=DatasetId(TenantId("acme"), "t"), epoch=EpochNumber(1), snapshot_id=None,
         columns=(Column(name="n", type="BIGINT", has_na=True), Column(name="i", type="BIGINT")),
@@ -198,7 +198,7 @@ def test_the_client_is_told_which_columns_had_a_nullable_type_of_pandas() -> Non
     assert [(field.metadata or {}).get(b"accel:na") for field in schema] == [b"1", None]
 
 
-def test_columns_that_require_values_are_said_to() -> None:
+def test_column_metadata_marks_not_null_columns() -> None:
     columns = (
         Column(name="id", type="BIGINT", nullable=False),
         Column(name="x", type="DOUBLE", nullable=False),  # NaN becomes NULL
@@ -208,7 +208,7 @@ def test_columns_that_require_values_are_said_to() -> None:
     assert [field.nullable for field in schema] == [False, True, True]
 
 
-def test_bindings_of_a_tenant_are_bounded_and_the_oldest_go_first() -> None:
+def test_bindings_evict_oldest_at_tenant_limit() -> None:
     bindings = Bindings()
 
     def statement(number: int, size: int = 0, tenant: str = "acme") -> StatementHandle:

@@ -1,4 +1,4 @@
-"""Who is refused, and what an error never says."""
+"""Flight SQL rejects invalid credentials and requests, and its errors leak no internal details."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ pytestmark = pytest.mark.conformance
 
 
 @pytest.fixture(autouse=True)
-def _as_in_the_gateways_process() -> Iterator[None]:
+def _without_tracebacks() -> Iterator[None]:
     before = getattr(sys, "tracebacklimit", None)
     sys.tracebacklimit = 0
     yield
@@ -58,9 +58,7 @@ def ticket(sql: str) -> flight.Ticket:
     ("user", "token"),
     [("acme", "wrong"), ("acme", ""), ("nobody", "secret-of-acme"), ("acme", "secret-of-rival")],
 )
-def test_a_wrong_user_or_token_is_refused_in_the_same_words(
-    world: World, user: str, token: str
-) -> None:
+def test_wrong_user_and_wrong_token_get_same_error(world: World, user: str, token: str) -> None:
     with (
         pytest.raises(dbapi.Error, match="UNAUTHENTICATED") as refused,
         world.connect(user, token) as connection,
@@ -87,7 +85,7 @@ def test_calls_without_a_valid_header_are_refused(world: World, header: str | No
     client.close()
 
 
-def test_a_revoked_users_session_ends(world: World) -> None:
+def test_revoking_user_ends_session(world: World) -> None:
     put_record(
         world.store,
         User(name="guest", tenant=TenantId("acme"), token_sha256=hash_token("t")),
@@ -102,12 +100,12 @@ def test_a_revoked_users_session_ends(world: World) -> None:
     client.close()
 
 
-def test_a_tenant_that_connects_anew_all_the_time_waits_and_nobody_else(world: World) -> None:
+def test_connection_rate_limit_throttles_only_that_tenant(world: World) -> None:
     acme = Tenant(tenant=TenantId("acme"), quota=Quota(logins_per_second=2))
     put_record(world.store, acme)
     world.wait_applied()
     started = time.monotonic()
-    with ThreadPoolExecutor(8) as pool:  # five at once, then two a second
+    with ThreadPoolExecutor(8) as pool:  # a burst of five, then two per second
         logins = [pool.submit(world.client, "acme", "secret-of-acme") for _ in range(8)]
         rival, _ = world.client("rival", "secret-of-rival")
         assert time.monotonic() - started < 1.0
@@ -119,7 +117,7 @@ def test_a_tenant_that_connects_anew_all_the_time_waits_and_nobody_else(world: W
     rival.close()
 
 
-def test_another_tenants_dataset_reads_like_none(world: World) -> None:
+def test_other_tenants_dataset_appears_nonexistent(world: World) -> None:
     texts = []
     with world.connect("acme", "secret-of-acme") as connection, connection.cursor() as cursor:
         for name in ("secrets", "sikrets", "rival.secrets", "rival.sikrets", "other.sikrets"):
@@ -148,7 +146,7 @@ BAD_STATEMENTS = [
 
 
 @pytest.mark.parametrize("sql", BAD_STATEMENTS)
-def test_errors_say_what_is_wrong_and_nothing_of_the_inside(world: World, sql: str) -> None:
+def test_errors_have_code_and_no_internal_details(world: World, sql: str) -> None:
     with (
         world.connect("acme", "secret-of-acme") as connection,
         connection.cursor() as cursor,
@@ -165,7 +163,7 @@ def test_errors_say_what_is_wrong_and_nothing_of_the_inside(world: World, sql: s
 
 
 class Boom(Exception):
-    """Names everything that must not leak."""
+    """An exception whose message contains every kind of detail that must not leak."""
 
     def __str__(self) -> str:
         return "/srv/rival/secrets.py exploded: rival"
@@ -186,7 +184,7 @@ HANDLERS: list[tuple[Any, str, Any]] = [
 
 
 @pytest.mark.parametrize(("module", "function", "call"), HANDLERS)
-def test_no_handler_lets_an_unexpected_error_out(
+def test_handlers_hide_unexpected_errors(
     world: World, monkeypatch: pytest.MonkeyPatch, module: Any, function: str, call: str
 ) -> None:
     client, options = world.client("acme", "secret-of-acme")
@@ -221,7 +219,7 @@ def test_no_handler_lets_an_unexpected_error_out(
         "update": lambda: _put(client, options, update),
         "action": lambda: list(client.do_action(flight.Action("accel.receipts", b"{}"), options)),
     }
-    # Flight gives errors of get_schema no status of their own.
+    # Flight does not preserve the status of errors from get_schema.
     with pytest.raises((flight.FlightError, pa.ArrowException)) as raised:
         calls[call]()
     assert "Internal error" in str(raised.value)
@@ -242,7 +240,7 @@ def _put(client: flight.FlightClient, options: flight.FlightCallOptions, data: b
         reader.read()
 
 
-def test_an_executor_that_explodes_shows_nothing_of_it(world: World) -> None:
+def test_unexpected_executor_error_is_hidden(world: World) -> None:
     def explode(ticket: Any) -> None:
         raise Boom
 
@@ -254,7 +252,7 @@ def test_an_executor_that_explodes_shows_nothing_of_it(world: World) -> None:
     client.close()
 
 
-def test_nonsense_on_the_wire_is_an_error_and_no_more(world: World) -> None:
+def test_malformed_requests_are_rejected(world: World) -> None:
     client, options = world.client("acme", "secret-of-acme")
     garbage = [
         b"",
@@ -291,7 +289,7 @@ def test_nonsense_on_the_wire_is_an_error_and_no_more(world: World) -> None:
     client.close()
 
 
-def test_a_ticket_cannot_be_altered_or_used_for_another_purpose(world: World) -> None:
+def test_ticket_cannot_be_altered_or_repurposed(world: World) -> None:
     client, options = world.client("acme", "secret-of-acme")
     query = messages.wrap(messages.new("CommandStatementQuery", query="select 1"))
     info = client.get_flight_info(_descriptor(query), options)
@@ -317,7 +315,7 @@ def test_a_ticket_cannot_be_altered_or_used_for_another_purpose(world: World) ->
         ("select getenv(1)", None, "UNSUPPORTED_QUERY"),
     ],
 )
-def test_a_refusal_reaches_users_of_adbc_once_with_its_reason(
+def test_adbc_error_contains_message_once(
     world: World, sql: str, parameters: list[Any] | None, reason: str
 ) -> None:
     with (
@@ -335,7 +333,7 @@ def test_a_refusal_reaches_users_of_adbc_once_with_its_reason(
 @pytest.mark.parametrize(
     "sql", ["select nope from flights", "select getenv(1)", "drop table flights"]
 )
-def test_a_refusal_reaches_other_clients_once(world: World, sql: str) -> None:
+def test_flight_error_contains_message_once(world: World, sql: str) -> None:
     client, options = world.client("acme", "secret-of-acme")
     query = messages.wrap(messages.new("CommandStatementQuery", query=sql))
     for call in (
@@ -344,15 +342,15 @@ def test_a_refusal_reaches_other_clients_once(world: World, sql: str) -> None:
     ):
         with pytest.raises(pa.ArrowException) as refused:
             call()
-        text = str(refused.value).partition("gRPC client debug context")[0]  # of the client itself
+        text = str(refused.value).partition("gRPC client debug context")[0]  # added by the client
         assert len(re.findall(r"\[[A-Z_]+\] ", text)) == 1
     client.close()
 
 
-# Ways to log in
+# Login methods
 
 
-def test_a_users_token_alone_is_enough(world: World) -> None:
+def test_login_with_token_only(world: World) -> None:
     bearer = {"adbc.flight.sql.authorization_header": "Bearer secret-of-acme"}
     with (
         dbapi.connect(world.url, db_kwargs=bearer, autocommit=True) as connection,
@@ -366,7 +364,7 @@ def test_a_users_token_alone_is_enough(world: World) -> None:
     client.close()
 
 
-def test_a_connection_at_rest_lives_until_its_users_token_is_another(
+def test_idle_connection_is_valid_until_token_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now, has_ended = [time.time()], False
@@ -378,7 +376,7 @@ def test_a_connection_at_rest_lives_until_its_users_token_is_another(
     world.start()
     try:
         with (
-            suppress(dbapi.Error),  # closing asks the gateway, which knows him no more
+            suppress(dbapi.Error),  # closing calls the gateway, which rejects the old token
             world.connect("acme", token) as connection,
             connection.cursor() as cursor,
         ):
@@ -402,7 +400,7 @@ def test_a_connection_at_rest_lives_until_its_users_token_is_another(
 
 
 @pytest.mark.parametrize("kind", ["handshake", "basic", "bearer", "session"])
-def test_each_way_to_log_in_counts(
+def test_every_login_method_is_rate_limited(
     world: World, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     waits: list[float] = []
@@ -416,7 +414,7 @@ def test_each_way_to_log_in_counts(
     first.do_get(ticket("select 1"), session).read_all()
     plain = base64.b64encode(b"acme:secret-of-acme")
     header = {"basic": b"Basic " + plain, "bearer": b"Bearer secret-of-acme"}.get(kind, b"")
-    for _ in range(4):  # with the first one five; three pass at once
+    for _ in range(4):  # five logins in total; the burst limit is three
         if kind == "handshake":
             client, options = world.client("acme", "secret-of-acme")
         else:

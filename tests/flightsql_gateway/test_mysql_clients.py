@@ -1,4 +1,4 @@
-"""Real clients of MySQL's protocol connect, browse and read."""
+"""Real MySQL clients can connect, browse the catalog and run queries."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def prepared(gateway):
 
 
 @pytest.mark.needs("mariadb")
-def test_the_mariadb_command_browses_and_asks(gateway):
+def test_mariadb_cli_browses_and_queries(gateway):
     script = "SHOW DATABASES; USE acme; SHOW TABLES LIKE 'f%'; DESC u; SELECT AVG(id) FROM u"
     argv = ["mariadb", "--no-defaults", "-h127.0.0.1", f"-P{gateway.port}", "-uacme"]
     said = subprocess.check_output([*argv, "-psecret-of-acme", "-Ne", script], text=True)
@@ -58,14 +58,14 @@ def test_sqlalchemy_reflects_and_pandas_reads(gateway):
     assert pd.read_sql_table("flights", engine)["id"].tolist() == list(range(3000))
 
 
-def test_binary_rows_have_the_values_of_text_rows(client, prepared):
+def test_binary_rows_match_text_rows(client, prepared):
     sql = "SELECT id, i, k, n, x, b, s, bin, d, ts, tz, tm, NULL, id / 3 FROM t ORDER BY id"
     prepared.execute(sql)
     assert prepared.fetchall() == ask(client, sql)
 
 
 @pytest.mark.parametrize("source", ["", "FROM u LIMIT 1"])
-def test_parameters_come_back_as_they_were_bound(prepared, source):
+def test_parameters_round_trip(prepared, source):
     values = (
         -5, 2**64 - 1, 0.1, Decimal("-1.50"), "it's \\ ? é", b"\0\xff", None, dt.date(2020, 1, 2),
         dt.datetime.fromisoformat("2020-01-02 03:04:05.000006"), dt.timedelta(seconds=61),
@@ -74,7 +74,7 @@ def test_parameters_come_back_as_they_were_bound(prepared, source):
     assert prepared.fetchall() == [values]
 
 
-def test_parameters_are_counted_in_the_order_of_the_text(prepared):
+def test_parameters_are_numbered_in_sql_text_order(prepared):
     sql = (
         "WITH w AS (SELECT id FROM t WHERE id > ?) SELECT id + ?, '?' FROM w ORDER BY 1 LIMIT ?, ?"
     )
@@ -113,11 +113,11 @@ def test_parameters_are_counted_in_the_order_of_the_text(prepared):
         ("SET session_track_system_variables='autocommit,transaction_isolation'", []),
     ],
 )  # fmt: skip
-def test_what_tools_ask_while_they_browse_is_answered(client, sql, first_column):
+def test_catalog_queries_of_tools_are_supported(client, sql, first_column):
     assert [row[0] for row in ask(client, sql)] == first_column
 
 
-def test_several_statements_are_answered_in_turn_if_the_client_allows_them(gateway, client):
+def test_multi_statements_run_in_order_when_enabled(gateway, client):
     sql = "SELECT ';'; SET autocommit = 0; SELECT @@autocommit"
     with pytest.raises(pymysql.ProgrammingError, match="several"):
         ask(client, sql)
@@ -128,7 +128,7 @@ def test_several_statements_are_answered_in_turn_if_the_client_allows_them(gatew
         assert (cursor.nextset(), cursor.nextset(), cursor.fetchall()) == (True, True, ((0,),))
 
 
-def test_long_nested_and_unsigned_values_arrive_whole(gateway):
+def test_long_nested_and_unsigned_values_are_intact(gateway):
     texts = ["x" * size for size in (250, 251, 2**16 - 1, 2**16, 2**24 - 5, 2**24)]
     odd = {
         "l": [[{"a": 1}]],
@@ -144,7 +144,7 @@ def test_long_nested_and_unsigned_values_arrive_whole(gateway):
 
 
 @pytest.mark.needs("openssl")
-def test_a_gateway_with_a_certificate_takes_tls_only(tmp_path):
+def test_gateway_with_certificate_requires_tls(tmp_path):
     path = Certificates(tmp_path).path
     settings = GatewaySettings(tls_cert_file=path("server.pem"), tls_key_file=path("server.key"))
     with closing(World(settings=settings, protocol=WireProtocol.MYSQL)) as world:

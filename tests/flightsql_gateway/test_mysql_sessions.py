@@ -1,4 +1,4 @@
-"""Connections of MySQL's protocol: who gets in, what they see, and how queries end."""
+"""MySQL connections: authentication, tenant isolation, cancellation and limits."""
 
 from __future__ import annotations
 
@@ -33,15 +33,15 @@ def raw(gateway):
 
 
 @pytest.fixture
-def held(gateway, monkeypatch):
+def blocked_queries(gateway, monkeypatch):
     """Block the executor, and yield for each query that it receives a check for cancellation."""
     executor, release, got = gateway.executors[0], threading.Event(), []
 
-    def hold(ticket):
+    def block(ticket):
         got.append(executor.is_gone[ticket.query_id])
         release.wait(60)
 
-    monkeypatch.setattr(executor, "before", hold)
+    monkeypatch.setattr(executor, "before", block)
     yield got
     release.set()
 
@@ -52,20 +52,20 @@ def refusal(action, *arguments, **options):
     return raised.value.args
 
 
-def test_a_wrong_token_no_token_and_an_unknown_user_are_refused_alike(gateway):
+def test_all_rejected_logins_get_the_same_error(gateway):
     logins = [("acme", "secret-of-rival"), ("acme", ""), ("nobody", "x")]
     ((number, _),) = {refusal(connect, gateway.port, u, password=p) for u, p in logins}
     assert number == 1045
 
 
-def test_a_long_packet_before_the_login_is_not_waited_for(gateway):
+def test_oversized_login_packet_is_rejected_immediately(gateway):
     with RawClient(gateway.port) as stranger:
         stranger.socket.sendall(framed(bytes(MAX_LOGIN_BYTES + 1), 1)[:4])
         assert b"TEXT_LIMIT" in stranger.read()
         assert stranger.read() == b""
 
 
-def test_a_connection_ends_with_its_token(gateway):
+def test_connection_closes_when_token_becomes_invalid(gateway):
     gateway.tenant("brief")
     gateway.wait_applied()
     connection = connect(gateway.port, "brief")
@@ -77,51 +77,51 @@ def test_a_connection_ends_with_its_token(gateway):
 @pytest.mark.parametrize(
     "sql", ["SELECT * FROM {}.secrets", "USE {}", "SHOW TABLES FROM {}", "DESC {}.secrets"]
 )
-def test_another_tenant_is_as_unknown_as_none(client, sql):
+def test_other_tenant_appears_nonexistent(client, sql):
     told = [str(refusal(ask, client, sql.format(n))).replace(n, "") for n in ("rival", "nobody")]
     assert told[0] == told[1]
 
 
-def test_nobody_sees_or_kills_the_connections_of_another(gateway, client):
+def test_user_cannot_see_or_kill_others_connections(gateway, client):
     with connect(gateway.port, "rival") as rival:
         assert [row[0] for row in ask(rival, "SHOW PROCESSLIST")] == [rival.thread_id()]
         assert "no connection" in refusal(ask, rival, f"KILL {client.thread_id()}")[1]
     assert ask(client, "SELECT CONNECTION_ID()") == [(client.thread_id(),)]
 
 
-def test_kill_query_reaches_the_executor_and_leaves_the_connection(gateway, client, held):
+def test_kill_query_reaches_executor_and_keeps_connection(gateway, client, blocked_queries):
     with ThreadPoolExecutor(1) as pool, connect(gateway.port) as other:
         running = pool.submit(refusal, ask, client, "SELECT id FROM t")
-        wait_until(lambda: held)
+        wait_until(lambda: blocked_queries)
         ask(other, f"KILL QUERY {client.thread_id()}")
         assert running.result()[0] == 1317
-        wait_until(held[0])
+        wait_until(blocked_queries[0])
         assert ask(client, "SELECT 1") == [(1,)]
         ask(other, f"KILL {client.thread_id()}")
         assert refusal(ask, client, "SELECT 1")[0] in {2006, 2013}
 
 
-def test_max_execution_time_is_the_deadline(client, held):
+def test_max_execution_time_sets_deadline(client, blocked_queries):
     ask(client, "SET max_execution_time = 20")
     number, text = refusal(ask, client, "SELECT id FROM t")
     assert number == 3024
     assert "20 ms" in text
 
 
-def test_an_answer_that_breaks_off_ends_with_an_error(gateway, client, monkeypatch):
+def test_interrupted_result_ends_with_error(gateway, client, monkeypatch):
     executor = gateway.executors[0]
     monkeypatch.setattr(executor, "between", lambda index: index == 2 and executor.break_off())
     assert "EXECUTOR_UNAVAILABLE" in refusal(ask, client, "SELECT * FROM flights")[1]
 
 
-def test_a_client_that_reads_nothing_stalls_nobody(client, raw):
+def test_stalled_client_does_not_block_others(client, raw):
     raw.socket.sendall(framed(b"\x03SELECT LPAD(t.s, 200, 'x') FROM t, flights"))
     assert raw.read() == b"\1"
     assert ask(client, "SELECT COUNT(*) FROM u") == [(12,)]
     assert "LPAD" in str(ask(client, "SHOW PROCESSLIST"))
 
 
-def test_a_transaction_never_reads_two_epochs_and_other_sessions_read_the_newest(gateway):
+def test_transaction_pins_epoch_only_for_its_session(gateway):
     sql = "SELECT MAX(version) FROM flights"
     gateway.tenant("moving")
     gateway.serve("moving", {"flights": (1, [flights(1)])})
@@ -138,7 +138,7 @@ def test_a_transaction_never_reads_two_epochs_and_other_sessions_read_the_newest
         assert ask(pinned, sql) == [(2,)]
 
 
-def test_a_value_may_come_in_pieces_and_types_once(raw):
+def test_long_data_and_reused_parameter_types(raw):
     execute, piece = b"\x17\1\0\0\0\0\1\0\0\0\0", b"\x18\1\0\0\0\0\0"
     raw.ask(b"\x16SELECT ?")
     assert b"\4abcd" in raw.ask(piece + b"ab", piece + b"cd", execute + b"\1\xfd\0")
@@ -146,17 +146,17 @@ def test_a_value_may_come_in_pieces_and_types_once(raw):
     assert b"\3xyz" in raw.ask(execute + b"\0\3xyz")
 
 
-def test_prepared_statements_are_bounded_until_one_is_closed(raw):
+def test_prepared_statement_limit_is_freed_by_close(raw):
     prepare = b"\x16COMMIT"
     assert raw.ask(*[prepare] * (MAX_STATEMENTS + 1)).count(b"RESOURCE_EXHAUSTED") == 1
     assert b"RESOURCE_EXHAUSTED" not in raw.ask(b"\x19\1\0\0\0", prepare, PING)
 
 
-def test_damaged_messages_are_refused_and_show_nothing_of_others(gateway):
+def test_corrupt_packets_are_rejected_without_leaks(gateway):
     send_mutations(gateway.port, "secret-of-acme", 400, HIDDEN.encode())
 
 
-def test_a_translation_for_types_that_have_just_changed_is_not_answered(gateway, monkeypatch):
+def test_translation_for_stale_column_types_is_rejected(gateway, monkeypatch):
     gateway.tenant("retyped")
     gateway.serve("retyped", {"t": (1, [pa.table({"v": [1]})])})
     run = gateway.app.pipeline.run

@@ -1,4 +1,4 @@
-"""Encoding of columns as strings and rows. Each test column is a slice that contains a NULL."""
+"""Formatting of columns as strings and rows. Each test column is a slice that contains a NULL."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def text_of(value: str) -> str:
         "'é'::ENUM('é')",
     ],
 )  # fmt: skip
-def test_a_value_reads_as_the_engine_writes_it(value):
+def test_value_format_matches_duckdb(value):
     assert (text_of(value),) == duckdb.sql(f"SELECT ({value})::VARCHAR").fetchall()[0]
 
 
@@ -43,12 +43,12 @@ def test_a_value_reads_as_the_engine_writes_it(value):
         """{'a"': 'x\\"' || chr(10), 'b': {'c': NULL::INT}, 'd': [DATE '2020-01-02']}""",
     ],
 )  # fmt: skip
-def test_a_nested_value_is_the_json_of_the_engine(value):
+def test_nested_value_matches_duckdb_json(value):
     (expected,) = duckdb.sql(f"SELECT to_json({value})").fetchall()[0]
     assert json.loads(text_of(value)) == json.loads(expected)
 
 
-def test_bytes_intervals_zones_and_infinities_have_a_text():
+def test_format_of_bytes_intervals_zones_and_infinities():
     assert text_of(r"'\x00\xFF'::BLOB") == "00ff"
     assert text_of("INTERVAL '1 month 2 days -0.5 seconds'") == "P1M2DT-0.500000S"
     assert text_of("TIMESTAMPTZ '2020-01-01 02:00:00+02'") == "2020-01-01 00:00:00.000000"
@@ -59,24 +59,24 @@ def test_bytes_intervals_zones_and_infinities_have_a_text():
     assert text_of("['inf'::DOUBLE]") == '["inf"]'
 
 
-def test_nanoseconds_are_cut_off_also_before_1970_and_infinity_stays():
+def test_nanosecond_truncation_before_1970_and_at_infinity():
     column = pa.array([1999, -1, None, 2**63 - 1], pa.timestamp("ns"))
     assert without_nanoseconds(column) == pa.array([1, -1, None, 2**63 - 1], pa.timestamp("us"))
 
 
-def test_a_year_that_arrow_cannot_write_is_refused():
+def test_year_out_of_arrow_range_is_rejected():
     with pytest.raises(UnsupportedQuery, match="32767"):
         text_of("DATE '40000-01-01'")
 
 
-def test_cells_are_joined_to_rows_behind_their_lengths():
+def test_cells_are_joined_with_length_prefixes():
     cells = pa.array(["skipped", "é", None, ""])
     rows = joined(b"D", packed(lengths(cells).astype(">i2")), cells)
     assert contiguous(rows.slice(1)) == b"D\0\2\xc3\xa9D\xff\xffD\0\0"
     assert packed(np.arange(3, dtype="u1"), cells.slice(1)).to_pylist() == [b"\0", None, b"\2"]
 
 
-def test_a_large_batch_is_cut_and_nothing_is_lost():
+def test_large_batch_is_sliced_without_losing_rows():
     batch = pa.record_batch({"n": np.arange(300_000)})
     parts = list(slices(batch))
     assert len(parts) == 3

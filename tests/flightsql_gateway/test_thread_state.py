@@ -16,7 +16,7 @@ from waiting import wait_until
 from flightsql_gateway.protocols.flight_sql import thread_state
 
 pytestmark = pytest.mark.skipif(
-    thread_state._at_exit is None, reason="this C library tells of no thread's end"
+    thread_state._at_exit is None, reason="the C library has no thread-exit hook"
 )
 
 
