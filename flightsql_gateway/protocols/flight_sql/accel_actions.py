@@ -13,11 +13,11 @@ from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 
 def receipts(body: bytes, call: FlightCall) -> bytes:
-    """Return a JSON list of the receipts that the request body selects.
+    """Return a list of receipts, by `{"last": 10}`, `{"query_id": ...}` or `{"request": ...}`.
 
-    `{"last": 10}` selects the tenant's newest receipts, and `{"last": 1, "mine": true}` only the
-    caller's. `{"query_id": "..."}` selects one query by its ID, and `{"request": "..."}` by the
-    name that the caller sent in the x-accel-request header.
+    `last` selects the tenant's newest receipts, or only the caller's with `"mine": true`.
+    `query_id` selects one query by its ID, and `request` by the name that the caller sent in the
+    x-accel-request header.
     """
     fields = read_body(body)
     tenant = call.principal.tenant
@@ -59,7 +59,7 @@ def temporary_token(body: bytes, call: FlightCall) -> bytes:
 
 
 def cancel(body: bytes, call: FlightCall) -> bytes:
-    """Cancel the caller's query whose x-accel-request header equals the field `request`."""
+    """Cancel the caller's query whose x-accel-request header matches `{"request": "..."}`."""
     name = read_body(body).get("request")
     if not isinstance(name, str):
         raise InvalidQuery("The field 'request' must be a string.")

@@ -16,9 +16,9 @@ from accel_dask.wire.flight_errors import to_flight
 from flightsql_gateway.protocols.flight_sql import messages
 
 _CODE_TRAILER: Final = "x-accel-code"
-"""Sent with every error: the error code."""
+"""With an error, this trailer contains the error code."""
 _RETRY_TRAILER: Final = "x-accel-retry-after-ms"
-"""Sent with `RESOURCE_EXHAUSTED`: the number of milliseconds to wait before retrying."""
+"""With `RESOURCE_EXHAUSTED`, this trailer contains the milliseconds to wait before retrying."""
 _STATUS_TRAILER: Final = "grpc-status-details-bin"
 _READS_STATUS: Final = "grpc-go"
 """The user agent substring of clients that read the status trailer. Arrow's own client treats any

@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 _SMALL_ROWS: Final = 4096
 _SMALL_BYTES: Final = 256 * 1024
 _RECEIPT_TRAILER: Final = "x-accel-receipt"
-"""Sent after a complete result: the query's receipt, as JSON."""
+"""With a complete result, this trailer contains the query's receipt as JSON."""
 _TRAILER_PARTS: Final = 16
 """A receipt with more parts than this is sent without its parts. `accel.receipts` returns them."""
 

@@ -44,7 +44,7 @@ def shards(body: bytes, call: FlightCall) -> bytes:
 
 
 def ticket(body: bytes, call: FlightCall) -> bytes:
-    """Return a signed ticket for one shard, and the executors that accept the ticket.
+    """Return a signed ticket for `{"sql": ..., "shard": ...}` and the executors that accept it.
 
     The body is `{"sql": "...", "shard": "flights@12/<shard id>"}`. The ticket is valid until the
     query's deadline. The list of executors is empty if no executor can run the query on its own.
