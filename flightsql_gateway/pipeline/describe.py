@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from dataclasses import replace
+from functools import partial
 
 import pyarrow as pa
 
@@ -54,7 +55,7 @@ class Descriptions:
             self._planner.check(query, is_cancelled)
         except NotResident as error:
             if statement is not None or not fallback_request(
-                query, table, error, self._planner.statement
+                query, table, error, partial(self._planner.statement, is_cancelled=is_cancelled)
             ):
                 raise
         return None
@@ -71,23 +72,25 @@ class Descriptions:
             AccelError: In the same cases as `Pipeline.run`.
         """
         quota = self._planner.routing.current().quota_of(query.principal.tenant)
-        local = evaluate_locally(query, quota, self._planner)
+        local = evaluate_locally(query, quota, self._planner, is_cancelled)
         if local is not None:
             return local.plan, local.schema
         plan = self.check(query, is_cancelled)
         is_cacheable = plan is not None and not query.parameters
         if plan is not None and is_cacheable:
-            schema = self._schemas[plan.tenant].get(self._schema_key(query, plan))
+            schema = self._schemas[plan.tenant].get(self._schema_key(query, plan, is_cancelled))
             if schema is not None:
                 return plan, schema
         with self._run(replace(query, describe_only=True), is_cancelled) as result:
             for _ in result.batches():
                 pass
         if is_cacheable:
-            key = self._schema_key(query, result.plan)
+            key = self._schema_key(query, result.plan, is_cancelled)
             self._schemas[result.plan.tenant].put(key, result.schema, len(query.sql))
         return result.plan, result.schema
 
-    def _schema_key(self, query: Query, plan: QueryPlan) -> Hashable:
+    def _schema_key(
+        self, query: Query, plan: QueryPlan, is_cancelled: Callable[[], bool]
+    ) -> Hashable:
         read = tuple((used.dataset_id, used.epoch, used.snapshot_id) for used in plan.datasets)
-        return self._planner.form_key(query), read
+        return self._planner.form_key(query, is_cancelled), read

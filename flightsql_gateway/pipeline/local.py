@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -42,7 +43,9 @@ class LocalStream:
         """Do nothing, since the stream holds no resources."""
 
 
-def evaluate_locally(query: Query, quota: Quota, planner: Planner) -> LocalStream | None:
+def evaluate_locally(
+    query: Query, quota: Quota, planner: Planner, is_cancelled: Callable[[], bool]
+) -> LocalStream | None:
     """Return the result of `query`, or None if the gateway cannot evaluate it itself.
 
     Raises:
@@ -55,7 +58,7 @@ def evaluate_locally(query: Query, quota: Quota, planner: Planner) -> LocalStrea
         return None
     statement = explained(query.sql)
     if statement is not None:
-        plan = planner.plan(replace(query, sql=statement))
+        plan = planner.plan(replace(query, sql=statement), is_cancelled=is_cancelled)
         lines = explain(plan).splitlines()
         return LocalStream(plan, pa.record_batch({"plan": pa.array(lines, pa.string())}))
     if query.options.shard is not None or query.parameter_count:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import pyarrow as pa
@@ -99,15 +100,16 @@ class Pipeline:
         with self._start(query, is_cancelled) as running:
             if (flavor := flavor_of(query)) is not None:
                 return running.result(self._query_catalog(running, flavor))
-            if (rows := evaluate_locally(query, running.quota, self.planner)) is not None:
+            rows = evaluate_locally(query, running.quota, self.planner, running.raise_if_ended)
+            if rows is not None:
                 return running.result(rows)
-            if (fallback := self._fallback_for(query, None)) is None:
+            if (fallback := self._fallback_for(running, None)) is None:
                 try:
                     plan = self.planner.plan_before_admission(running)
                     self._admit(running)
                     stream = self._execute(running, plan)
                 except AccelError as error:
-                    if (fallback := self._fallback_for(query, error)) is None:
+                    if (fallback := self._fallback_for(running, error)) is None:
                         raise
                 else:
                     return running.result(stream)
@@ -213,16 +215,23 @@ class Pipeline:
             describe_only=query.describe_only,
             plan=plan,
             planned_on=running.table,
-            replan=lambda table, avoid: self.planner.plan(query, record, table, avoid),
+            replan=lambda table, avoid: self.planner.plan(
+                query, record, table, avoid, running.raise_if_ended
+            ),
         )
         started = time.monotonic()
         stream = self._parts.execution.start(order, running.scope)
         record.run_ms = (time.monotonic() - started) * 1000
         return stream
 
-    def _fallback_for(self, query: Query, error: AccelError | None) -> FallbackRequest | None:
+    def _fallback_for(
+        self, running: RunningQuery, error: AccelError | None
+    ) -> FallbackRequest | None:
         """Decide whether the query falls back, before the attempt in memory or after its error."""
-        return fallback_request(query, self.routing.current(), error, self.planner.statement)
+        # The error can be the deadline itself, so only the client can end the wait after an error.
+        is_cancelled = running.raise_if_ended if error is None else running.scope.is_cancelled
+        statement_of = partial(self.planner.statement, is_cancelled=is_cancelled)
+        return fallback_request(running.query, self.routing.current(), error, statement_of)
 
     def _fall_back(self, running: RunningQuery, request: FallbackRequest) -> BatchStream:
         """Run the query on its fallback engine."""

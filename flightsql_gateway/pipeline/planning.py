@@ -145,35 +145,37 @@ class Planner:
         turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         self._caches[context.tenant].check(query.sql, context, turn)
 
-    def statement(self, query: Query) -> ParsedQuery:
+    def statement(self, query: Query, is_cancelled: Callable[[], bool]) -> ParsedQuery:
         """Return the gated statement of `query`; see `PlanCache.statement`."""
         context = self._context(query.principal, query.options.limits)
-        turn = self._turns.of(context.tenant, _never, len(query.sql))
+        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         return self._caches[context.tenant].statement(query.sql, context, turn)
 
-    def form_key(self, query: Query) -> Hashable:
+    def form_key(self, query: Query, is_cancelled: Callable[[], bool]) -> Hashable:
         """Return a key that is equal for queries that differ only in the values of conditions."""
         context = self._context(query.principal, query.options.limits)
-        turn = self._turns.of(context.tenant, _never, len(query.sql))
+        turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         return self._caches[context.tenant].form_key(query.sql, context, turn)
 
-    def shards(self, sql: str, principal: Principal, table: RoutingTable) -> tuple[Scan, ...]:
+    def shards(
+        self, sql: str, principal: Principal, table: RoutingTable, is_cancelled: Callable[[], bool]
+    ) -> tuple[Scan, ...]:
         """Return the shards of each dataset that `sql` reads.
 
         Raises:
             AccelError: If the query cannot be planned.
         """
-        with self._turns.of(principal.tenant, _never, len(sql)):
+        with self._turns.of(principal.tenant, is_cancelled, len(sql)):
             return shards_to_read(sql, self._context(principal, table=table))
 
-    def lineage(self, query: Query) -> Lineage:
+    def lineage(self, query: Query, is_cancelled: Callable[[], bool]) -> Lineage:
         """Return the dataset columns that the result columns of `query` come from.
 
         The lineage is empty for a statement that is not planned here, such as SHOW.
         """
         table, _ = seen_by(self.routing.current(), query.principal.tenant, query.options.pins, None)
         try:
-            with self._turns.of(query.principal.tenant, _never, len(query.sql)):
+            with self._turns.of(query.principal.tenant, is_cancelled, len(query.sql)):
                 return result_lineage(query.sql, self._context(query.principal, table=table))
         except (QueryError, NotResident):
             return Lineage()

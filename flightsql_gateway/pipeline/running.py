@@ -49,6 +49,15 @@ class RunningQuery:
             client_limit(tenant, self.quota),
         )
 
+    def raise_if_ended(self) -> bool:
+        """Raise the scope's error if it has ended, and return False otherwise.
+
+        As the `is_cancelled` of a turn, this ends the wait with the true cause, which can be the
+        deadline.
+        """
+        self.scope.check()
+        return False
+
     def release_slot(self) -> None:
         slot, self.slot = self.slot, None
         if slot is not None:

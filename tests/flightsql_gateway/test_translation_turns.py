@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import gc
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -15,13 +17,18 @@ import psycopg
 import pymysql
 import pytest
 from gateway_world import World
+from test_shared_gateway import gateway as shared_gateway
 
 from accel_dask.config import GatewaySettings
-from accel_dask.errors import ConfigError, QueryCancelled
+from accel_dask.errors import AccelError, ConfigError, DeadlineExceeded, QueryCancelled
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
+from accel_dask.model.principal import Principal
 from flightsql_gateway.pipeline.requests import turns
+from flightsql_gateway.pipeline.requests.options import Options
+from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.requests.turns import Turns
+from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 
 ACME, OTHER = TenantId("acme"), TenantId("other")
 CONNECT: dict[WireProtocol, Callable[[World], Any]] = {
@@ -117,3 +124,39 @@ def test_interpreter_settings_are_restored_after_the_last_large_statement() -> N
 def test_limits_of_zero_are_rejected(name: str) -> None:
     with pytest.raises(ConfigError, match=name):
         GatewaySettings(**{name: 0})
+
+
+@pytest.mark.parametrize("stage", ["plan", "explain", "replan", "fallback"])
+@pytest.mark.parametrize("error", [DeadlineExceeded, QueryCancelled])
+def test_every_wait_for_a_turn_ends_with_the_query(
+    stage: str, error: type[AccelError], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(turns, "MAX_WAIT_SECONDS", 10)
+    monkeypatch.setattr(turns, "_POLL_SECONDS", 0.005)
+    with shared_gateway() as world, ThreadPoolExecutor(1) as other_connection:
+        pipeline = world.app.pipeline
+        if stage == "replan":  # As if no executor had been available before admission.
+            monkeypatch.setattr(pipeline.planner, "plan_before_admission", lambda _: None)
+        if stage == "fallback":
+            table = copy.copy(pipeline.routing.current())
+            object.__setattr__(table, "always_fallback_tenants", frozenset([ACME]))
+            monkeypatch.setattr(pipeline.routing, "current", lambda: table)
+        request = Request(
+            principal=Principal("acme", ACME),
+            dialect=DUCKDB,
+            text="EXPLAIN " * (stage == "explain") + "SELECT id FROM flights",
+            options=Options(limits=(("deadline_ms", 50),) * (error is DeadlineExceeded)),
+        )
+        is_waiting = threading.Event()
+        try_acquire = pipeline.turns.try_acquire
+
+        def report_waiting(tenant: TenantId, *, is_large: bool) -> object:
+            is_waiting.set()
+            return try_acquire(tenant, is_large=is_large)
+
+        with pipeline.turns.of(ACME, lambda: False):
+            monkeypatch.setattr(pipeline.turns, "try_acquire", report_waiting)
+            is_cancelled = is_waiting.is_set if error is QueryCancelled else lambda: False
+            with pytest.raises(error):
+                other_connection.submit(pipeline.run, request, is_cancelled).result()
+        assert not any(load.in_use for load in pipeline.admission.loads())

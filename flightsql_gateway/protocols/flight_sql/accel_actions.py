@@ -72,7 +72,8 @@ def explain(body: bytes, call: FlightCall) -> bytes:
     if not isinstance(sql, str):
         raise InvalidQuery("The field 'sql' must be a string.")
     with call.recording_errors(sql):
-        plan = call.pipeline.planner.plan(Query(sql=sql, principal=call.principal))
+        query = Query(sql=sql, principal=call.principal)
+        plan = call.pipeline.planner.plan(query, is_cancelled=call.is_cancelled)
     return json.dumps(explain_plan(plan)).encode()
 
 

@@ -26,7 +26,9 @@ def shards(body: bytes, call: FlightCall) -> bytes:
     """
     sql = _string_field(body, "sql")
     with call.recording_errors(sql):
-        scans = call.pipeline.planner.shards(sql, call.principal, call.pinned_table)
+        scans = call.pipeline.planner.shards(
+            sql, call.principal, call.pinned_table, call.is_cancelled
+        )
     routes = {scan.route.dataset_id: scan.route for scan in scans}
     if len(routes) != 1:
         raise InvalidQuery("Only a query on exactly one dataset can be read shard by shard.")

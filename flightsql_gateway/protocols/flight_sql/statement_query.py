@@ -39,7 +39,7 @@ def annotated_schema(handle: StatementHandle, call: FlightCall) -> pa.Schema:
     """Return the schema of the result, with the metadata of the dataset columns that it copies."""
     _, schema = describe(handle, call)
     query, _ = call.pipeline.translate(_request(handle, call), call.is_cancelled)
-    return annotated(schema, call.pipeline.planner.lineage(query))
+    return annotated(schema, call.pipeline.planner.lineage(query, call.is_cancelled))
 
 
 def run(handle: StatementHandle, call: FlightCall) -> QueryResult:
