@@ -464,7 +464,9 @@ class Session:
 
     @contextmanager
     def snapshot(self) -> Iterator[Mapping[str, int]]:
-        """Pin all queries inside the block to the current epochs, and yield these by dataset.
+        """Pin all queries inside the block to the current epochs.
+
+        The context manager yields a mapping from dataset names to epoch numbers.
 
         A query fails rather than read a different epoch. The snapshot also applies to other
         threads, unless they have opened their own.

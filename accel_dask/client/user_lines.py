@@ -11,7 +11,7 @@ from typing import Any, Final
 
 _CLIENT_PACKAGE: Final = __name__.rpartition(".")[0]
 TEMPORARY_REFCOUNT: Final = 3
-"""What `sys.getrefcount(self)` returns in `__setitem__` of an object that no variable refers to."""
+"""The value of `sys.getrefcount(self)` in `__setitem__` if no variable refers to the object."""
 
 
 @dataclass(frozen=True, slots=True)

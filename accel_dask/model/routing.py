@@ -220,7 +220,10 @@ class RoutingTable:
         return tuple(r for r in self.replaced.get(dataset, {}).values() if r.served_until)
 
     def served_before(self, dataset: DatasetId, switch: int) -> DatasetRoute | None:
-        """Return the epoch that was served just before `switch`, or None if it is unavailable."""
+        """Return the route that `dataset` served just before revision `switch`.
+
+        Return None if that epoch is no longer available.
+        """
         routes = (*self.retained(dataset), self.datasets[dataset])
         return next(
             (r for r in routes if r.served_from < switch <= (r.served_until or switch)), None

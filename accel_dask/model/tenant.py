@@ -154,7 +154,7 @@ class User:
     token_sha256: str
     old_tokens: tuple[OldToken, ...] = ()
     verifiers: Verifiers | None = None
-    """None for a token from an older version, which works only with Flight SQL."""
+    """The password verifiers, or None for an older token, which works only with Flight SQL."""
 
     @classmethod
     def with_token(cls, name: str, tenant: TenantId, token: str) -> User:

@@ -1,4 +1,4 @@
-"""Pass 6: rewrites expressions for which DuckDB is known to return wrong results.
+"""Planner pass 6: rewrites expressions for which DuckDB is known to return wrong results.
 
 The bugs are described in `accel_dask.model.duckdb_workarounds`.
 """

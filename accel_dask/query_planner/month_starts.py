@@ -1,4 +1,4 @@
-"""Pass 10: replaces `date_trunc` of a date to its month or year with cheaper arithmetic.
+"""Planner pass 10: replaces `date_trunc` of a date to its month or year with cheaper arithmetic.
 
 DuckDB 2.0 casts each date to a timestamp, decomposes it and reassembles it. On two cores, grouping
 a million dates by `date_trunc('month', d)` takes 8 ms, and subtracting the day of the month takes 5

@@ -1,4 +1,4 @@
-"""Pass 7: checks a query's estimated maximum cost against the tenant's limits."""
+"""Planner pass 7: checks a query's estimated maximum cost against the tenant's limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pass 8: chooses the executors that run the query, and the shards that are read cold."""
+"""Planner pass 8: chooses the executors that run the query, and the shards that are read cold."""
 
 from __future__ import annotations
 

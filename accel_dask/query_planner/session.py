@@ -1,4 +1,4 @@
-"""Pass 4: replaces `current_user` and similar words with the values of the client's session.
+"""Planner pass 4: replaces `current_user` and similar words with the session's values.
 
 DuckDB's session is not the client's. These words refer to the session only if no column has their
 name.

@@ -16,7 +16,8 @@ from accel_dask.scheduler_plugin.round import Round
 
 CHECK_SECONDS: Final = 300.0
 MAX_HOURS: Final = 3
-"""This is above the two hours of history that a retention of one hour can keep."""
+"""The age of history that causes a warning. With a one-hour retention, etcd keeps up to two hours.
+"""
 
 
 class HistoryCheck:

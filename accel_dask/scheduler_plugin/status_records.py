@@ -373,7 +373,7 @@ class Summary:
     slowest: tuple[QueryRow, ...]
     failures: tuple[FailureRow, ...]
     master: MasterStatus | None
-    """None if the summary was built outside a master, for example by the CLI."""
+    """The master's status, or None if the summary was built elsewhere, for example by the CLI."""
 
 
 def to_json(record: object) -> dict[str, Any]:

@@ -25,7 +25,7 @@ MAX_INLINE_LENGTH: Final = 2048
 TREE_BYTES_PER_CHARACTER: Final = 200
 """The estimated memory of a syntax tree, per character of its statement."""
 _MAX_SHARE: Final = 8
-"""One entry may use at most this fraction (1/n) of a cache's bytes."""
+"""The largest allowed entry is the cache's size in bytes divided by this number."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,7 +45,7 @@ class Login:
     bearer: str | None = field(default=None, repr=False)
     """A new `authorization` header value that the client should send from now on."""
     session_id: str = ""
-    """Empty unless the credential was a session token."""
+    """The session's ID, or empty if the credential was not a session token."""
     is_temporary: bool = False
     """Whether the credential was a temporary token."""
     verifiers: Verifiers | None = field(default=None, repr=False)

@@ -79,7 +79,7 @@ class SessionTokens:
             return None
 
     def renew(self, claims: SessionClaims) -> str | None:
-        """Return a replacement header value if the token is past half its lifetime, else None.
+        """Return a replacement header value if the token is past half its lifetime, or None.
 
         Clients adopt any token in a response, so a session that is in use does not expire.
 

@@ -85,7 +85,9 @@ def seen_by(
 
 
 def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
-    """Resolve `pins`, and pin the rest of each dataset's set to the epochs served with it.
+    """Resolve `pins` and extend them to whole epoch sets.
+
+    The other members of a pinned dataset's set are pinned to the epochs that were served with it.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.

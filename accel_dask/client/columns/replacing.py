@@ -22,8 +22,8 @@ from accel_dask.errors import UnsupportedOperation
 def chosen(series: Series, cond: Any, other: Any, *, keep: bool, is_strict: bool = False) -> Series:
     """Keep the values of `series` where `cond` is true, and use `other` elsewhere.
 
-    If `keep` is false, the two cases are swapped. If `is_strict` is true, `pd.NA` in `cond` counts
-    as false.
+    If `keep` is false, use `other` where `cond` is true instead. If `is_strict` is true, `pd.NA`
+    in `cond` counts as false.
     """
     cond = cond(series) if callable(cond) and not isinstance(cond, Lazy) else cond
     if not isinstance(cond, Series):

@@ -769,7 +769,7 @@ class DataFrame(Aggregates, ColumnWise):
 
         Args:
             subset: The columns to compare. The default is all columns.
-            keep: `"first"` or `"last"` keeps that row of each set, and False keeps none.
+            keep: Which duplicate to keep: `"first"`, `"last"`, or False to drop all duplicates.
 
         Raises:
             OrderRequired: If the choice of row depends on order and the rows are unordered.
@@ -787,7 +787,7 @@ class DataFrame(Aggregates, ColumnWise):
 
         Args:
             subset: The columns to compare. The default is all columns.
-            keep: `"first"` or `"last"` leaves that row of each set unmarked, and False marks all.
+            keep: Which duplicate to leave unmarked: `"first"`, `"last"`, or False to mark all.
 
         Examples:
             >>> orders.duplicated("city").compute()

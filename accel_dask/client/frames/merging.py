@@ -190,7 +190,7 @@ def _are_levels(left: View, left_keys: list[Item], right: View, right_keys: list
 def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
     """Rename the index levels of `view` after the columns `keys` that they are joined with.
 
-    Those columns take their values from the levels where their own side has no matching row.
+    If the side with the key columns has no matching row, they take their values from the levels.
     """
     return [
         Item(key.label, level.expr) if view.find(key.label) is None else level

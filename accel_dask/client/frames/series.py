@@ -847,7 +847,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         """Return whether each value duplicates another value.
 
         Args:
-            keep: `"first"` or `"last"` leaves that row of each set unmarked, and False marks all.
+            keep: Which duplicate to leave unmarked: `"first"`, `"last"`, or False to mark all.
 
         Examples:
             >>> orders.city.duplicated().compute()

@@ -204,7 +204,7 @@ class SeriesGroupBy(Groups):
     def nlargest(self, n: int = 5) -> Series:
         """Return the `n` largest values of each group in descending order.
 
-        Unlike in pandas, the index has no level of row numbers.
+        Unlike in pandas, the result's index does not include the original row numbers.
 
         Examples:
             >>> orders.groupby("city").amount.nlargest(1).compute()
@@ -218,7 +218,7 @@ class SeriesGroupBy(Groups):
     def nsmallest(self, n: int = 5) -> Series:
         """Return the `n` smallest values of each group in ascending order.
 
-        Unlike in pandas, the index has no level of row numbers.
+        Unlike in pandas, the result's index does not include the original row numbers.
 
         Examples:
             >>> orders.groupby("city").amount.nsmallest(1).compute()
@@ -244,7 +244,7 @@ class SeriesGroupBy(Groups):
         """Return a moving window within each group.
 
         `window` is a number of rows, or a duration if the index is a timestamp. Unlike in pandas,
-        the result's index has no level of row numbers.
+        the result's index does not include the original row numbers.
 
         Examples:
             >>> orders.groupby("city").id.rolling(2).sum().compute()
@@ -423,8 +423,8 @@ class DataFrameGroupBy(Groups):
                 on: Hashable = None, closed: str | None = None) -> MovingFrame:  # fmt: skip
         """Return a moving window within each group.
 
-        See `DataFrame.rolling` for the arguments. Unlike in pandas, the result's index has no level
-        of row numbers.
+        See `DataFrame.rolling` for the arguments. Unlike in pandas, the result's index does not
+        include the original row numbers.
 
         Examples:
             >>> orders.groupby("city").rolling("3D", on="placed")["amount"].sum().compute()

@@ -27,7 +27,7 @@ from accel_dask.client.lowering.nodes import Node
 from accel_dask.errors import EpochRetired
 
 _ENUM_COLUMN: Final = "enum_column"
-"""A key of sqlglot's `meta`. If a node computes ENUM codes, it stores the original column here."""
+"""The `meta` key under which an `enum_code` node records the column that it reads."""
 
 
 class Reference(NamedTuple):
@@ -555,7 +555,10 @@ def _case(values: Values, expr: Call) -> exp.Expr:
 
 
 def _label(values: Values, expr: Call) -> exp.Expr:
-    """Return the label of a category code, without listing the labels if it is an ENUM column."""
+    """Return the SQL that converts a category code to its label.
+
+    An ENUM column is simply cast to a string. Any other code needs a CASE over all labels.
+    """
     (operand,) = expr.operands
     code = values.of(operand)
     if (column := code.meta.get(_ENUM_COLUMN)) is not None:

@@ -56,7 +56,7 @@ _UNVERIFIED_NOTICE: Final = (
 INCOMING: Final = "accel-incoming-"
 """The name prefix of directories that are still being written."""
 LEFT_SECONDS: Final = 24 * 3600.0
-"""An incoming directory of this age was left behind by a killed process."""
+"""The age after which an incoming directory or an unused file is assumed to be abandoned."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

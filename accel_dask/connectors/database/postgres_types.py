@@ -26,7 +26,7 @@ class PostgresColumn:
     labels: tuple[str, ...] = ()
     """The labels of an enum, in ascending order."""
     collation: str = ""
-    """Empty if strings are compared by their bytes."""
+    """The column's collation, or empty if strings are compared by their bytes."""
     is_deterministic: bool = True
 
 

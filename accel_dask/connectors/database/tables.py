@@ -49,7 +49,9 @@ class OpenTable:
 
     columns: tuple[ReadColumn, ...]
     read: Callable[[Sequence[ReadColumn], bool], Iterator[pa.RecordBatch]]
-    """Reads the given columns from one snapshot, or no rows if the flag is set. Call it only once.
+    """`read(columns, is_empty)` reads the columns from one snapshot. Call it only once.
+
+    If `is_empty` is true, no rows are read.
     """
 
     @property

@@ -104,7 +104,10 @@ def _stored_type(kind: pa.DataType) -> pa.DataType:
 
 
 class _Rows:
-    """Records the exception that ends the batches, because DuckDB replaces it with its own."""
+    """A stream of batches that remembers any exception raised while it is read.
+
+    DuckDB replaces such an exception with its own, so the original must be saved.
+    """
 
     def __init__(self, batches: Iterable[pa.RecordBatch]) -> None:
         self._batches = batches

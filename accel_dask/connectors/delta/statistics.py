@@ -36,7 +36,7 @@ _LAST_ODD_OFFSET: Final = 1972
 
 
 def guaranteed_stats(column: Column, logged: ColumnStats, rows: int, deleted: bool) -> ColumnStats:
-    """Return what the `logged` statistics of a file with `rows` rows guarantee about `column`.
+    """Return the statistics of `column` that can be trusted, given a file's `logged` ones.
 
     Args:
         deleted: Whether the file has a deletion vector. Its null count is then meaningful only if

@@ -121,7 +121,8 @@ def history_order(planned: PlanInputs) -> int:
 
     The number is 2**41 + sequence number * 2**20 + schema ID, so a schema change without a new
     snapshot also counts as newer. Format v1 tables have no sequence numbers and use the time in
-    milliseconds instead. That is always smaller, so the number still increases after an upgrade.
+    milliseconds instead. The time is always less than 2**41, so the number still increases when
+    the table is upgraded to v2.
     """
     snapshot = planned.snapshot
     if snapshot is None:

@@ -189,7 +189,7 @@ class ParquetSource(SnapshotSource):
         values: Mapping[str, KeyValues],
         keys: PartitionKeys,
     ) -> None:
-        """Raise `SchemaUnsupported` if a directory key would replace other values of a column."""
+        """Raise `SchemaUnsupported` if a column's values in a file and in its path disagree."""
         if self._hive_conflict != "error":
             return
         with errors_prefixed(self._dataset):

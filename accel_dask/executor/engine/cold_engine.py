@@ -88,7 +88,7 @@ class ColdEngine(Engine):
     """An `Engine` over source files, which are checked for changes before and after each query."""
 
     _store: LinkedFiles | None = None
-    """None if no file is in an object store."""
+    """The files that are in an object store, or None if there are none."""
 
     def _attach_all(self) -> None:
         assert self.spec.cold is not None

@@ -52,7 +52,7 @@ class PooledConnection:
 
     cursor: duckdb.DuckDBPyConnection
     key: _Key | None
-    """None if the connection cannot be reused."""
+    """The key under which the connection is reused, or None if it cannot be reused."""
     slots: Mapping[str, _TableSlot]
 
     def close(self) -> None:

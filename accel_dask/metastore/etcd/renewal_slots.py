@@ -125,7 +125,10 @@ class FreeSlots:
         self._released: deque[tuple[float, int]] = deque()
 
     def take(self) -> int | None:
-        """Return a slot that was freed long enough ago, else an unused one, else None."""
+        """Return a free slot, or None if there is none.
+
+        A released slot is reused only after `_REUSE_SECONDS`.
+        """
         if self._released and time.monotonic() - self._released[0][0] > _REUSE_SECONDS:
             return self._released.popleft()[1]
         if self._next >= MAX_SLOTS:

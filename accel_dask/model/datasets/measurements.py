@@ -37,7 +37,7 @@ class Watermark:
 
     column: str
     value: str | None = None
-    """None if the column has no values, or if there is a `problem`."""
+    """The measured value, or None if the column has no values or there is a `problem`."""
     problem: str = ""
     """Why the maximum cannot be determined, followed by the remedy."""
 

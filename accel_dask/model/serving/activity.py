@@ -45,7 +45,7 @@ class DatasetFailure:
 
     tenant: str
     dataset: str
-    """Empty if the queries failed without a plan."""
+    """The dataset's name, or empty if the queries failed before they had a plan."""
     epoch: int
     code: str
     count: int

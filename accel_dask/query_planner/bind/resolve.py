@@ -1,4 +1,4 @@
-"""Pass 2: resolves table names to the tenant's datasets, each at one epoch."""
+"""Planner pass 2: resolves table names to the tenant's datasets, each at one epoch."""
 
 from __future__ import annotations
 

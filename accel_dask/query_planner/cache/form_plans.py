@@ -146,7 +146,7 @@ class FormPlans:
         """Identifies this form in `templates` without keeping its syntax tree in memory."""
         self._is_analyzed = False
         self._pruning: FormPruning | None = None
-        """None if the values may affect more than the pruning."""
+        """The cached pruning analysis, or None if the literals may affect more than pruning."""
 
     def find(
         self, sql: str, values: Values, context: PlanContext, *, has_tree: bool = False

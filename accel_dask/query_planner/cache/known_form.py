@@ -31,7 +31,7 @@ class KnownForm:
         self.parsed: Final = parsed
         """The first statement of the form."""
         self._tree_token: Final = [True]
-        """Empty while a statement uses the tree. `pop` and `append` are atomic."""
+        """A lock: the list is empty while the tree is in use. `pop` and `append` are atomic."""
         self._templates: Final = templates
         self._plans: FormPlans | None = None
 

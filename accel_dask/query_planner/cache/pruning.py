@@ -106,12 +106,16 @@ class _ShardTest(NamedTuple):
 
 
 class _Condition:
-    """One condition and the places in it."""
+    """One condition and the locations of its literals."""
 
     def __init__(
         self, condition: Filter, places: Mapping[int, ValuePlace], tables: Sequence[TableShards]
     ) -> None:
-        """Analyze `condition`. `places` is keyed by position in `Values`, in text order."""
+        """Analyze `condition`.
+
+        `places` locates the condition's literals in the order of the SQL text. Each key is the
+        literal's index in `Values`.
+        """
         self._condition = condition
         self._numbers = tuple(places)
         self._places = tuple(places.values())

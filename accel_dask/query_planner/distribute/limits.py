@@ -19,7 +19,7 @@ _NOT_PER_ROW: Final = AGGREGATES | {"unnest"}
 
 
 def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
-    """Return how many arbitrary rows of `query` satisfy the statement, or None if it needs all.
+    """Return how many rows of `query` satisfy a LIMIT, or None if all rows are needed.
 
     The LIMIT may also belong to an enclosing query that passes every row on: a projection, a
     UNION ALL, or the only reader of a CTE.

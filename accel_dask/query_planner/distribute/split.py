@@ -1,4 +1,4 @@
-"""Pass 9: generates the physical SQL of each fragment."""
+"""Planner pass 9: generates the physical SQL of each fragment."""
 
 from __future__ import annotations
 

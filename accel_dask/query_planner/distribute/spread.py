@@ -206,7 +206,7 @@ class _Splitter:
         raise reasons[1]
 
     def _enough_of(self, block: Block) -> int | None:
-        """Return how many arbitrary rows of the block's parts are sufficient, if not all."""
+        """Return how many rows of the block's parts satisfy its LIMIT, or None if it needs all."""
         select = block.select
         are_result_rows = {
             BlockKind.ROWS: True,
@@ -217,7 +217,7 @@ class _Splitter:
         return enough_rows(select, self._text) if are_result_rows[block.kind] else None
 
     def _enough_gathered(self, scan: Scan, conditions: list[Condition]) -> int | None:
-        """Return how many arbitrary rows that pass `conditions` are sufficient, if not all."""
+        """Return how many rows matching `conditions` satisfy the LIMIT, or None if it needs all."""
         select = own_select(scan.reference.node)
         if select is None or not is_projection(select, self._text):
             return None
@@ -481,7 +481,8 @@ def _rows_sql(
 ) -> str:
     """Return SQL that selects `columns` from the rows of `shards` that satisfy `conditions`.
 
-    The table has its name in the query, and `named` are all of its columns that the query uses.
+    The table keeps the name that it has in the user's query. `named` lists all columns of the table
+    that this query uses.
     """
     name = quoted(scan.reference.node.alias_or_name)
     where = " AND ".join(f"({condition.sql})" for condition in conditions)

@@ -1,4 +1,4 @@
-"""Pass 1, the gate: parses one read-only statement and locates its table names."""
+"""Planner pass 1, the gate: parses one read-only statement and locates its table names."""
 
 from __future__ import annotations
 

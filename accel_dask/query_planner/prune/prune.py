@@ -1,4 +1,4 @@
-"""Pass 3: chooses the shards that a query must read."""
+"""Planner pass 3: chooses the shards that a query must read."""
 
 from __future__ import annotations
 

@@ -114,7 +114,7 @@ def _linked(
     remaining: Sequence[list[int]],
     cache: BoundsCache,
 ) -> list[int]:
-    """Return the remaining shards whose bounds overlap those of the tables they are joined with."""
+    """Return the remaining shards whose bounds overlap the bounds of the joined tables."""
     found = remaining[instance.number]
     for link in instance.links:
         if kind_of(instance.route.columns[link.column].type)[0] == "float":

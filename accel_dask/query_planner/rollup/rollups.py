@@ -1,4 +1,4 @@
-"""Pass 5: rewrites SELECTs to read a matching rollup instead of the table's rows.
+"""Planner pass 5: rewrites SELECTs to read a matching rollup instead of the table's rows.
 
 The rewritten statement passes through the gate again and then through the remaining passes, using
 routes whose shards have the rollup's columns and row counts.

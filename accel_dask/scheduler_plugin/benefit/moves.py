@@ -45,7 +45,10 @@ def evict(round_: Round, current: Served, shards: Iterable[Shard]) -> Commit | N
 
 
 def are_released(view: ClusterView, evicted: Iterable[Shard]) -> bool:
-    """Return whether hosts have removed the files of `evicted` that nothing else needs."""
+    """Return whether the hosts have deleted the files of the `evicted` shards.
+
+    A file that its host still needs for another purpose is ignored.
+    """
     return not any(
         replica.worker in shard.hosts
         and shard.shard_id not in view.wanted_shards.get(replica.worker, ())

@@ -1,1 +1,1 @@
-"""What the stages share: the request, its options and limits, and its deadline."""
+"""The types that all stages share: the request, its options and limits, and its deadline."""

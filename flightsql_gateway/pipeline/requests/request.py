@@ -31,7 +31,7 @@ class Translators:
 
 
 class TranslationContext(NamedTuple):
-    """What a dialect can use to translate one statement."""
+    """The context in which a dialect translates one statement."""
 
     principal: Principal
     routing: Callable[[], RoutingTable]

@@ -79,7 +79,7 @@ class TranslationStage:
         is_cancelled: Callable[[], bool],
         length: int,
     ) -> TranslationContext:
-        """Return what a dialect needs to parse or translate a statement of `length` characters."""
+        """Return the context for parsing or translating a statement of `length` characters."""
         tenant = principal.tenant
 
         def routing() -> RoutingTable:

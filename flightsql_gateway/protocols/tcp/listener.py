@@ -30,7 +30,7 @@ from flightsql_gateway.protocols.tcp.link import Link
 log = logging.getLogger(__name__)
 
 Conversation = Callable[[Link, ConnectionLimiter], Generator[None]]
-"""Serves one connection, and yields before it reads each command. It is never cancelled, but its
+"""Serves one connection, and yields before it reads each command. It is never canceled, but its
 reads and writes fail when the connection is to end."""
 
 LINGER_SECONDS: Final = 2.0

@@ -48,7 +48,7 @@ _SESSION_FUNCTIONS: Final = {
     "pg_cancel_backend": (types.BOOL, (types.INT4,)),
     "pg_terminate_backend": (types.BOOL, (types.INT4,)),
 }
-"""The functions with side effects on sessions, with their result and parameter types."""
+"""The result and parameter types of each function that affects a session."""
 
 
 @dataclass(frozen=True, slots=True)
