@@ -6,6 +6,7 @@ import copy
 import gc
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -24,7 +25,7 @@ from accel_dask.errors import AccelError, ConfigError, DeadlineExceeded, QueryCa
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
-from flightsql_gateway.pipeline.requests import turns
+from flightsql_gateway.pipeline.requests import interpreter, turns
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.requests.turns import Turns
@@ -118,6 +119,27 @@ def test_interpreter_settings_are_restored_after_the_last_large_statement() -> N
         assert not gc.isenabled()
     assert sys.getswitchinterval() == pytest.approx(before, abs=2e-6)
     assert gc.isenabled()
+
+
+def test_old_garbage_is_freed_during_a_stream_of_large_statements(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Tree:
+        def __init__(self) -> None:
+            self.parent = self
+
+    monkeypatch.setattr(interpreter, "FULL_COLLECTION_INTERVAL", 4)
+    compilations, cached = interpreter.LongCompilations(), Tree()
+    evicted = weakref.ref(cached)
+    compilations.begin()  # Overlaps with all others, so automatic collection stays disabled.
+    try:
+        del cached
+        for _ in range(4):
+            compilations.begin()
+            compilations.end()
+        assert evicted() is None
+    finally:
+        compilations.end()
 
 
 @pytest.mark.parametrize("name", ["compile_cpu_percent", "cache_entries_per_tenant"])

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import gc
+import itertools
 import sys
 import threading
 from typing import Final
 
 _SWITCH_SECONDS: Final = 1e-5
+FULL_COLLECTION_INTERVAL: Final = 64
+"""The number of long compilations after which all generations are collected."""
 
 
 class LongCompilations:
@@ -18,15 +21,19 @@ class LongCompilations:
 
     A large syntax tree triggers full garbage collections, which stop all threads for tens of
     milliseconds. Instead, only young objects are collected, before and after each compilation.
+    That also keeps Python from ever starting a full collection, which is the only way to free the
+    trees that caches have evicted. One is therefore run every `FULL_COLLECTION_INTERVAL` times.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._count = 0
+        self._numbers = itertools.count(1)
         self._saved = sys.getswitchinterval(), gc.isenabled()
 
     def begin(self) -> None:
-        gc.collect(1)  # Frees the previous tree, so that trees do not pile up for one long pause.
+        # Free the previous tree, so that trees do not pile up for one long pause.
+        gc.collect(1 if next(self._numbers) % FULL_COLLECTION_INTERVAL else 2)
         with self._lock:
             if not self._count:
                 self._saved = sys.getswitchinterval(), gc.isenabled()
