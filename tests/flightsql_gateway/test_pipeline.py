@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import datetime as dt
+import errno
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from decimal import Decimal
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
@@ -152,6 +155,27 @@ def test_idle_connection_releases_its_thread_and_resumes(
                 )
             )
             assert fetch(connection, "SELECT count(*) FROM flights") == [(7,)]
+
+
+def test_listener_survives_failures_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listener, "LINGER_SECONDS", 0.01)
+    monkeypatch.setattr(listener, "_SWEEP_SECONDS", 0.01)
+    failed: set[str] = set()
+
+    def fail(*_: object, step: str) -> None:
+        failed.add(step)
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with gateway() as world:
+        own = world.app._listener
+        with closing(postgres(world)), monkeypatch.context() as patch:
+            patch.setattr(own._connections, "close_revoked", partial(fail, step="sweep"))
+            patch.setattr(own._selector, "register", partial(fail, step="park"))
+            with closing(postgres(world)):
+                wait_until(lambda: failed == {"sweep", "park"})
+        with postgres(world) as connection:
+            assert fetch(connection, "SELECT count(*) FROM flights") == [(7,)]
+        assert world.app.close(30), "no connection is left without a thread or a watch"
 
 
 def test_small_and_large_batches_are_encoded_alike(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -112,11 +112,22 @@ class Listener:
                     self._selector.unregister(key.fileobj)
                     self._start_thread(*key.data)
             while self._to_park:
-                parked = self._to_park.popleft()
-                self._selector.register(parked[0], selectors.EVENT_READ, parked)
+                self._park(*self._to_park.popleft())
             if time.monotonic() >= sweep_at:
-                self._sweep()
+                try:
+                    self._sweep()
+                except Exception:  # All connections and both protocols depend on this thread.
+                    log.exception("Failed to check for revoked and idle connections.")
                 sweep_at = time.monotonic() + _SWEEP_SECONDS
+
+    def _park(self, link: Link, conversation: Generator[None]) -> None:
+        """Watch an idle connection until its next command arrives."""
+        try:
+            self._selector.register(link, selectors.EVENT_READ, (link, conversation))
+        except OSError as error:  # The system is out of memory or epoll watches.
+            log.warning("Closing an idle connection, because it cannot be watched: %s", error)
+            link.hang_up()
+            self._start_thread(link, conversation)
 
     def _sweep(self) -> None:
         """Close the connections whose tokens were revoked or that have been idle for too long."""
