@@ -63,7 +63,9 @@ class GatewayApp:
         self._tenants = tenants = TenantStates()
         self._observations = Observations((self._observe,))
         self._receipts = Receipts(self._observations.flush, tenants)
-        self._statistics = LoadStatistics(self._observations.running, tenants)
+        self._statistics = LoadStatistics(
+            self._observations.running, tenants, self._observations.flush
+        )
         self._shares = Shares(store)
         self._admission = AdmissionController(
             settings.concurrency, self._shares.limit, self._shares.wake

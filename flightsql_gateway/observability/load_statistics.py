@@ -27,7 +27,10 @@ class LoadStatistics:
         self,
         running: Callable[[], Sequence[QuerySample]] = tuple,
         tenants: TenantStates | None = None,
+        flush: Callable[[], None] = lambda: None,
     ) -> None:
+        """Call `flush` before each report, so that all finished queries have been counted."""
+        self._flush = flush
         self._running = running
         self._recent = RecentQueries(tenants=tenants)
         self._lock = threading.Lock()
@@ -47,6 +50,7 @@ class LoadStatistics:
 
     def shown_in(self, record: Gateway) -> Gateway:
         """Return `record` with totals since startup and rates and latencies of the last 10 s."""
+        self._flush()
         now = time.monotonic()
         with self._lock:
             recent = [sample for sample in self._samples if now - sample[0] <= _WINDOW_SECONDS]

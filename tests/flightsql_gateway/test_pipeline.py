@@ -101,6 +101,20 @@ def test_operators_see_no_string_of_a_mysql_statement(world: World) -> None:
     assert "hidden" not in repr(world.app._statistics._recent.activity(()))
 
 
+def test_idle_gateway_reports_a_rejected_statement_to_operators(world: World) -> None:
+    def failures() -> int:
+        return world.app._statistics.shown_in(record).failed
+
+    wait_until(world.gateway_record)
+    record = world.gateway_record()
+    with postgres(world) as connection:
+        wait_until(lambda: world.app._watch._is_parked)
+        before = failures()
+        with pytest.raises(ERRORS):
+            fetch(connection, "SELECT FROM WHERE (")
+        assert failures() == before + 1
+
+
 def test_dialects_need_no_connection(world: World) -> None:
     for dialect, quotient in (
         (DUCKDB, 3.5),
