@@ -63,7 +63,8 @@ def _truncations(draft: QueryDraft, parsed: ParsedQuery) -> list[Truncation]:
     truncations = short_truncations(parsed.text)
     if not truncations or not all(truncation.is_understood for truncation in truncations):
         return truncations
-    # The optimizer is correct for timestamps and uses the call to skip row groups.
+    # For timestamp columns, DuckDB optimizes date_trunc correctly and uses it to skip row groups,
+    # so leave those calls alone.
     times = Names(draft).bindings.names_of(_TIMES)
     return [truncation for truncation in truncations if truncation.column not in times]
 

@@ -1,9 +1,9 @@
-"""Between passes 2 and 3: casts strings that are compared with an ENUM to the ENUM type.
+"""Casts strings that are compared with an ENUM to the ENUM type, between passes 2 and 3.
 
 DuckDB sorts an ENUM in label order, but converts it to VARCHAR when it is compared with a string,
 so `priority >= 'medium'` would compare alphabetically. As in PostgreSQL, this pass gives a literal
-or parameter the type of the ENUM, and rejects ordering an ENUM against any other type. Equality
-needs no cast.
+or parameter the type of the ENUM, and rejects `<`, `>` and the like between an ENUM and any other
+type. Equality needs no cast.
 """
 
 from __future__ import annotations
@@ -49,7 +49,9 @@ _ELEMENT: Final = (exp.Bracket, exp.Explode, exp.ArrayMax, exp.ArrayMin)
 _ELEMENT_NAMES: Final = frozenset(["array_extract", "list_element", "list_extract"])
 _NESTING: Final = (exp.ApproxTopK, exp.Dot, exp.Map, exp.Struct, exp.ToMap, exp.Tuple)
 _NESTING_NAMES: Final = re.compile(r"arbitrary|histogram|row|(array|list|map|struct)_\w+")
-"""The functions that, like the `_NESTING` nodes, can return an ENUM operand in some form."""
+"""Matches the names of functions whose result may contain an ENUM argument, for example inside a
+list or struct. `_NESTING` lists the node types with the same property.
+"""
 _NEVER_ENUM: Final = (
     exp.Add, exp.ArraySize, exp.Avg, exp.Count, exp.Div, exp.Length, exp.Mul, exp.Predicate,
     exp.Sub, exp.Sum,
@@ -59,7 +61,10 @@ _FILTER_QUERY: Final = "SELECT 1 FROM t WHERE "
 
 
 def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Cast the literals and parameters that are ordered against, or combined with, an ENUM.
+    """Cast string literals and parameters to the type of the ENUM that they are used with.
+
+    This applies to comparisons such as `priority < 'high'` and to expressions that choose between
+    values, such as `coalesce(priority, 'low')`.
 
     Raises:
         InvalidQuery: If an ENUM is ordered against another type or a string that is not a label.
@@ -292,14 +297,21 @@ class _Casts:
         return found
 
     def _of_any_column(self) -> str:
-        """Return the type of a column that cannot be resolved."""
+        """Return the type to assume for a column that cannot be resolved.
+
+        The type is `_UNKNOWN` if the query may read a column that contains an ENUM, otherwise
+        `_OTHER`.
+        """
         words = folded(self._parsed.text)
         is_named = any(folded(c.name) in words for c in self._columns if _labels_in(c.type))
         sees_all = self._bindings.whole or not self._bindings.is_complete
         return _UNKNOWN if is_named or sees_all else _OTHER
 
     def _of_result(self, query: exp.Expr, position: int) -> str:
-        """Return the type of a column of a query, over all branches of a set operation."""
+        """Return the type of the result column of `query` at the 0-based `position`.
+
+        For a set operation, this is the common type of all branches.
+        """
         columns = []
         for select in _selects(query):
             output = self._bindings.outputs.get(id(select), UNKNOWN_OUTPUT)
@@ -329,7 +341,9 @@ def _selects(query: exp.Expr) -> Iterator[exp.Expr]:
 
 
 def _branches(node: exp.Expr) -> list[exp.Expr]:
-    """Return the operands whose values a node of `_COMBINING` can return."""
+    """Return the operands that can become the result of `node`, such as the THEN and ELSE values of
+    a CASE or the arguments of `coalesce`.
+    """
     if isinstance(node, exp.Case):
         found = [*(branch.args["true"] for branch in node.args["ifs"]), node.args.get("default")]
     elif isinstance(node, exp.If):
@@ -362,7 +376,11 @@ def _declared(kind: exp.Expr) -> str:
 
 
 def _relevant(kind: str) -> str:
-    """Return a column's type if it is an ENUM or a list of one, otherwise a placeholder type."""
+    """Reduce a DuckDB type to the information that this pass needs.
+
+    An ENUM or a list of ENUM values is returned unchanged. Any other type becomes `_UNKNOWN` if it
+    contains an ENUM, and `_OTHER` if it does not.
+    """
     if not _labels_in(kind):
         return _OTHER
     return kind if kind.startswith("ENUM(") else _UNKNOWN

@@ -41,7 +41,7 @@ not mistaken for a call.
 
 @dataclass(slots=True)
 class _CachedColumns:
-    """The columns of a statement form whose `date_trunc` calls may be rewritten."""
+    """The cached result of `_replaceable_columns` for one statement form."""
 
     names: frozenset[str] | None = None
 
@@ -92,8 +92,10 @@ def _unit(call: exp.Expr) -> str:
 
 
 def _is_replaceable(call: exp.Expr, compared: Set[str]) -> bool:
-    """Return whether `call` is a grouping key, a sort key, or an item whose alias is not
-    `compared`.
+    """Return whether the `date_trunc` call is in a position where it may be replaced.
+
+    It must be a GROUP BY key, an ORDER BY key, or a select-list item with an alias. That alias must
+    not be in `compared`, the names that are used in WHERE, HAVING and join conditions.
     """
     parent = call.parent
     if is_part_of_name(call):

@@ -1,4 +1,4 @@
-"""Builds physical SQL by splicing edits into the user's SQL text.
+"""Builds the physical SQL, which executors run, by applying edits to the user's SQL text.
 
 SQL is never regenerated from the syntax tree, so that DuckDB runs what the user wrote.
 """
@@ -72,7 +72,8 @@ class SplicedText:
     def cut(self, start: int, end: int, more: Iterable[Edit] = ()) -> str:
         """Return the text from `start` to `end` with the edits in that range applied.
 
-        The edits in `more` override the edits that they contain.
+        `more` contains additional edits for this call only. Each takes precedence over any stored
+        edit within the text that it replaces.
         """
         more = [edit for edit in more if start <= edit.start and edit.end <= end]
         within = [
@@ -123,7 +124,10 @@ def placeholders(parsed: ParsedQuery) -> list[tuple[exp.Placeholder, int]]:
 
 
 def numbered_marks(parsed: ParsedQuery) -> list[Edit]:
-    """Return edits that number the parameters, so that each can be omitted or repeated."""
+    """Return edits that write every parameter as `$1`, `$2`, and so on.
+
+    Unlike `?`, a numbered parameter keeps its meaning if a rewrite drops or repeats some SQL text.
+    """
     return [
         Edit(start=mark.start, end=mark.end, replacement=f"${mark.number + 1}")
         for mark in parsed.marks
@@ -131,7 +135,10 @@ def numbered_marks(parsed: ParsedQuery) -> list[Edit]:
 
 
 def parameter_edits(parsed: ParsedQuery) -> list[Edit]:
-    """Return edits that replace each parameter with a marker for `number_parameters`."""
+    """Return edits that replace each parameter with a temporary marker that holds its number.
+
+    `number_parameters` converts the markers back once the final SQL has been assembled.
+    """
     return [
         Edit(start=mark.start, end=mark.end, replacement=f"\0{mark.number}\0")
         for mark in parsed.marks
@@ -139,7 +146,10 @@ def parameter_edits(parsed: ParsedQuery) -> list[Edit]:
 
 
 def number_parameters(sql: str) -> tuple[str, tuple[int, ...]]:
-    """Replace the markers in `sql` with `$1`, `$2`, ..., and return the original number of each."""
+    """Replace the markers from `parameter_edits` with `$1`, `$2`, ... in order of appearance.
+
+    Return the new SQL and, for each new number, the parameter's 0-based index in the user's query.
+    """
     order: dict[str, int] = {}
 
     def numbered(match: re.Match[str]) -> str:
@@ -161,9 +171,10 @@ def relation_of(
     shards: Sequence[ShardId],
     columns: Sequence[Column] | None = None,
 ) -> str:
-    """Return the SQL for the union of `shards`.
+    """Return the SQL for a FROM item that contains the rows of all `shards`.
 
-    Pass `columns` to restrict the select lists, because DuckDB binds every column of every shard.
+    Pass `columns` to select only those columns. DuckDB otherwise spends time resolving every column
+    of every shard.
     """
     if len(shards) == 1:
         return shard_relation(shards[0], route.table)
@@ -183,7 +194,7 @@ def _no_rows(columns: Sequence[Column]) -> str:
 
 
 def kind_at(executors: Sequence[ExecutorRoute]) -> FragmentKind:
-    """Return the kind of fragment that the first of `executors` runs."""
+    """Return COLD if the preferred executor, the first of `executors`, is cold, otherwise HOT."""
     return FragmentKind.COLD if executors and executors[0].is_cold else FragmentKind.HOT
 
 

@@ -34,7 +34,9 @@ class PlanContext:
     requested_limits: tuple[tuple[str, int], ...] = ()
     """The limits that the client set for this query. `quota` already includes them."""
     seed: str = ""
-    """Determines the order of a plan's candidate executors. Equal seeds give equal orders."""
+    """The string that is hashed to order a plan's candidate executors. Equal seeds give equal
+    orders.
+    """
     avoid: frozenset[str] = frozenset()
     """The addresses of executors that have just failed to respond."""
     only: ShardRef | None = None
@@ -97,14 +99,16 @@ class UsedDataset:
     cold_shards: int = 0
     """The number of shards that are read from the source files."""
     reads: ShardReads | None = None
-    """The reads to record as heat, or None if the dataset never allows cold reads."""
+    """The shards and bytes that the query reads, which are recorded to track how much each shard is
+    used. It is None if the dataset does not allow cold reads.
+    """
     same_rows_as: EpochNumber | None = None
     """See `Epoch.same_rows_as`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """The portion of an input that one peer computes."""
+    """A query that one executor runs on its shards, to supply rows for another executor's input."""
 
     kind: FragmentKind
     sql: str
@@ -118,7 +122,7 @@ class Part:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartInput:
-    """A relation that a fragment reads, consisting of the rows of all its parts."""
+    """A named table that a fragment reads, filled with query results from other executors."""
 
     name: str
     parts: tuple[Part, ...]
@@ -130,7 +134,9 @@ class PartInput:
     because: str
     """A description of the input's contents for EXPLAIN."""
     enough_rows: int | None = None
-    """The number of arbitrary rows that suffice, or None if all parts are needed."""
+    """The number of rows after which no further parts are needed, because any rows satisfy the
+    query's LIMIT. It is None if all parts are needed.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -190,7 +196,7 @@ class TableReference:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Edit:
-    """A replacement in `ParsedQuery.text` that does not depend on routing."""
+    """A replacement of `ParsedQuery.text[start:end]`. An empty range makes it an insertion."""
 
     start: int
     end: int
@@ -209,14 +215,16 @@ class ParameterMark:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ValuePlace:
-    """A literal in `ParsedQuery.text` that may differ between statements of one form."""
+    """A literal in `ParsedQuery.text` that can be replaced with another value without parsing
+    again.
+    """
 
     number: int
     """The index of the literal in the statement form."""
     start: int
     end: int
     node: exp.Literal | exp.In
-    """The literal, or the IN whose whole list is the place."""
+    """The node of the literal, or the IN node if the whole list is replaced as one value."""
 
 
 class FormFacts:
@@ -257,10 +265,15 @@ class ParsedQuery:
     series: tuple[exp.Expr, ...] = ()
     """The calls of `range` and `generate_series`."""
     form: tuple[str, ...] = ()
-    """The key of its statement form. `gate.places` sets it, as well as `places` and `fixed`."""
+    """The key of the statement form, which is the statement with placeholders for its literals.
+
+    `parse_with_places` sets this field, `places` and `fixed`.
+    """
     places: tuple[ValuePlace, ...] = ()
     fixed: tuple[tuple[int, str], ...] = ()
-    """The index and SQL text of each literal that must be equal in all statements of the form."""
+    """The literals that cannot be substituted, such as a LIMIT count, as (index, SQL text). Another
+    statement can reuse this parse only if it has the same ones.
+    """
     facts: FormFacts = field(default_factory=FormFacts, repr=False, compare=False)
 
     @property
@@ -294,17 +307,20 @@ class Series:
     rows: int
     """An upper bound on the number of rows."""
     refusal: str = ""
-    """The error that DuckDB raises if there are more rows. It is empty if the bounds are constant.
+    """The error message with which the query fails if the series produces more than `rows` rows. It
+    is empty if the arguments are constants, so that no check is needed at run time.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Share:
-    """A set of shards that is read from one of the peers that have all of them."""
+    """A group of shards that the coordinator lacks, and the executors that have all of them."""
 
     shards: frozenset[Attachment]
     executors: tuple[ExecutorRoute, ...]
-    """The peers in order of preference. Each also has the datasets in `SpreadRoute.everywhere`."""
+    """The executors in order of preference. Only one of them reads the shards. Each also has the
+    datasets in `SpreadRoute.everywhere`.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -313,7 +329,7 @@ class SpreadRoute:
 
     coordinator: ExecutorRoute
     shares: tuple[Share, ...]
-    """A partition of the shards that the coordinator lacks."""
+    """The shards that the coordinator lacks, in groups. Each shard is in exactly one group."""
     everywhere: frozenset[DatasetId]
     """The datasets whose required shards are all present on every participating executor."""
 
@@ -334,7 +350,7 @@ class QueryDraft:
     candidates: tuple[ExecutorRoute, ...] = ()
     """The executors that have every shard that the query reads."""
     spread: SpreadRoute | None = None
-    """The distributed route, which is set if there are no candidates."""
+    """The assignment of shards to several executors. It is set only if `candidates` is empty."""
     cold: frozenset[Attachment] = frozenset()
     """The shards that no hot executor has, which are read from the source files."""
     fragments: tuple[Fragment, ...] = ()

@@ -39,7 +39,10 @@ def bound(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def _series(draft: QueryDraft, context: PlanContext) -> tuple[Series, ...]:
-    """Return the query's series, whose values count toward the rows that are scanned."""
+    """Return the query's `range` and `generate_series` calls with their row counts.
+
+    The generated rows count toward `max_scan_rows`.
+    """
     assert draft.parsed is not None
     limit, read = context.quota.max_scan_rows, sum(rows_of(scan) or 0 for scan in draft.scans)
     series = counted_series(draft.parsed.series, limit - read)

@@ -1,4 +1,4 @@
-"""Passes a statement through the gate again after a pass has rewritten its SQL text."""
+"""Parses and validates a statement again after a planner pass has rewritten its SQL text."""
 
 from __future__ import annotations
 

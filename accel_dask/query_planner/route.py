@@ -55,7 +55,8 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     reasons = (*draft.reasons, *_cold_reasons(placement, missing))
     if missing == placement.required and (capable := placement.capable(placement.cold)):
         return replace(draft, candidates=tuple(capable), cold=missing, reasons=reasons)
-    # With a LIMIT, another coordinator may find enough rows without the avoided executors.
+    # With a LIMIT, the query may find enough rows without the executors that just failed, so prefer
+    # a coordinator that is not one of them.
     avoid = context.avoid if context.avoid and may_skip_parts(draft) else frozenset()
     spread = _spread(placement, missing, avoid)
     peers = len({share.executors[0].address for share in spread.shares})
@@ -328,9 +329,10 @@ def _cover(
 def _everywhere(
     placement: _Placement, missing: _Shards, coordinator: ExecutorRoute, peers: list[ExecutorRoute]
 ) -> frozenset[DatasetId]:
-    """Return the datasets that every participating executor has, so that parts can join them.
+    """Return the datasets whose required shards are on the coordinator and on all `peers`.
 
-    Each cold executor reads such a dataset again, so they are limited by `max_cold_scan_bytes`.
+    Each executor can join its own shards with such a dataset locally. Every cold peer reads the
+    dataset from the source files again, so datasets are included only within `max_cold_scan_bytes`.
     """
     common = [
         dataset
@@ -357,7 +359,12 @@ def _all_shares(
     peers: list[ExecutorRoute],
     coordinator: ExecutorRoute,
 ) -> tuple[Share, ...]:
-    """Return the hot shares, with cold executors as their last resort, and the cold shares."""
+    """Group the shards that the coordinator lacks by the executors that will read them.
+
+    Shards that are in memory go to hot executors, with cold executors as the last resort. The
+    `missing` shards, which no hot executor has, go to cold executors. `whole` contains the shards
+    that every chosen executor must have in addition.
+    """
     attached = placement.attached
     hot_capable = [
         executor
@@ -387,9 +394,10 @@ def _shares(
     peers: list[ExecutorRoute],
     capable: list[ExecutorRoute],
 ) -> tuple[Share, ...]:
-    """Return one share per peer, or several if its shards have replicas on different executors.
+    """Assign the `missing` shards to `peers`, and return one `Share` per group of shards.
 
-    Splitting gives each share an alternative executor to fail over to.
+    A peer's shards are split into several groups if their replicas are on different executors, so
+    that each group has an executor in `capable` to fail over to where possible.
     """
     shares: list[Share] = []
     for peer in peers:

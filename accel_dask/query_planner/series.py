@@ -1,7 +1,8 @@
-"""Bounds the number of values that `range` and `generate_series` produce.
+"""Limits the number of values that `range` and `generate_series` produce.
 
-A series with constant bounds is counted exactly. A plan depends on neither the clock nor parameter
-values, so any other series gets an allowance, which DuckDB checks before it produces the first row.
+A series with constant arguments is counted during planning. Other series cannot be, because a plan
+must not depend on the clock or on parameter values. Such a series is given a maximum length, which
+DuckDB checks before it produces the first row.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ MAX_UNNESTED: Final = 100_000
 
 
 def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, ...]:
-    """Return `calls` with their row bounds.
+    """Return a `Series` with the maximum row count for each `range` or `generate_series` call.
 
     `spare_rows` is the part of `max_scan_rows` that the query's tables do not use.
 
@@ -49,7 +50,7 @@ def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, 
 
 
 def guard_edits(series: Sequence[Series], text: SplicedText) -> list[Edit]:
-    """Return edits that make a series fail if it exceeds its allowance.
+    """Return edits that make each non-constant series fail if it exceeds its maximum row count.
 
     The edits repeat the arguments, so the parameters in `text` must be numbered.
 
@@ -69,7 +70,10 @@ def _guard(series: Series, text: SplicedText) -> Edit:
 
 
 def _typed_arguments(arguments: list[exp.Expr], text: SplicedText) -> list[str]:
-    """Return the arguments with explicit casts, which DuckDB needs once one contains a subquery."""
+    """Return the SQL of each argument of a series, with string literals given an explicit type.
+
+    DuckDB no longer infers these types once the length check adds a subquery to an argument.
+    """
     spans = (_span(argument, text) for argument in arguments)
     # Include one more character to capture an edit that inserts directly after the argument.
     typed = [text.cut(start, end + 1)[:-1] for start, end in spans]
@@ -124,7 +128,10 @@ def _check_list(call: exp.Expr, count: int | None, max_values: int) -> None:
 
 
 def _is_unnested(call: exp.Expr) -> bool:
-    """Return whether the list is unnested once, rather than generated for each row of a table."""
+    """Return whether `call` is the argument of an `unnest` that is evaluated only once.
+
+    This is the case in FROM and in a SELECT without FROM. Elsewhere, it runs for each table row.
+    """
     parent, select = call.parent, call.parent_select
     if not isinstance(parent, exp.Unnest | exp.Explode) or select is None:
         return False
@@ -133,7 +140,10 @@ def _is_unnested(call: exp.Expr) -> bool:
 
 
 def _count(call: exp.Expr) -> int | None:
-    """Return the number of values, overestimated for months, or None if it is not constant."""
+    """Return the number of values in the series, or None if its arguments are not constants.
+
+    A step in months is counted as 28 days per month, so the result may be too high.
+    """
     numbers = [number for number in map(_number, call.expressions) if number is not None]
     if len(numbers) != len(call.expressions):
         return None
@@ -145,7 +155,10 @@ def _count(call: exp.Expr) -> int | None:
 
 
 def _number(argument: exp.Expr) -> int | None:
-    """Return a constant argument as an integer or in microseconds, or None for any other."""
+    """Return the value of a constant argument as an integer, or None if it is not a constant.
+
+    Dates, timestamps and intervals are converted to microseconds.
+    """
     if isinstance(argument, exp.Interval):
         return least_length(argument)
     constant = constant_of(argument)

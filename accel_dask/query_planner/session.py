@@ -1,7 +1,7 @@
-"""Planner pass 4: replaces `current_user` and similar words with the session's values.
+"""Planner pass 4: replaces `current_user` and similar words with the client session's values.
 
-DuckDB's session is not the client's. These words refer to the session only if no column has their
-name.
+DuckDB would otherwise return the values of its own internal session. A word is replaced only if no
+column has that name.
 """
 
 from __future__ import annotations

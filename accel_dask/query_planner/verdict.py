@@ -1,4 +1,7 @@
-"""Estimates a query's shape and its maximum rows scanned and returned from statistics."""
+"""Estimates from statistics the maximum number of rows that a query scans and returns.
+
+The estimate, a `Verdict`, also names the query's operations, such as join and group by.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +26,12 @@ _MAX_DEPTH: Final = 64
 
 @dataclass(slots=True)
 class _CachedAnalysis:
-    """The parts of a verdict that are the same for all statements of one statement form."""
+    """The parts of a cost estimate that do not depend on literals, cached per statement form."""
 
     shape: str = ""
     """See `Verdict.shape`."""
     select_kinds: dict[int, tuple[tuple[str, str] | None, bool]] = field(default_factory=dict)
-    """For each SELECT, by node ID: the reason and the clause that make its row count unbounded, if
-    any, and whether it returns a single row."""
+    """The result of `_kind_of` for each SELECT, by node ID."""
 
 
 class _Unbounded(Exception):
@@ -227,7 +229,11 @@ def _unpivoted(pivot: exp.Pivot) -> int:
 
 
 def _kind_of(select: exp.Select) -> tuple[tuple[str, str] | None, bool]:
-    """Return the reason and clause that make `select` unbounded, and whether it has one row."""
+    """Return a pair (unbounded, is_single_row) that classifies the row count of `select`.
+
+    `unbounded` is (reason, clause) if a construct such as UNNEST makes the row count impossible to
+    bound, and None otherwise. `is_single_row` is true for an aggregation without GROUP BY.
+    """
     group = select.args.get("group")
     if group is not None and group.find(exp.Cube, exp.Rollup, exp.GroupingSets):
         return ("grouping sets repeat rows", "GROUP BY"), False

@@ -14,14 +14,17 @@ _K = TypeVar("_K", bound=Hashable)
 _V = TypeVar("_V")
 
 Turn = Callable[[], AbstractContextManager[object]]
-"""Returns the context manager that a cache enters around parsing, translating or planning.
+"""A function that returns a context manager, which a cache enters before expensive work.
 
-The caller uses it to serialize and limit that work. A cache hit never calls it. It may raise, in
-which case the exception propagates and the call can be repeated.
+The work is parsing, translating or planning, and the cache's caller uses the context manager to
+serialize and limit it. A cache hit never calls the function. If it raises an exception, the
+exception propagates and the cache lookup can be repeated.
 """
 
 MAX_INLINE_LENGTH: Final = 2048
-"""The number of characters of new values that a cache hit may analyze without taking a turn."""
+"""The maximum total length of the literals that a cache hit may analyze without entering its
+`Turn`, in characters.
+"""
 TREE_BYTES_PER_CHARACTER: Final = 200
 """The estimated memory of a syntax tree, per character of its statement."""
 _MAX_SHARE: Final = 8
@@ -37,7 +40,7 @@ class CacheBudget:
     """The limit on the estimated memory of all entries."""
 
     def split(self, parts: int) -> CacheBudget:
-        """Return the budget of one of `parts` maps that share the bytes of this budget."""
+        """Return a budget with the same number of entries and `1 / parts` of the bytes."""
         return CacheBudget(self.entries, self.bytes // parts)
 
 

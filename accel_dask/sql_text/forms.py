@@ -1,8 +1,10 @@
 """Statement forms: statements without comments, and with placeholders for their literals.
 
+For example, `SELECT x FROM t WHERE y = 1` and `SELECT x FROM t WHERE y = 2` have the same form.
+
 A form is found with regular expressions, so that a cache can be searched without parsing. A cache
-must still confirm with its parser that each placeholder is a literal, and must add every literal
-that it cannot replace to its key.
+must still confirm with its parser that each placeholder is a literal. If it cannot substitute a
+literal, it must include that literal's value in its cache key.
 
 Literals with an unusual spelling (`1e5`, `E'\\n'`, `$$a$$`) remain part of the form. A statement
 that is too long, or that the dialect's tokenizer might read differently, has no placeholders.
@@ -54,7 +56,9 @@ class Form(NamedTuple):
     text: str
     """The statement without comments."""
     key: tuple[str, ...]
-    """The text between the literals, alternating with their types. Equal keys mean equal forms."""
+    """The statement with each literal replaced by its type, such as `("SELECT ", "number", "")` for
+    `SELECT 1`. Two statements have the same form if their keys are equal.
+    """
     literals: Sequence[str]
     """The literals as they are written, including quotes."""
     offsets: Sequence[int]
@@ -132,9 +136,10 @@ class Lexicon:
         return tuple(map(self.value, self._item.findall(literal)))
 
     def _without_comments(self, sql: str) -> str:
-        """Replace each comment and the whitespace around it by one space, or by none at the ends.
+        """Return `sql` with each comment and the whitespace around it replaced by one space.
 
-        A comment that is not terminated remains.
+        No space is left at the start or end. `sql` is returned unchanged if a comment is not
+        terminated or the text is ambiguous.
         """
         pieces, start, position = [], 0, 0
         while token := self._token.search(sql, position):
@@ -157,7 +162,9 @@ DUCKDB: Final = Lexicon(
     comment=rf"(?!/\*\+|(?<=/)/)(?:{_COMMENT})",
     ambiguous=r"""['"`$\#]|/\*""",
 )
-"""DuckDB's SQL as the gate accepts it, which excludes escape strings, dollar quotes and hints."""
+"""The lexical rules for DuckDB's SQL as the planner accepts it: without escape strings, dollar
+quotes and hints.
+"""
 
 POSTGRES: Final = Lexicon(
     string=_STANDARD_STRING,
@@ -176,4 +183,6 @@ MYSQL: Final = Lexicon(
     comment="(?!)",
     ambiguous=r"""['"`\#]|--|/\*""",
 )
-"""MySQL's SQL after statement splitting, which removes comments and expands executable ones."""
+"""The lexical rules for MySQL statements. They assume that statement splitting has already removed
+comments and expanded executable comments (`/*! ... */`).
+"""

@@ -11,7 +11,10 @@ _AMBIGUOUS: Final = re.compile(r"--|/\*|[\\$?\0]")
 
 
 def without_literals(sql: str) -> str:
-    """Return `sql` with `?` for each literal, or only its length if a value might remain."""
+    """Return `sql` with each literal replaced by `?`.
+
+    If some literal might be missed, return only a phrase that states the length of `sql`.
+    """
     if _AMBIGUOUS.search(sql):
         return f"a statement of {len(sql)} characters"
     return _TOKEN.sub(lambda token: token[0] if token[0][0] == '"' else "?", sql)

@@ -10,11 +10,12 @@ _MARKER: Final = re.compile("'\0#([0-9]{1,9})\"''\0'")
 
 
 def marker(slot: int) -> str:
-    """Return the SQL that stands for `slot` while a template is generated.
+    """Return a placeholder for slot number `slot`, to be used in the SQL of a template.
 
-    It is a string literal that no valid statement contains, because the gate rejects NUL. It
-    includes both kinds of quotes, so it is no longer recognized once it is escaped into another
-    string or a quoted name, where a value must not be inserted unescaped.
+    The placeholder is a string literal that no valid statement contains, because the gate rejects
+    NUL characters. It includes both kinds of quotes, so embedding it in another string or a quoted
+    name alters it. `SqlTemplate.parse` then ignores it, so that no value is inserted there
+    unescaped.
     """
     return f"'\0#{slot}\"''\0'"
 
@@ -23,7 +24,9 @@ class SqlTemplate(NamedTuple):
     """SQL text with numbered slots."""
 
     pieces: tuple[str, ...]
-    """The text around the slots at the even indexes, and room for the values at the odd ones."""
+    """The SQL split at its slots. Even indexes hold the fixed text, and `fill` puts the values at
+    the odd indexes.
+    """
     slots: tuple[int, ...]
 
     @classmethod

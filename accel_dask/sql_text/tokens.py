@@ -49,7 +49,7 @@ def outline(sql: str, max_bytes: int) -> str:
     for kind, text in tokens(sql):
         if kind == "space":
             shown += "" if shown[-1:] in {"", " "} else " "
-        elif kind == "quoted":  # Tools name a column after its expression, including literals.
+        elif kind == "quoted":  # A name may be an expression's text, with its literals.
             name = text.replace('"', "")
             shown += f'"{outline(name, max_bytes)}"'
         else:

@@ -88,7 +88,9 @@ class Filter(NamedTuple):
     expression: exp.Expr
     resolver: Resolver
     tables: frozenset[int]
-    """The table instances that contribute no rows if the condition is constant and not TRUE."""
+    """The numbers of the table instances that can be skipped entirely if the condition is a
+    constant other than TRUE, as in `WHERE 1 = 0`.
+    """
 
 
 class Bindings(NamedTuple):
@@ -101,14 +103,16 @@ class Bindings(NamedTuple):
     nodes: tuple[exp.Table, ...] = ()
     """The table node of each table instance."""
     links: tuple[tuple[Link, ...], ...] = ()
-    """The join equalities of each table instance."""
+    """For each table instance, the join conditions that equate its columns with other columns."""
     filters: tuple[Filter, ...] = ()
     scopes: Mapping[int, Joined] = MappingProxyType({})
     """The join tree of each SELECT, by node ID."""
     columns: Mapping[int, tuple[exp.Column, Joined]] = MappingProxyType({})
     """Each column reference and the join tree in which it is resolved, by node ID."""
     item_names: Set[int] = frozenset()
-    """The node IDs of ORDER BY elements that refer to a select-list item by position or alias."""
+    """The node IDs of the ORDER BY elements that name a select-list item by its position or alias,
+    as in `ORDER BY 2`.
+    """
     whole: Set[int] = frozenset()
     """The node IDs of tables whose columns are all used, for example by a star."""
     sources: Mapping[int, Source] = MappingProxyType({})
@@ -129,8 +133,9 @@ class Bindings(NamedTuple):
         return known[1].type_of(known[0]) if known is not None else ""
 
     def names_of(self, types: Set[str]) -> frozenset[str]:
-        """Return the lowercase names that refer to a column or field of one of `types` wherever
-        they occur.
+        """Return the lowercase column and field names whose type is among `types`.
+
+        A name is included only if every reference to it in the query has such a type.
         """
         found: dict[str, bool] = {}
         for column, joined in self.columns.values() if self.is_complete else ():
@@ -139,9 +144,10 @@ class Bindings(NamedTuple):
         return frozenset(name for name, are_all in found.items() if are_all)
 
     def keeps_rows(self, table: exp.Table, select: exp.Select) -> bool:
-        """Return whether every input row of `select` derives from one row of `table` in its FROM.
+        """Return whether each row of the FROM clause of `select` comes from one row of `table`.
 
-        This is false if a join null-extends the table or chooses among its rows.
+        This is false if an outer join can put NULLs in place of a row of `table`, or if a join
+        chooses among its rows, as ASOF JOIN does.
         """
         joined = self.scopes.get(id(select), Joined())
         return any(member.source.node is table and member.is_certain for member in joined.members)
@@ -173,7 +179,10 @@ def bindings_of(tree: exp.Expr, tables: Iterable[tuple[exp.Table, DatasetRoute]]
 
 @dataclass(slots=True)
 class CachedBindings:
-    """The bindings of a statement form, valid while its tables have `bound_columns`."""
+    """The cached result of name resolution for one statement form.
+
+    The result is valid as long as the tables still have the columns in `bound_columns`.
+    """
 
     bindings: Bindings | None = None
     bound_columns: tuple[tuple[Column, ...], ...] = ()
@@ -182,7 +191,10 @@ class CachedBindings:
 def bind(
     tree: exp.Expr, tables: Sequence[tuple[exp.Table, DatasetRoute]], facts: FormFacts
 ) -> Bindings:
-    """Return the result of `bindings_of`, cached in `facts`, or empty bindings if it fails."""
+    """Resolve the names in `tree` with `bindings_of`, and cache the result in `facts`.
+
+    If name resolution fails, the error is logged and empty bindings are returned.
+    """
     cached = facts.of(CachedBindings)
     if cached.bindings is not None and all(
         columns is route.columns
@@ -263,8 +275,10 @@ class _Binder:
                 return self._mark_unknown()
 
     def _cte_output(self, cte: exp.Expr) -> Output:
-        """Bind a CTE once per reference, because each has its own filters, or only once if it is
-        recursive.
+        """Resolve the names in a CTE and return its output columns.
+
+        A CTE is resolved again for each reference, because each reference has its own filters. A
+        recursive CTE is resolved only once.
         """
         alias, body = cte.args.get("alias"), cte.this
         with self._with_outer(None):
@@ -378,7 +392,10 @@ class _Binder:
         return generated(item)
 
     def _pivoted(self, source: Joined, pivot: exp.Pivot) -> Joined:
-        """Bind a PIVOT, whose columns may have the names of `source`'s columns but other values."""
+        """Resolve the names in a PIVOT and return it as a source with unknown columns.
+
+        A column of the PIVOT may have the same name as a column of `source` but different values.
+        """
         self._nested(pivot, pivot.args, source.inside(self._outer))
         if not pivot.args.get("group"):  # all columns that the PIVOT does not name are retained
             self._use_all_columns(source)
@@ -426,8 +443,9 @@ class _Binder:
         )
 
     def _parenthesized_joins(self, item: exp.Subquery) -> Joined:
-        """Bind `(a JOIN b ON ...)`, whose table names remain visible outside unless it has an
-        alias.
+        """Resolve the names in a parenthesized join, `(a JOIN b ON ...)`.
+
+        The names `a` and `b` remain visible outside the parentheses, unless the join has an alias.
         """
         self._check(item, "this", "alias", *_SOURCE_ARGS)
         found = self._item(item.this)
@@ -496,9 +514,11 @@ class _Binder:
     # Conditions
 
     def _apply(self, conditions: Sequence[Condition], joined: Joined) -> None:
-        """Push `conditions` down to all members of `joined`, also through column equalities.
+        """Record that `conditions` filter the tables in `joined`.
 
-        The conditions must hold for every row of `joined` that contributes to the result.
+        A condition also applies to equal columns: given `a.x = b.x`, the condition `a.x > 5`
+        filters `b` too. The conditions must hold for every row of `joined` that contributes to the
+        result.
         """
         classes = EqualColumns(joined)
         for condition in conditions:
@@ -535,7 +555,10 @@ class _Binder:
 
 
 def _sampled(joined: Joined, node: exp.Expr) -> Joined:
-    """Block pushdown into `joined` if `node` samples a fixed number of its unfiltered rows."""
+    """Return `joined`, with pushdown disabled if `node` has a sample such as `10 ROWS`.
+
+    Filtering the tables first would change which rows such a sample is drawn from.
+    """
     sample = node.args.get("sample")
     if sample is None or is_by_chance(sample):
         return joined
@@ -600,9 +623,10 @@ def _members_of(join_type: str, left: Joined, right: Joined) -> tuple[Member, ..
 
 
 def _is_transparent(node: exp.Select) -> bool:
-    """Return whether conditions on columns that `node` passes through can be pushed below it.
+    """Return whether a condition on the result of `node` may be applied to its input instead.
 
-    A grouped query passes through only its grouping columns.
+    This concerns only columns that the SELECT returns unchanged. In a grouped query, these are the
+    grouping columns.
     """
     distinct, group = node.args.get("distinct"), node.args.get("group")
     if _is_limited(node) or node.args.get("qualify"):
@@ -629,7 +653,9 @@ def _alias_of(item: exp.Expr) -> str:
 
 
 def _named(item: exp.Expr, output: Output) -> Joined:
-    """Return a source with the columns of `output` under the alias of `item`."""
+    """Return a join tree with a single source, which has the columns of `output` and the alias of
+    `item`.
+    """
     return Joined.of(Source(_alias_of(item), output.with_alias(item.args.get("alias"))))
 
 

@@ -22,11 +22,13 @@ _TEXT_WIDTH: Final = 4
 
 
 class _CachedColumns(dict[tuple[int, str], tuple[tuple[Column, ...], tuple[Column, ...]]]):
-    """All columns and the used columns of each table, by its offset in the text and its name."""
+    """A cache that maps a table's node ID and physical table name to a pair: all columns of the
+    table, and the columns that the query uses.
+    """
 
 
 class UsedColumns:
-    """Finds the used columns of all tables of a statement. Doubtful columns count as used."""
+    """Finds the table columns that a statement uses. If in doubt, a column counts as used."""
 
     def __init__(self, names: Names, without: Sequence[tuple[int, int]] = ()) -> None:
         """Analyze the statement, ignoring the spans of SQL text in `without`."""
@@ -46,10 +48,10 @@ class UsedColumns:
 
     @cached_property
     def _resolved_counts(self) -> dict[str, Counter[int]]:
-        """For each column name, the number of references that resolve to each table, by node ID.
+        """For each column name, how many references to that name belong to each table.
 
-        The key 0 is present if a reference is unresolved and could therefore be a whole-row
-        reference.
+        The inner key is the ID of the table's node. The special key 0 is present if some reference
+        could not be resolved. Such a name may stand for a whole row, as in `SELECT t FROM t`.
         """
         text = SplicedText(self._parsed, ())
         seen: set[tuple[int, int] | None] = set()
@@ -68,7 +70,7 @@ class UsedColumns:
         """Return the used columns of the scan's table in order. There is always at least one."""
         if self._without:
             return self._find_used(scan)
-        # The values of conditions are ignored, so the result applies to the whole statement form.
+        # Literal values were ignored, so the result can be cached for the whole statement form.
         columns, key = scan.route.columns, (id(scan.reference.node), scan.route.table)
         known = self._parsed.facts.of(_CachedColumns).get(key)
         if known is not None and known[0] is columns:

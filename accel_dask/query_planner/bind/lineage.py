@@ -22,7 +22,7 @@ class Lineage:
     column has none. The result may have more columns than are listed.
     """
     rows_of: DatasetRoute | None = None
-    """The dataset whose rows the statement only filters and projects, if there is one."""
+    """The dataset, if the statement is a plain `SELECT ... FROM dataset [WHERE ...]`, else None."""
 
 
 def lineage_of(draft: QueryDraft) -> Lineage:

@@ -9,7 +9,10 @@ from sqlglot import exp
 
 
 def has_only(node: exp.Expr, *names: str) -> bool:
-    """Return whether `node` has only the arguments `names`. Any other could change its meaning."""
+    """Return whether `node` has no sqlglot arguments other than `names`.
+
+    Callers use this to detect clauses and modifiers that they do not handle.
+    """
     return all(name in names for name, value in node.args.items() if value)
 
 
@@ -78,7 +81,10 @@ def is_joined_list(node: exp.Expr) -> bool:
 
 
 def hides_columns(node: exp.Expr) -> bool:
-    """Return whether only DuckDB can determine which columns `node` reads."""
+    """Return whether `node` reads columns that the planner cannot list.
+
+    This applies to `COLUMNS(...)` and to a lambda that contains column references.
+    """
     if isinstance(node, exp.Lambda):
         return node.find(exp.Column) is not None
     return isinstance(node, exp.Columns)
@@ -95,11 +101,11 @@ def passes_collation(node: exp.Expr) -> bool:
 
 
 def opaque_part(select: exp.Select) -> str:
-    """Return the construct that prevents rewriting `select` over partial results or a rollup.
+    """Return the name of a construct that prevents rewriting `select`, or '' if there is none.
 
-    The result is empty if there is none. A collation is lost when values are transferred, a sample
-    differs between executors, and the other constructs read columns that the SQL text does not
-    name.
+    The rewrites in question compute the SELECT from partial results or from a rollup. COLLATE
+    prevents them because a collation is lost when values are transferred, and a sample because it
+    differs between executors. The other constructs read columns that the SQL text does not name.
     """
     for node in select.walk(prune=lambda part: part is select.args.get("with_")):
         name = _OPAQUE.get(type(node))
@@ -140,7 +146,10 @@ def column_at(node: exp.Expr) -> exp.Column | None:
 
 
 def names_in(parts: Iterable[Any]) -> list[exp.Expr]:
-    """Return the outermost subqueries, stars, columns and `hides_columns` nodes within `parts`."""
+    """Return the outermost nodes within `parts` that may refer to columns.
+
+    These are column references, stars, subqueries, `COLUMNS(...)` and lambdas that use columns.
+    """
     found: list[exp.Expr] = []
     pending = [*parts]
     while pending:

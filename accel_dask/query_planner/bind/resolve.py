@@ -39,7 +39,7 @@ def resolve(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """
     parsed = draft.parsed
     assert parsed is not None
-    # A cached statement may have passed the gate under a higher quota.
+    # The statement may have been checked and cached when the tenant's limits were higher.
     check_complexity(parsed.joins, parsed.set_operations, context.quota)
     own = {
         folded(route.dataset_id.name): route

@@ -28,7 +28,9 @@ from accel_dask.query_planner.gate.statement import position_of
 Types = Callable[[str], list[str]]
 
 _WITHOUT_PLAIN_NAME: Final = (exp.AggFunc, exp.Binary, exp.Literal, exp.Cast, exp.TimestampTrunc)
-"""Expressions that DuckDB names after their SQL text, which is never a plain identifier."""
+"""The expression types whose result column DuckDB names after their SQL text, such as `sum(x)`.
+Such a name is never a plain identifier.
+"""
 
 
 def selected(select: exp.Select, joined: Joined, types: Types) -> Output:
@@ -81,7 +83,7 @@ def generated(source: exp.Expr) -> Output:
     if source.args.get("ordinality"):
         is_named = len(source.alias_column_names) == 2
         return Output((OutputColumn(), OutputColumn())) if is_named else UNKNOWN_OUTPUT
-    # A table alias also names the column, but the function's name remains valid for it.
+    # In `FROM range(3) AS r`, the column can be referred to as either `r` or `range`.
     words = source.root().find_all(exp.Identifier) if alias else ()
     has_one_name = all(folded(word.name) != function or is_series(word.parent) for word in words)
     return Output((OutputColumn.named(source.alias or function),), is_complete=has_one_name)
@@ -103,7 +105,7 @@ def ordered_by(by: exp.Expr, names: Iterable[str]) -> list[int]:
 
 
 def is_by_all(by: exp.Expr) -> bool:
-    """Return whether `by` is ORDER BY ALL or *, as opposed to a column of that name."""
+    """Return whether the sort key `by` is the keyword ALL or `*`, and not a column called "all"."""
     is_star = type(by) is exp.Star and not any(by.args.values())
     return is_star or (isinstance(by, exp.Var) and by.name.upper() == "ALL")
 
@@ -155,7 +157,7 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
     is_plain = isinstance(inner, _WITHOUT_PLAIN_NAME) and not isinstance(inner, exp.Dot)
     special = inner.find(exp.Star, exp.Unnest, exp.Explode)
     if isinstance(special, exp.Star) and inner.find(exp.Count) is None:
-        return UNKNOWN_OUTPUT  # `* LIKE 'a%'`
+        return UNKNOWN_OUTPUT  # such as `* LIKE 'a%'`
     unnested = inner.find(exp.Unnest, exp.Explode) if special is not None else None
     if unnested is not None and _may_be_several(unnested, types):
         return UNKNOWN_OUTPUT

@@ -18,8 +18,10 @@ from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import CATALOG, Edit, QueryDraft, Scan
 
 Key = tuple[str, str]
-"""A column, identified by the lowercase names of its source and itself. The source name is empty if
-several sources share the column. For a struct field, the column and field names are joined by NUL.
+"""The identity of a column: the pair (source name, column name), both in lowercase.
+
+The source name is empty if several sources share the column, as with USING. For a struct field, the
+second element is the column name and the field names, joined by NUL characters.
 """
 
 
@@ -73,7 +75,7 @@ class Names:
                 yield Edit(start=first[0], end=table[0], replacement="")
 
     def is_closed(self, query: exp.Expr) -> bool:
-        """Return whether `query` is certainly uncorrelated, so that all its columns are its own."""
+        """Return whether `query` certainly refers to no column of an enclosing query."""
         pending: list[tuple[exp.Expr, tuple[SelectScope, ...]]] = [(query, ())]
         while pending:
             node, scopes = pending.pop()
@@ -138,9 +140,11 @@ class SelectScope:
         return all(source.output.is_complete for source in self.sources)
 
     def is_alias(self, column: exp.Column) -> bool:
-        """Return whether `column`, which no source has, refers to an alias in the select list.
+        """Return whether `column` refers to an alias in the select list.
 
-        A table name is a whole-row reference, except in ORDER BY, where an alias takes precedence.
+        The caller must have established that no source has such a column. If the name is also that
+        of a table, it stands for the table's whole row, except in ORDER BY, where the alias takes
+        precedence.
         """
         name = folded(column.name)
         is_row = any(source.name == name for source in self.sources)
@@ -148,7 +152,7 @@ class SelectScope:
         return not column.table and name in self.aliases and not is_row
 
     def is_own_alias(self, column: exp.Expr) -> bool:
-        """Return whether a select-list alias names the same column that it shadows."""
+        """Return whether `column` is also an alias for itself, as in `SELECT t.x AS x`."""
         name, key = folded(column.name), self.resolve(column)
         named = [item.this for item in self.select.expressions if folded(item.alias) == name]
         return key is not None and len(named) == 1 and self.resolve(named[0]) == key
@@ -159,7 +163,7 @@ class SelectScope:
         return found[1] if found is not None else None
 
     def spelling_of(self, column: exp.Column) -> str:
-        """Return the name, in its letter case, of the result column that `column` becomes."""
+        """Return the name that DuckDB gives to `column` in a result, in its exact letter case."""
         known = self._names.bindings.columns.get(id(column))
         return (known[1] if known is not None else self._all).spelling_of(column)
 

@@ -30,11 +30,16 @@ _KINDS: Final = {
     "TIMESTAMP WITH TIME ZONE": "timestamptz",
 }
 OPAQUE: Final = "opaque"
-"""The kind of columns whose values are not compared. Only their null counts are used."""
+"""The comparison kind of types whose values pruning does not compare. Only the null counts of such
+columns are used.
+"""
 
 
 def kind_of(column_type: str) -> tuple[str, int]:
-    """Return the comparison kind of a column type, and its scale if it is a decimal."""
+    """Return the comparison kind of a column type, and the scale if the type is a decimal.
+
+    A comparison kind, such as "integer" or "text", is a group of types that pruning compares alike.
+    """
     if column_type in INTEGERS:
         return "integer", 0
     if column_type.startswith("DECIMAL(") and column_type.endswith(")"):
@@ -43,7 +48,7 @@ def kind_of(column_type: str) -> tuple[str, int]:
 
 
 class Place(NamedTuple):
-    """A column of one table instance."""
+    """A column of one table instance, that is, of one use of a dataset in a query."""
 
     table: int
     """The number of the table instance. A table that is referenced twice has two instances."""
@@ -59,7 +64,10 @@ FIELD: Final = "field"
 
 
 class Operand(NamedTuple):
-    """A column or a function of one. A condition on it holds for each of its `places`."""
+    """The non-constant side of a comparison: a column, or a function of one such as `year(day)`.
+
+    `places` lists the table columns that a condition on this operand can be applied to.
+    """
 
     places: tuple[Place, ...]
     kind: str
@@ -70,7 +78,11 @@ class Operand(NamedTuple):
 
 
 class Link(NamedTuple):
-    """A join equality: a row matters only if `column` equals a value of one of `others`."""
+    """A join condition that equates a table's column with a column of another source.
+
+    A row can contribute to the result only if its value in `column` occurs in one of the columns
+    `others`.
+    """
 
     column: int
     others: tuple[Place, ...]
@@ -85,8 +97,10 @@ class Origin(NamedTuple):
 
 
 Origins = tuple[Origin, ...]
-"""The origins of a column, empty if unknown. If there are several, they have the same type, each
-value comes from one of them, and a condition on the column can be pushed down to each.
+"""The table columns that a column's values are copied from, or an empty tuple if they are unknown.
+
+There can be several, for example after a UNION. They then have the same type, and a condition on
+the column can be pushed down to each of them.
 """
 
 
@@ -99,7 +113,9 @@ class OutputColumn(NamedTuple):
     """The DuckDB type, or '' if only DuckDB can determine it."""
     origins: Origins = ()
     is_field: bool = False
-    """Whether this is a struct field `s.x` without an alias, which ORDER BY x does not refer to."""
+    """Whether the column is a struct field selected without an alias, as in `SELECT s.x`. `ORDER BY
+    x` does not refer to such a column.
+    """
     expressions: tuple[exp.Expr, ...] = ()
     """The expression that computes the column in each branch of a set operation, empty if unknown.
     """
@@ -127,7 +143,7 @@ class Output:
     columns: tuple[OutputColumn, ...] = ()
     """The columns in output order."""
     is_complete: bool = True
-    """False if a plain identifier could refer to a column whose name is unknown."""
+    """False if the query might refer to a column whose name the planner does not know."""
     are_all: bool = True
     """False if unknown columns may follow the listed ones."""
 
@@ -146,9 +162,10 @@ class Output:
         return Output(columns, self.is_complete, self.are_all)
 
     def with_alias(self, alias: object) -> Output:
-        """Return the output as a table with the alias `AS t(x, y)`.
+        """Return the columns as they are named when the query is used as a table in FROM.
 
-        DuckDB appends a number to every duplicate column name after the first.
+        The column names of `alias`, as in `AS t(x, y)`, replace the original ones. As in DuckDB, a
+        repeated name gets a numeric suffix.
         """
         given = alias.args.get("columns") if isinstance(alias, exp.TableAlias) else None
         if not self.are_all or len(given or ()) > len(self.columns):
@@ -220,13 +237,15 @@ class Member(NamedTuple):
     source: Source
     is_nullable: bool = False
     is_blocked: bool = False
-    """Whether the join's result depends on all rows of this source, so that no outer condition may
-    be pushed down to it.
+    """Whether the join needs all rows of this source, as on the right side of an ASOF JOIN.
+    Conditions from outside the join must not be pushed down to such a source.
     """
 
     @property
     def is_certain(self) -> bool:
-        """Whether a row that an outer condition rejects can be dropped before the join."""
+        """Whether a condition from outside the join, such as WHERE, may be applied to this source
+        before the join.
+        """
         return not self.is_nullable and not self.is_blocked
 
     def origins(self, name: str) -> Origins:
@@ -246,8 +265,8 @@ class Merged(NamedTuple):
     """The source column that supplies the value, or None if that depends on the row."""
     sources: frozenset[Source]
     spelling: str = ""
-    """See `OutputColumn.spelling`. It is '' after a FULL JOIN, where DuckDB uses the query's
-    spelling.
+    """The column name in the letter case that DuckDB shows. It is '' after a FULL JOIN, where
+    DuckDB shows the name as it is written in the query.
     """
 
 
@@ -259,14 +278,16 @@ class Condition(NamedTuple):
 
 
 Star = tuple[tuple[Source, frozenset[str]], ...] | None
-"""The expansion of `*`: each source with the columns to omit because USING merges them with earlier
-ones. None if the expansion is unknown.
+"""The columns that `*` expands to, or None if they are unknown.
+
+Each element is a source and the names of its columns to omit, because USING merges them with
+columns of an earlier source.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """A join tree."""
+    """A join tree: the sources of a FROM clause, or of part of one, and how they are joined."""
 
     members: tuple[Member, ...] = ()
     certain: tuple[Condition, ...] = ()
@@ -313,8 +334,8 @@ class Joined:
     def field_of(self, column: exp.Column) -> Field | None:
         """Return the struct field that `s.x` or `t.s.x.y` refers to, or None if that is uncertain.
 
-        A table's columns take precedence over struct fields. The fields of a table's columns take
-        precedence over those of a column that has the table's name.
+        If `t` names both a table and a struct column, the table takes precedence: `t.x` and `t.x.y`
+        start from the table's column `x`, provided that it has one.
         """
         if not isinstance(column.this, exp.Identifier) or column.args.get("join_mark"):
             return None
@@ -490,7 +511,11 @@ def _have_same_type(one: Key, other: Key) -> bool:
 
 
 class EqualColumns:
-    """Equivalence classes of columns that are equal and not NULL in every row that is retained."""
+    """Groups the columns that join conditions such as `a.x = b.y` make equal.
+
+    The columns of a group (an equivalence class) are equal and not NULL in every row that satisfies
+    the conditions.
+    """
 
     def __init__(self, joined: Joined) -> None:
         self._class_of: dict[Key, list[Key]] = {}
@@ -527,7 +552,7 @@ class EqualColumns:
 
 
 class Resolver:
-    """Resolves the operands of one condition against the tables that the condition may filter."""
+    """Maps the column references in one condition to the table columns that it may filter."""
 
     def __init__(
         self, scope: Joined, targets: Iterable[Member], classes: EqualColumns | None = None

@@ -1,9 +1,10 @@
-"""Plan templates, which give the plan for new values of a statement form without planning.
+"""Plan templates, which produce a plan without running the planner.
 
-The values of conditions only decide which shards may match. Everything else in a plan follows from
-those shards, the form and the routing table. So if two statements of one form read the same shards,
-their plans differ only in the values. Datasets with rollups are excluded, because the values also
-decide which rollup can be used.
+A statement form is a statement with its literals replaced by placeholders. The literals in
+conditions affect only which shards are read. Everything else in a plan follows from those shards,
+the form and the routing table. So if two statements of one form read the same shards, their plans
+differ only in the literals, and one plan can serve as a template for the other. Datasets with
+rollups are excluded, because the literals also decide which rollup can be used.
 """
 
 from __future__ import annotations
@@ -37,7 +38,10 @@ _PLAN_BYTES: Final = 2048
 
 @dataclass(slots=True, eq=False)
 class PlanInputs:
-    """The routes and the quota from which plans were made. The plans are valid while these are."""
+    """The dataset routes and the quota from which cached plans were made.
+
+    The plans remain valid as long as these inputs do not change.
+    """
 
     routing: RoutingTable
     """The latest routing table that is known to contain `routes`."""
@@ -70,7 +74,7 @@ def estimated_bytes(plan: QueryPlan) -> int:
 
 
 class _PlanTemplate(NamedTuple):
-    """A plan with slots in place of its values."""
+    """A plan whose SQL has slots in place of the literals, to be filled in for each statement."""
 
     plan: QueryPlan
     """The plan from which the template was made."""
@@ -78,7 +82,9 @@ class _PlanTemplate(NamedTuple):
     """The fragment of that plan, with markers in place of the values."""
     sql: SqlTemplate
     parts: tuple[tuple[SqlTemplate, ...], ...]
-    """The SQL of each part of each input of the fragment."""
+    """The SQL templates of the queries on other executors: for each input of the fragment, one per
+    part.
+    """
     hot: tuple[ExecutorRoute, ...]
     """The candidate executors that are tried before the `cold` ones."""
     cold: tuple[ExecutorRoute, ...]
@@ -122,22 +128,29 @@ class _PlanTemplate(NamedTuple):
 
 
 class _Distributed(NamedTuple):
-    """The entry for shards that no single executor has. Their templates have a longer key."""
+    """A cache entry that marks a query as distributed, because no executor has all of its shards.
+
+    The template for such a query is stored under a second key, which includes a `_Distribution`.
+    """
 
     executors: tuple[ExecutorRoute, ...]
     """All executors of the tenant."""
 
 
 _Distribution = tuple[tuple[str, ...], tuple[int, ...]]
-"""The order of the executors, which decides where each shard is read, and for each value the
-position of the first equal value, because equal inputs are merged."""
+"""The additional cache key of a distributed plan.
+
+The first element is the order of the executors, which decides where each shard is read. The second
+records which literals are equal, by giving for each one the index of its first occurrence. Equal
+literals matter because the planner merges identical inputs.
+"""
 _Key = tuple[object, ShardMasks, _Distribution | None]
 TemplateCache = BoundedCache[_Key, _PlanTemplate | _Distributed]
-"""The templates of all forms, which share one budget."""
+"""The cache of plan templates. All statement forms share its memory budget."""
 
 
 class FormPlans:
-    """The plan templates of one statement form, for one set of inputs."""
+    """The plan templates of one statement form, valid for one `PlanInputs`."""
 
     def __init__(self, inputs: PlanInputs, templates: TemplateCache) -> None:
         self.inputs: Final = inputs
@@ -177,7 +190,10 @@ class FormPlans:
     def learn(
         self, draft: QueryDraft, plan: QueryPlan, values: Values, context: PlanContext
     ) -> None:
-        """Store a template of `plan`, which was made from `draft`. Requires the syntax tree."""
+        """Store a template of `plan`, which was made from `draft`.
+
+        The caller must have exclusive use of the form's syntax tree.
+        """
         try:
             self._learn(draft, plan, values, context)
         except Exception as error:  # A bug here must not fail the query, which has its plan.
@@ -200,7 +216,8 @@ class FormPlans:
             entry = _Distributed(executors_of(context))
             self._templates.put(key, entry)
             key = (self._id, masks, _distribution(entry, values, context.seed or plan.sql))
-            # Splitting is expensive, so it is only repeated for a distribution that recurs.
+            # Creating a template repeats the expensive split pass, so wait until the same
+            # distribution occurs a second time.
             if self._templates.get(key) is None:
                 self._templates.put(key, entry)
                 return
@@ -214,7 +231,10 @@ def _distribution(entry: _Distributed, values: Values, seed: str) -> _Distributi
 
 
 def _form_pruning(draft: QueryDraft, plan: QueryPlan) -> FormPruning | None:
-    """Return the pruning of the form, or None if its values may affect more than the pruning."""
+    """Return a `FormPruning`, which selects the shards for other literals of this statement form.
+
+    Return None if the literals may affect more of the plan than the choice of shards.
+    """
     assert draft.parsed is not None
     if (
         draft.is_rewritten
@@ -266,7 +286,11 @@ def _template(
 def _split_with(
     markers: list[str], draft: QueryDraft, context: PlanContext, values: Values
 ) -> QueryDraft:
-    """Split the routed `draft` again with `markers`, so that `values` cannot affect the split."""
+    """Run the split pass on `draft` again, with `markers` in place of its literals.
+
+    The resulting SQL cannot depend on the literals. The original `values` are restored in the
+    syntax tree afterwards.
+    """
     assert draft.parsed is not None
     try:
         parsed = with_values(draft.parsed, markers)

@@ -1,4 +1,4 @@
-"""The cached state of the statements that differ only in the values of their conditions."""
+"""The cache entry shared by statements that differ only in the literals of their conditions."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ class KnownForm:
         self._plans: FormPlans | None = None
 
     def find(self, form: Form, context: PlanContext) -> CachedPlan | None:
-        """Return the plan of a statement that fits `parsed`, or None if that is expensive."""
+        """Return the plan for the statement `form` from a template, or None if it must be planned.
+
+        The statement must have the same statement form as `parsed`.
+        """
         plans = self._current_plans(context)
         if plans is None:
             return None
@@ -61,7 +64,10 @@ class KnownForm:
             return found or self._run_passes(form.text, values, plans, context)
 
     def private_copy(self, form: Form) -> ParsedQuery | None:
-        """Return a statement that fits `parsed` with its own tree, or None if the tree is busy."""
+        """Return the parsed statement `form`, with a copy of the syntax tree that the caller owns.
+
+        Return None if another statement is using the shared tree.
+        """
         with self._tree() as has_tree:
             if not has_tree:
                 return None

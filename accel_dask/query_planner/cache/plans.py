@@ -32,23 +32,27 @@ from accel_dask.sql_text.forms import DUCKDB, Form
 class PlanCache:
     """An LRU cache of plans, by statement and by statement form. Thread-safe.
 
-    The methods enter `turn` around parsing and planning, but not for a cache hit.
+    The methods take a `turn`, a context manager with which the caller can limit concurrent
+    planning. They enter it around parsing and planning, but not for a cache hit.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
         self._plans: Final = BoundedCache[Hashable, CachedPlan](budget.split(4))
         self._templates: Final[TemplateCache] = BoundedCache(budget.split(8))
         self._fixed: Final = BoundedCache[Hashable, tuple[int, ...]](budget.split(8))
-        """The positions of the fixed literals of each form, whose values select a `KnownForm`."""
+        """For each statement form, the positions of the literals that cannot be substituted, such
+        as a LIMIT count. Each combination of their values has its own `KnownForm`.
+        """
         self._forms: Final = BoundedCache[Hashable, KnownForm](budget.split(2))
 
     def __len__(self) -> int:
         return len(self._plans)
 
     def plan(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> QueryPlan:
-        """Return the plan that `plan_query` would make. `context` must not exclude anything.
+        """Return the plan that `plan_query` would make, from the cache if possible.
 
-        Statements that differ only in comments get the same plan, except for `QueryPlan.sql`.
+        `context` must not set `avoid` or `only`. Statements that differ only in comments get the
+        same plan, except for `QueryPlan.sql`.
 
         Raises:
             QueryError: If the gate rejects the statement, or it names an unknown table.
@@ -75,9 +79,10 @@ class PlanCache:
         resolve(QueryDraft(sql=sql, parsed=known.parsed), context)
 
     def statement(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> ParsedQuery:
-        """Return `sql` as it passed the gate, with a syntax tree that belongs to the caller.
+        """Return the parsed and validated statement, with a syntax tree that the caller owns.
 
-        The statement is parsed only if its statement form is not cached or is in use.
+        The tree is copied from the cache. The statement is parsed only if its statement form is not
+        cached or the cached tree is in use.
 
         Raises:
             QueryError: If the gate rejects the statement.

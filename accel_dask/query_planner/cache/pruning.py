@@ -29,13 +29,16 @@ from accel_dask.query_planner.prune.shards import BOUNDS
 from accel_dask.sql_text.forms import DUCKDB
 
 Values = Sequence[str]
-"""The SQL text in each place of a statement."""
+"""The SQL text of each substitutable literal of a statement, such as `42` or `'abc'`."""
 ShardMasks = tuple[int, ...]
-"""For each table that a statement reads, an integer with one byte per shard. The lowest bit of a
-byte is set if the shard may contain a matching row."""
+"""The shards to read, as one mask for each table of a statement.
+
+A mask is an integer with one byte per shard. The lowest bit of a byte is set if the shard may
+contain a matching row.
+"""
 
 _Masks = Sequence[tuple[int, int]]
-"""The tables that one condition filters, each with its mask."""
+"""The result of one condition: a (table number, shard mask) pair for each table it filters."""
 _Bounds = Sequence[tuple[Any, Any]]
 """The lower and upper bound of a column in each shard."""
 
@@ -46,7 +49,10 @@ _MAY_MATCH: Final[dict[str, Callable[[_Bounds, Any, Any], Sequence[int]]]] = {
     ">": lambda bounds, low, _: [upper > low for _, upper in bounds],
     ">=": lambda bounds, low, _: [upper >= low for _, upper in bounds],
 }
-"""The shards for which `Comparison.truths` includes TRUE."""
+"""For each operator, a function that returns whether each shard may contain a matching row.
+
+The functions must agree with the TRUE bit of `Comparison.truths`.
+"""
 
 _MAX_MEMO_ENTRIES: Final = 100
 _MAX_MEMO_LENGTH: Final = 200
@@ -54,7 +60,10 @@ _MAX_MEMO_LENGTH: Final = 200
 
 
 class FormPruning:
-    """The conditions of one statement form, on routes that do not change."""
+    """Selects the shards to read for any literals of one statement form.
+
+    An instance is valid only for the dataset routes with which it was created.
+    """
 
     def __init__(
         self, bindings: Bindings, routes: Mapping[int, DatasetRoute], places: Sequence[ValuePlace]
@@ -79,9 +88,11 @@ class FormPruning:
                     self._constant_masks[table] &= mask
 
     def masks(self, values: Values, *, has_tree: bool) -> ShardMasks | None:
-        """Return the shards that may match `values`, or None if they cannot be determined.
+        """Return the shards to read for the literals `values`, or None if they cannot be
+        determined.
 
-        Some conditions are evaluated by modifying the syntax tree, which `has_tree` permits.
+        Some conditions can be evaluated only by writing the literals into the shared syntax tree.
+        `has_tree` states that the caller has exclusive use of the tree, which allows this.
         """
         masks = self._constant_masks.copy()
         for condition in self._conditions:
@@ -102,11 +113,13 @@ class _ShardTest(NamedTuple):
     may_match: Callable[[_Bounds, Any, Any], Sequence[int]]
     bounds: _Bounds
     common: _Bounds
-    """The intersection of all `bounds`. A constant that matches it matches every shard."""
+    """The highest lower bound and the lowest upper bound of all shards. If a constant passes the
+    test against these, it passes for every shard.
+    """
 
 
 class _Condition:
-    """One condition and the locations of its literals."""
+    """One condition of a statement form, which can be evaluated for different literals."""
 
     def __init__(
         self, condition: Filter, places: Mapping[int, ValuePlace], tables: Sequence[TableShards]
@@ -164,7 +177,10 @@ class _Condition:
         ]
 
     def _ranges(self, operand: Operand, own: Values) -> list[Range] | None:
-        """Return the values as they compare with `operand`, or None if that is not certain."""
+        """Convert the literals `own` to ranges that can be compared with the bounds of `operand`.
+
+        Return None if the result of a conversion is uncertain.
+        """
         constants = []
         try:
             for value, cast in zip(own, self._casts, strict=True):
@@ -179,7 +195,12 @@ class _Condition:
         return ranges_for(operand.kind, operand.scale, constants)
 
     def _simple_tests(self, predicate: Predicate) -> list[_ShardTest] | None:
-        """Return tests that need no tree, or None unless a column is compared with each place."""
+        """Return tests that evaluate the condition without the syntax tree, or None if there are
+        none.
+
+        Such tests exist only if the condition directly compares one column with its literals, as in
+        `x < 5` or `x BETWEEN 1 AND 9`.
+        """
         expression = self._condition.expression.unnest()
         parts = predicate.parts if isinstance(predicate, And) else (predicate,)
         comparisons = [part for part in parts if isinstance(part, Comparison)]

@@ -26,7 +26,10 @@ _EXTREMES: Final = {
     **dict.fromkeys(["arg_max", "argmax", "max_by"], "max"),
     **dict.fromkeys(["arg_min", "argmin", "min_by"], "min"),
 }
-"""Aggregates that are merged by taking the value of the part with the largest or smallest key."""
+"""The aggregates like `arg_max(value, key)`, each with the function that finds its best key.
+
+They are merged by taking the value from the partial result with the largest or smallest key.
+"""
 
 _OF_DOUBLES: Final = {
     "corr": 2,
@@ -91,9 +94,10 @@ class Aggregate:
     final: str
     """The merge expression, in which `{0}` and `{1}` stand for the partial results."""
     parts: tuple[str, ...] = (_SAME_CALL,)
-    """The expressions that each part computes. `{call}` is the SQL text of the call, `{rest}` is
-    the text after the function name, `{0}` and `{1}` are the arguments, and `{and}` is the FILTER
-    condition preceded by AND.
+    """The templates of the partial aggregates that each executor computes.
+
+    For the call `sum(x) FILTER (WHERE c)`, `{call}` is the whole call, `{rest}` is everything after
+    `sum`, `{0}` is `x`, and `{and}` is `AND (c)`. `{1}` is the second argument, if any.
     """
     state: str = ""
     """The expression that restores an aggregate state from the received value `{}`. It is empty if
@@ -168,7 +172,11 @@ def may_average(kind: str) -> bool:
 
 
 def distinct_argument(call: exp.Expr, text: str) -> exp.Expr | None:
-    """Return x for a call such as `count(DISTINCT x)`, which is deduplicated across all parts."""
+    """Return the argument `x` of a call such as `count(DISTINCT x)`.
+
+    Return None if `call` is not a DISTINCT aggregate that can be computed from the distinct values
+    that each executor returns.
+    """
     argument = getattr(call, "this", None)
     if not isinstance(argument, exp.Distinct) or argument.args.get("on"):
         return None
@@ -194,9 +202,10 @@ def is_grouping(node: exp.Expr) -> bool:
 
 
 def below(node: exp.Expr, is_windowed: bool = False) -> Iterator[tuple[exp.Expr, bool]]:
-    """Yield each child of `node` and whether it is the function of a window expression.
+    """Yield a pair (child, is_windowed) for each child of `node`.
 
-    Such a function is not an aggregate. `is_windowed` is this flag for `node` itself.
+    The flag is true for the function call before OVER, such as `sum(x)` in `sum(x) OVER ()`, which
+    does not count as an aggregate. The argument `is_windowed` is the flag of `node` itself.
     """
     is_around = isinstance(node, exp.Window) or (is_windowed and isinstance(node, _WRAPPERS))
     for child in node.iter_expressions():

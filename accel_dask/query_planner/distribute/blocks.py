@@ -1,8 +1,11 @@
 """Determines which SELECTs of a query can be computed in parts, and why others cannot.
 
-A block is a SELECT that reads one table that is spread over several executors. All of its other
-tables must be present on every executor. Each row produced by its FROM and WHERE clauses derives
-from one row of the spread table, so the block's rows are the union of the executors' rows.
+A spread table is a table whose shards are spread over several executors. A part is the query that
+one executor runs on its shards, and the coordinator is the executor that merges the parts.
+
+A block is a SELECT that reads exactly one spread table. All of its other tables must be present on
+every executor. Each row produced by its FROM and WHERE clauses derives from one row of the spread
+table, so the block's rows are the union of the executors' rows.
 """
 
 from __future__ import annotations
@@ -85,25 +88,29 @@ class AggregateCall:
 
     node: exp.Expr
     phases: Aggregate | None
-    """The two phases, or None for a DISTINCT aggregate, whose argument becomes a grouping key."""
+    """The partial and final aggregate. It is None for a DISTINCT aggregate, whose argument the
+    executors group by instead.
+    """
     argument: int = -1
     """The index of the grouping key that is the argument of a DISTINCT aggregate."""
 
 
 @dataclass(slots=True)
 class Block:
-    """A SELECT that can be computed in parts."""
+    """A SELECT that several executors can compute in parts, each on its own shards of one table."""
 
     select: exp.Select
     scope: SelectScope
     spread: Scan
     others: tuple[Scan, ...]
-    """The block's tables other than the spread table."""
+    """The block's other tables, of which every executor has all shards."""
     kind: BlockKind = BlockKind.ROWS
     keys: list[exp.Expr] = field(default_factory=list)
     """The grouping keys."""
     hidden: int = 0
-    """The number of trailing keys that exist only for DISTINCT aggregates."""
+    """How many of the last `keys` are not in the query's GROUP BY, but were added for DISTINCT
+    aggregates, such as `x` for `count(DISTINCT x)`.
+    """
     calls: list[AggregateCall] = field(default_factory=list)
     limit: int | None = None
     """The maximum number of rows needed from each part, including the OFFSET."""
@@ -135,8 +142,8 @@ class BlockReader:
             names: The statement's resolved names.
             spread: The node IDs of the tables of which the coordinator lacks some shards.
             everywhere: The node IDs of the tables that every executor has completely.
-            disjoint: Returns those of a scan's lowercase column names whose values never occur in
-                two parts.
+            disjoint: A function that takes a scan and lowercase column names. It returns the names
+                of the columns in which no value is read by more than one executor.
         """
         self._text = text
         self._names = names
@@ -145,7 +152,7 @@ class BlockReader:
         self._disjoint = disjoint
 
     def read(self, select: exp.Select) -> Block:
-        """Return a block whose parts are result rows or partial aggregates.
+        """Return `select` as a block in which each executor returns rows or partial aggregates.
 
         Raises:
             NotMergeable: If `select` cannot be computed in this way.
@@ -162,7 +169,9 @@ class BlockReader:
         return block
 
     def read_complete(self, select: exp.Select) -> Block:
-        """Return a block in which each group and window partition lies within one part.
+        """Return `select` as a block in which each executor computes final result rows.
+
+        This requires that all rows of a group or window partition are on the same executor.
 
         Raises:
             NotMergeable: If `select` cannot be computed in this way.
@@ -185,7 +194,7 @@ class BlockReader:
         return block
 
     def read_source(self, select: exp.Select) -> Block:
-        """Return a block of which only FROM and WHERE are computed in parts.
+        """Return `select` as a block in which the executors evaluate only FROM and WHERE.
 
         Raises:
             NotMergeable: If `select` cannot be computed in this way.
@@ -202,7 +211,11 @@ class BlockReader:
         return block
 
     def _rows_of(self, select: exp.Select, clauses: frozenset[str], parts: list[exp.Expr]) -> Block:
-        """Return the block for `select`, which may use only `clauses` and the tables in `parts`."""
+        """Check the requirements that all kinds of block share, and return the block for `select`.
+
+        `clauses` names the clauses that the SELECT may have. `parts` are the syntax nodes that the
+        executors will evaluate.
+        """
         for clause, value in select.args.items():
             if value and clause not in clauses:
                 raise NotMergeable(f"the query uses {clause.rstrip('_').upper()}")
@@ -223,7 +236,7 @@ class BlockReader:
         return Block(select, scope, scan, tuple(self._others(parts, scan)))
 
     def _others(self, parts: list[exp.Expr], spread: Scan) -> Iterator[Scan]:
-        """Yield the scans in `parts` other than `spread`."""
+        """Yield the scans of all tables that the syntax nodes `parts` read, except `spread`."""
         for table in (table for part in parts for table in part.find_all(exp.Table)):
             if is_generated(table):
                 continue
@@ -236,7 +249,7 @@ class BlockReader:
                 yield scan
 
     def _is_complete(self, block: Block) -> bool:
-        """Return whether each group and window partition lies within one part."""
+        """Return whether all rows of each group and window partition are on the same executor."""
         group = block.select.args.get("group")
         windows = [
             node
@@ -307,7 +320,9 @@ class BlockReader:
                         raise NotMergeable(f"{name or 'an aggregate'} depends on the row order")
 
     def _check_columns(self, block: Block, parts: list[exp.Expr]) -> None:
-        """Check that the block is uncorrelated and that `parts` refer to no select-list alias."""
+        """Check that the block refers to no outer query, and that the syntax nodes `parts` refer
+        only to columns of its tables, not to select-list aliases.
+        """
         if not self._names.is_closed(block.select):
             raise NotMergeable("a column cannot be attributed to a table")
         for part in parts:
@@ -487,7 +502,10 @@ def _clauses(select: exp.Select) -> list[exp.Expr]:
 
 
 def value_parts(select: exp.Select) -> list[exp.Expr]:
-    """Return the parts of `select` that can contain aggregates."""
+    """Return the select-list items and the HAVING, QUALIFY and ORDER BY clauses of `select`.
+
+    These are the places where aggregates can occur.
+    """
     names = ("having", "qualify", "order")
     clauses = [select.args[name] for name in names if select.args.get(name)]
     return [*select.expressions, *clauses]

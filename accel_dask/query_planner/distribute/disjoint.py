@@ -1,4 +1,4 @@
-"""Finds columns whose value ranges do not overlap between the parts of a query."""
+"""Finds columns whose value ranges do not overlap between the executors that read a table."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ _MAX_SHARDS: Final = 4096
 def disjoint_columns(
     route: DatasetRoute, parts: Sequence[Sequence[ShardId]], names: AbstractSet[str]
 ) -> frozenset[str]:
-    """Return the lowercase `names` of columns in which no value, or NULL, occurs in two `parts`.
+    """Return the columns among `names` in which each value occurs in only one of `parts`.
 
-    A column is included only if the statistics prove this.
+    Each part is the list of shards that one executor reads. NULL counts as a value. A column is
+    included only if the shard statistics prove the property. Names are in lowercase.
     """
     if route.table != DATA_TABLE:  # rollups have no statistics
         return frozenset()
@@ -56,7 +57,10 @@ def _is_disjoint(bounds: Bounds, shards: Sequence[tuple[int, int]]) -> bool:
 
 
 def _are_apart(ranges: Sequence[tuple[Any, Any, int]]) -> bool:
-    """Return whether ranges of different parts never overlap. Sort them by lower bound first."""
+    """Return whether the ranges of different parts never overlap.
+
+    Each range is (lower bound, upper bound, part number). They must be sorted by lower bound.
+    """
     reach: dict[int, Any] = {}
     """The largest upper bound seen so far for each part."""
     for lower, upper, place in ranges:

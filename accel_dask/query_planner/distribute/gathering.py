@@ -1,8 +1,9 @@
-"""Determines which rows and columns of a spread table must be sent to the coordinator.
+"""Determines which rows and columns other executors must send to the coordinating executor.
 
-Conditions that hold for every row that the query uses are pushed down to the executors. Conditions
-on the table alone are then removed from the coordinator's query, along with the columns that only
-they need. A join with a filtered table that every executor has is pushed down as a semi-join.
+Conditions that hold for every row that the query uses are pushed down to the sending executors. If
+a condition refers only to the table being sent, it is then removed from the coordinator's query,
+and columns that only this condition uses are not sent. A join with a filtered table that every
+executor has is pushed down as a semi-join, `key IN (SELECT ...)`.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ class Condition:
 
 
 class Conditions:
-    """Finds the conditions to push down. `everywhere` identifies the tables on all executors."""
+    """Finds the conditions that executors can apply to a table before they send its rows.
+
+    `everywhere` contains the node IDs of the tables that every executor has completely.
+    """
 
     def __init__(
         self,
@@ -52,7 +56,7 @@ class Conditions:
         self._everywhere = everywhere
 
     def of(self, scan: Scan) -> list[Condition]:
-        """Return the conditions on `scan`, which refer to the table by its name in the query."""
+        """Return the conditions on `scan`. Their SQL uses the query's alias for the table."""
         return [*self._own(scan), *self._joined(scan, frozenset([id(scan.reference.node)]))]
 
     def _own(self, scan: Scan) -> Iterator[Condition]:
@@ -147,7 +151,11 @@ def may_be_distinct(types: Iterator[str]) -> bool:
 
 
 def _outer(select: exp.Select) -> Iterator[exp.Select]:
-    """Yield the enclosing SELECTs for whose discarded rows the value of `select` is irrelevant."""
+    """Yield the SELECTs that contain the subquery `select` in their WHERE clause or select list.
+
+    The subquery's result does not matter for rows that these SELECTs discard, so their conditions
+    may be used to filter its tables.
+    """
     node: exp.Expr = select
     while node.parent is not None:
         parent = node.parent

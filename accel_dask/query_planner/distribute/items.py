@@ -90,7 +90,7 @@ def check_order(block: Block, names: Sequence[str]) -> None:
 
 
 def _given_name(end: int, text: SplicedText) -> str:
-    """Return the alias that an edit appends to the item ending at `end`, or ''."""
+    """Return the ` AS name` that an earlier edit inserts at offset `end`, or '' if none does."""
     return next(
         (e.replacement for e in text.edits
          if e.start == e.end == end and e.replacement.startswith(" AS ")), ""
@@ -98,7 +98,10 @@ def _given_name(end: int, text: SplicedText) -> str:
 
 
 class SourceWriter:
-    """Replaces a SELECT's references to its FROM clause with the columns that the parts return."""
+    """Rewrites a SELECT whose FROM and WHERE clauses are evaluated by other executors.
+
+    Each column reference in the remaining clauses is replaced with a column that they return.
+    """
 
     def __init__(self, block: Block, text: SplicedText, names: Names) -> None:
         self._block = block
@@ -106,11 +109,13 @@ class SourceWriter:
         self._names = names
         self._known: dict[Key, str] = {}
         self.columns: list[tuple[str, tuple[int, int]]] = []
-        """The columns of a part, each with its name and the span of its expression."""
+        """The columns that each executor returns, as (name, span of the expression in the SQL
+        text).
+        """
         self.edits: list[Edit] = []
 
     def write(self) -> None:
-        """Collect the columns of the parts and the edits to the SELECT.
+        """Fill in `columns` and `edits`.
 
         Raises:
             NotMergeable: If a column or its name cannot be preserved.
@@ -125,7 +130,9 @@ class SourceWriter:
 
     @property
     def width(self) -> int:
-        """The minimum size in bytes of the spread table's columns in one row."""
+        """The minimum size in bytes of one transferred row, counting only the columns of the table
+        that is spread over executors.
+        """
         spread = self._block.spread
         name = folded(spread.reference.node.alias_or_name)
         names = {column for source, column in self._known if source == name}
@@ -171,7 +178,7 @@ class SourceWriter:
             elif isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
                 raise NotMergeable("the query uses *")
             elif isinstance(node, exp.Dot) and isinstance(node.expression, exp.Func):
-                # its column has no node to replace
+                # In `name.upper()`, `name` is not parsed as a column, so it cannot be replaced.
                 raise NotMergeable("the query calls a function with dot syntax")
             elif isinstance(node, exp.Column):
                 key = scope.resolve(node)
@@ -195,7 +202,7 @@ class SourceWriter:
 
 
 def _nodes_outside(root: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield the nodes of `own_nodes` and the root node of each subquery."""
+    """Yield `root` and its descendants. Subqueries are yielded, but their contents are not."""
     for node in own_nodes(root):
         yield node
         yield from (child for child in node.iter_expressions() if isinstance(child, exp.Query))

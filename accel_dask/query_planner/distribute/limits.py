@@ -1,4 +1,4 @@
-"""Handles LIMIT without ORDER BY, where any rows are correct and not all parts are needed."""
+"""Handles LIMIT without ORDER BY. Any rows are then correct, so some shards need not be read."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _NOT_PER_ROW: Final = AGGREGATES | {"unnest"}
 
 
 def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
-    """Return how many rows of `query` satisfy a LIMIT, or None if all rows are needed.
+    """Return how many rows of `query` are enough to fill its LIMIT, or None if all are needed.
 
-    The LIMIT may also belong to an enclosing query that passes every row on: a projection, a
-    UNION ALL, or the only reader of a CTE.
+    The count includes the OFFSET. The LIMIT may also belong to an enclosing query that neither
+    filters nor aggregates the rows: a plain SELECT, a UNION ALL, or the only reader of a CTE.
     """
     node: exp.Expr | None = query
     while node is not None and not node.args.get("order"):
@@ -50,7 +50,10 @@ def is_projection(select: exp.Select, text: SplicedText) -> bool:
 
 
 def _reader_of(node: exp.Expr, text: SplicedText) -> exp.Expr | None:
-    """Return the node that has one row for each row of `node`, if nothing else reads them."""
+    """Return the node that consumes the rows of `node` and passes every one of them on.
+
+    Return None if the consumer may filter or combine rows, or if there are several consumers.
+    """
     match parent := node.parent:
         case exp.Subquery() if node.arg_key == "this":
             return parent if has_only(parent, "this", "alias", *_TAIL) else None

@@ -1,4 +1,8 @@
-"""Generates a block's SQL in two phases: the part for each executor and the coordinator's merge."""
+"""Generates the SQL for a SELECT that is computed on several executors (a `Block`).
+
+Each executor runs a partial query, called a part, on its own shards. The coordinating executor runs
+the merge query, which combines the results of the parts.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,7 @@ _KEY, _PARTIAL, _ITEM, _ORDER = "accel_k", "accel_p", "accel_c", "accel_o"
 
 @dataclass(frozen=True, slots=True)
 class PartColumn:
-    """An output column of a part."""
+    """An output column of a part, the partial query that one executor runs."""
 
     name: str
     template: str
@@ -58,7 +62,9 @@ class PartColumn:
     spans: tuple[tuple[str, tuple[int, int]], ...] = ()
     """The span of SQL text for each name in `template`."""
     state: str = ""
-    """The expression that converts the received value `{}`. It is empty if none is needed."""
+    """The SQL template that converts a received value, written `{}`, back to an aggregate state. It
+    is empty if no conversion is needed.
+    """
 
     @classmethod
     def of(cls, name: str, span: tuple[int, int]) -> PartColumn:
@@ -73,7 +79,7 @@ class PartColumn:
 
 @dataclass(slots=True)
 class Merge:
-    """A block with everything needed to generate its SQL."""
+    """Everything needed to generate the partial queries and the merge query of one SELECT."""
 
     block: Block
     why: str = ""
@@ -81,24 +87,31 @@ class Merge:
     is_distinct: bool = False
     """Whether duplicate rows in a part have no effect on the result."""
     enough_rows: int | None = None
-    """The number of arbitrary rows that suffice, or None if all parts are needed."""
+    """The number of rows that fill a LIMIT without ORDER BY, or None if all rows are needed."""
     width: int = 0
-    """The minimum size in bytes of the spread table's columns in one row of a part."""
+    """The minimum size in bytes of one transferred row, counting only the columns of the table that
+    is spread over executors.
+    """
     columns: list[PartColumn] = field(default_factory=list)
     items: list[tuple[str, str]] = field(default_factory=list)
-    """For an ungrouped result, each item's expression over the parts' columns and its quoted name.
+    """The select list of the merge query, as (expression, quoted name). Unused if the merge query
+    aggregates.
     """
     names: list[str] = field(default_factory=list)
-    """For a grouped result, the quoted names of the items."""
+    """The quoted names of the result columns. Used only if the merge query aggregates."""
     ties: list[int] = field(default_factory=list)
-    """For a grouped result, the positions that are appended to ORDER BY to break ties."""
+    """The select-list positions to append to ORDER BY to break ties. Used only if the merge query
+    aggregates.
+    """
     edits: list[Edit] = field(default_factory=list)
     """The edits that replace keys, aggregates and columns with the columns of the parts."""
     first: FirstRows | None = None
-    """For an ungrouped result, the filter that preselects the top rows."""
+    """A filter with which each executor discards rows that cannot be within ORDER BY ... LIMIT.
+    Unused if the merge query aggregates.
+    """
     order: list[tuple[str, str, str]] = field(default_factory=list)
-    """For an ungrouped result, each sort key in a part, the same key in the merge, and its
-    direction.
+    """The sort keys, as (key in the partial query, key in the merge query, direction). Unused if
+    the merge query aggregates.
     """
 
 
@@ -160,9 +173,10 @@ def part_sql(
 
 
 def merge_edits(merge: Merge, text: SplicedText, own: str, input_name: str) -> list[Edit]:
-    """Return the edits that make the block read its parts.
+    """Return the edits that turn the original SELECT into the merge query.
 
-    These are the input `input_name` and the coordinator's own part `own`, which may be empty.
+    The merge query reads the other executors' results from the table `input_name`. `own` is the SQL
+    for the coordinator's own shards, or '' if it has none.
     """
     block, select = merge.block, merge.block.select
     arrived = ", ".join(
@@ -231,7 +245,7 @@ def block_span(block: Block, text: SplicedText) -> tuple[int, int]:
 
 
 def _body_span(block: Block, text: SplicedText) -> tuple[int, int]:
-    """Return the span of `block_span` without the trailing ORDER BY, LIMIT and OFFSET."""
+    """Return the start and end of the SELECT, excluding WITH, ORDER BY, LIMIT and OFFSET."""
     return _span_of(block.select, text, frozenset(["order", "limit", "offset"]))
 
 
@@ -305,7 +319,10 @@ class _Writer:
         merge.order += [(place, place, "") for place in places]
 
     def _selected(self, by: exp.Expr, count: int) -> str:
-        """Return `by` as a position among `count` result columns, as ALL, or '' for an expression.
+        """Return the sort key `by` as a position in the select list, which has `count` columns.
+
+        Return "ALL" for ORDER BY ALL, and '' if `by` is neither the name nor the position of a
+        column.
 
         Raises:
             NotMergeable: If DuckDB would reject the sort key.
@@ -415,7 +432,10 @@ class _Writer:
         return PartColumn(name, _BRACED.sub(r"{of_\1}", template), spans, call.phases.state)
 
     def _piece(self, call: exp.Expr, word: str) -> tuple[int, int]:
-        """Return the span that the placeholder `word` of `Aggregate.parts` stands for."""
+        """Return the span of SQL text within `call` that replaces `{word}` in a template.
+
+        `word` is "call", "rest", "filter" or the index of an argument; see `Aggregate.parts`.
+        """
         start, end = span_of(call, self._text)
         if word == "call":
             return start, end
@@ -474,7 +494,9 @@ class _Writer:
             pending += below(node, is_windowed)
 
     def _field_name(self, argument: exp.Expr) -> str:
-        """Return the explicit name for a `struct_pack` argument that is evaluated per group.
+        """Return the prefix `"x" := ` that preserves the field name in `struct_pack(x)`.
+
+        The merge query renames the column `x`, which would otherwise rename the field too.
 
         Raises:
             NotMergeable: If the argument is not a plain column, so that its name is unknown.

@@ -45,7 +45,7 @@ _TIME_TYPES: Final = frozenset([exp.DType.DATE, exp.DType.TIMESTAMP, exp.DType.T
 
 
 def row_filters(scan: Scan, bindings: Bindings) -> list[exp.Expr]:
-    """Return the conjuncts of the query that can be applied to `scan` without being rewritten."""
+    """Return the query's conditions that can be copied unchanged into a WHERE clause on `scan`."""
     table = scan.reference.node
     alias = table.args.get("alias")
     if alias is not None and alias.args.get("columns"):

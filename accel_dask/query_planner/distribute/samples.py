@@ -1,4 +1,4 @@
-"""Samples a spread table on its executors, so that few rows are transferred.
+"""Samples a table on the executors that have its shards, so that few rows are transferred.
 
 For a percentage, each executor retains each row with that probability. For a row count, each row
 gets a random key and the lowest keys overall are selected. Every row therefore has the same
@@ -24,20 +24,23 @@ class Sample:
     removal: Edit
     """The edit that removes the sample clause from the query."""
     key: str
-    """A name that no column or other sample has. Identical parts would otherwise share their rows.
+    """A unique name, used for the random key column or as a table alias.
+
+    It also makes the SQL of two samples differ. The planner merges identical queries, so both
+    samples would otherwise get the same rows.
     """
     size: str
     """The sample size as written in the query."""
     is_percent: bool
 
     def of_part(self, rows: str) -> str:
-        """Return SQL that selects a part's candidate rows from the query `rows`."""
+        """Return the SQL with which one executor samples the result of its query `rows`."""
         if self.is_percent:
             return f"FROM ({rows}) AS {self.key} USING SAMPLE {self.size} PERCENT (bernoulli)"
         return f"FROM ({rows}) SELECT *, random() AS {self.key} {self._lowest}"
 
     def of_all(self, parts: list[str]) -> str:
-        """Return SQL that selects the final sample from the candidates of all `parts`."""
+        """Return the SQL that combines the executors' samples, `parts`, into the final sample."""
         rows = " UNION ALL ".join(f"({part})" for part in parts)
         if self.is_percent:
             return rows

@@ -51,7 +51,10 @@ def _selects(node: exp.Expr) -> Iterator[exp.Select]:
 
 
 def _place_of(by: exp.Expr, selects: list[exp.Select], names: Names) -> int | None:
-    """Return the 1-based position of `by`, or None if it needs no rewrite or matches no item."""
+    """Return the 1-based position of the select-list item that equals the sort expression `by`.
+
+    Return None if there is no such item, or if `by` is already a position or a result column name.
+    """
     if ordered_by(by, [folded(item.alias_or_name) for one in selects for item in one.expressions]):
         return None
     for select in selects:
@@ -64,7 +67,10 @@ def _place_of(by: exp.Expr, selects: list[exp.Select], names: Names) -> int | No
 
 
 def _items(select: exp.Select, scope: SelectScope) -> Iterator[exp.Expr | Key | None]:
-    """Yield the resolved select-list items with `*` expanded, stopping at unknown columns."""
+    """Yield each select-list item in the form that `_resolved` returns, with `*` expanded.
+
+    The iteration ends at a `*` whose columns are unknown.
+    """
     for item in select.expressions:
         if type(item) is exp.Star and not any(item.args.values()):
             for source in scope.sources:
@@ -78,7 +84,10 @@ def _items(select: exp.Select, scope: SelectScope) -> Iterator[exp.Expr | Key | 
 
 
 def _resolved(node: exp.Expr, scope: SelectScope) -> exp.Expr | Key | None:
-    """Return the key of a column, or an expression with all of its columns fully qualified."""
+    """Return a form of `node` that compares equal however its columns are qualified.
+
+    For a column, this is its `Key`. For any other expression, it is a copy with qualified columns.
+    """
     if isinstance(node, exp.Column):
         return scope.resolve(node)
 

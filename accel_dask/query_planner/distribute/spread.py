@@ -1,9 +1,13 @@
 """Builds the fragment for a query whose shards are on several executors.
 
-The coordinator runs the user's query. Each SELECT that can be computed in parts (see `blocks`) is
-rewritten to read an input that consists of those parts. Every other table becomes the union of the
-coordinator's shards and an input with the remaining rows. Only the columns that the query uses and
-the rows that may satisfy its conditions are transferred.
+One executor, the coordinator, runs the user's query. It reads data from the others through inputs.
+An input is a named table made up of parts, and a part is a query that one executor runs on its
+shards.
+
+Each SELECT that can be computed in parts (see `blocks`) is rewritten to read an input with the
+partial results. Every other table is gathered: it becomes the union of the coordinator's shards and
+an input with the remaining rows. Only the columns that the query uses and the rows that may satisfy
+its conditions are transferred.
 """
 
 from __future__ import annotations
@@ -69,7 +73,9 @@ _Reads = list[tuple[DatasetRoute, tuple[ShardId, ...]]]
 _Shares = list[tuple[tuple[ExecutorRoute, ...], tuple[ShardId, ...]]]
 
 _MAX_OWN_PART_ROWS: Final = 20_000
-"""The largest LIMIT for which the coordinator fetches its own rows like those of a peer."""
+"""The largest LIMIT for which the coordinator reads its own shards through an input, as it does the
+shards of other executors. See `_Splitter._shares_of`.
+"""
 
 
 def spread_fragment(draft: QueryDraft, context: PlanContext) -> QueryDraft:
@@ -90,7 +96,7 @@ def spread_fragment(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 @dataclass(frozen=True, slots=True)
 class _PartSql:
-    """A part whose parameters have not been numbered yet."""
+    """The query for one executor, before its parameters are renumbered to make it a `Part`."""
 
     executors: tuple[ExecutorRoute, ...]
     sql: str
@@ -131,7 +137,9 @@ class _Splitter:
         self._gathered: dict[
             tuple[DatasetId, tuple[tuple[ShardId, ...], ...]], tuple[int, int]
         ] = {}
-        """The minimum rows and bytes that are gathered, by dataset and remote shards."""
+        """Lower bounds on the (rows, bytes) that the coordinator will receive, keyed by the dataset
+        and the shards that other executors read.
+        """
         self.inputs: list[PartInput] = []
 
     def split(self) -> None:
@@ -183,11 +191,11 @@ class _Splitter:
             pending += node.iter_expressions()
 
     def _merge(self, reader: BlockReader, select: exp.Select) -> Merge:
-        """Return the cheapest way to compute `select` in parts.
+        """Return the cheapest way to compute `select` in parts on several executors.
 
         Raises:
-            NotMergeable: If there is none. The reason explains why partial results are not
-                possible.
+            NotMergeable: If there is no way. The message explains why the executors cannot return
+                partial results.
         """
         if part := opaque_part(select):
             raise NotMergeable(f"the query uses {part}")
@@ -206,7 +214,9 @@ class _Splitter:
         raise reasons[1]
 
     def _enough_of(self, block: Block) -> int | None:
-        """Return how many rows of the block's parts satisfy its LIMIT, or None if it needs all."""
+        """Return how many rows from the executors fill the block's LIMIT, or None if all are
+        needed.
+        """
         select = block.select
         are_result_rows = {
             BlockKind.ROWS: True,
@@ -217,7 +227,10 @@ class _Splitter:
         return enough_rows(select, self._text) if are_result_rows[block.kind] else None
 
     def _enough_gathered(self, scan: Scan, conditions: list[Condition]) -> int | None:
-        """Return how many rows matching `conditions` satisfy the LIMIT, or None if it needs all."""
+        """Return how many rows of `scan` are enough to fill the LIMIT, or None if all are needed.
+
+        A number is returned only if `conditions`, which the executors apply, cover the whole WHERE.
+        """
         select = own_select(scan.reference.node)
         if select is None or not is_projection(select, self._text):
             return None
@@ -246,7 +259,7 @@ class _Splitter:
                 self._gather_reasons.setdefault(id(table), why)
 
     def _add_merge(self, merge: Merge) -> None:
-        """Rewrite a SELECT to read an input that consists of its parts."""
+        """Rewrite a SELECT so that it merges the partial results of the executors."""
         spread = merge.block.spread
         own, shares = self._shares_of(spread, merge.enough_rows)
         others = [(scan.route, tuple(shard_ids(scan))) for scan in merge.block.others]
@@ -416,7 +429,7 @@ class _Splitter:
         Each row occupies at least `width` bytes.
         """
         rows = _count(scan.route, [shard for shards in shares for shard in shards])
-        # Two references may share one input.
+        # Two references to the same table may share one input, so count its rows only once.
         known = self._gathered.get((scan.route.dataset_id, tuple(shares)), (0, 0))
         if rows is None or (rows, rows * width) <= known:
             return
@@ -481,8 +494,8 @@ def _rows_sql(
 ) -> str:
     """Return SQL that selects `columns` from the rows of `shards` that satisfy `conditions`.
 
-    The table keeps the name that it has in the user's query. `named` lists all columns of the table
-    that this query uses.
+    The table has the same name or alias as in the user's query. `named` lists every column that the
+    user's query reads from the table, including those in `conditions`.
     """
     name = quoted(scan.reference.node.alias_or_name)
     where = " AND ".join(f"({condition.sql})" for condition in conditions)

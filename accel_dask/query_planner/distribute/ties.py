@@ -33,7 +33,7 @@ _NOT_ROWS: Final = ("distinct", "group", "having", "joins", "qualify", "sample",
 
 
 class FirstRows(NamedTuple):
-    """A top-N query on the rows of one table whose first sort key is a column."""
+    """A query of the form `SELECT ... FROM table [WHERE ...] ORDER BY column, ... LIMIT n`."""
 
     scan: Scan
     column: str
@@ -46,7 +46,11 @@ class FirstRows(NamedTuple):
     where: exp.Expr | None
 
     def condition(self, text: SplicedText, shards: Sequence[ShardId]) -> str:
-        """Return a condition that retains the top rows of `shards` and any that tie with them."""
+        """Return a WHERE condition that discards rows of `shards` that cannot be within the LIMIT.
+
+        The condition retains the rows whose sort column is NULL or has one of the first `rows`
+        values.
+        """
         where = self.where
         names = {self.key}
         if where is not None:
@@ -91,7 +95,10 @@ def _queries(tree: exp.Expr, text: str) -> Iterator[exp.Expr]:
 
 
 def first_rows_edits(tree: exp.Expr, text: SplicedText, names: Names) -> Iterator[Edit]:
-    """Yield edits that preselect the top rows of the outermost query by its first sort key."""
+    """Yield edits that add `FirstRows.condition` to the WHERE clause of the outermost query.
+
+    The condition discards most rows cheaply before they are sorted by all tie-breaking keys.
+    """
     first = first_rows(tree, text, names) if isinstance(tree, exp.Select) else None
     if first is None:
         return
@@ -120,7 +127,10 @@ def more_places(query: exp.Expr, names: Names) -> list[int]:
 
 
 def _may_have_more(query: exp.Expr, names: Names) -> bool:
-    """Return whether ties must be broken by the input rows, as some result columns are unknown."""
+    """Return whether `*` must be appended to ORDER BY to break ties.
+
+    This is needed if the query returns table rows but the planner cannot list all result columns.
+    """
     if not isinstance(query, exp.Select) or not _is_top_n(query) or _is_by_all(query):
         return False
     is_of_rows = query.args.get("from_") is not None and not (
@@ -143,7 +153,7 @@ def _is_by_all(query: exp.Expr) -> bool:
 
 
 def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows | None:
-    """Return `select` as a top-N query on one table that is sorted by a column, or None."""
+    """Return a `FirstRows` that describes `select`, or None if the query lacks that form."""
     args = select.args
     order, rows = args.get("order"), _rows(select)
     source = args["from_"].this if args.get("from_") is not None else None
@@ -156,7 +166,8 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
     ):
         return None
     start, from_ = text.start_of(select), text.span(args["from_"])
-    if start is None or from_ is None or start == from_[0]:  # FROM t SELECT x
+    # FROM comes first, as in `FROM t SELECT x`
+    if start is None or from_ is None or start == from_[0]:
         return None
     is_rowwise = "unnest" not in text.text.lower()  # unnest has several node types
     if not is_rowwise or any(
@@ -168,7 +179,7 @@ def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows
         return None
     scope = SelectScope(select, names)
     if where is not None and not _is_of_table(where, scope):
-        return None  # in the repeated condition, an alias would refer to the outer row
+        return None  # WHERE is copied into a subquery, where an alias would mean the outer row
     ordered = order.expressions[0]
     result = names.columns_of(select)
     is_clear = scope.is_plain and result.are_all
@@ -200,14 +211,20 @@ def _is_repeatable(where: exp.Expr, text: SplicedText) -> bool:
 
 
 def _is_of_table(where: exp.Expr, scope: SelectScope) -> bool:
-    """Return whether all names in `where` are plain columns. `name.upper()` has no column node."""
+    """Return whether every name in `where` is a column of the tables in `scope`.
+
+    Dot syntax such as `name.upper()` gives False, because `name` is not parsed as a column there.
+    """
     return not where.find(exp.Dot, exp.Columns) and all(
         map(scope.resolve, where.find_all(exp.Column))
     )
 
 
 def _column(by: exp.Expr, scope: SelectScope, result: Output) -> Column | None:
-    """Return the table column of the sort key `by`. Result columns take precedence."""
+    """Return the dataset column that the sort key `by` refers to, or None if there is none.
+
+    As in SQL, the name of a result column takes precedence over that of a table column.
+    """
     places = ordered_by(by, result.order_names)
     if not places:
         return scope.column(by)

@@ -1,4 +1,7 @@
-"""The functions of the portable subset: date parts, truncation, intervals, strings and `abs`."""
+"""Compiles the functions that can be sent to a fallback engine.
+
+These are date parts, date truncation, interval arithmetic, string functions and `abs`.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +80,10 @@ def _part(name: str) -> Callable[[exp.Expr, Read], Node]:
 
 
 def _day_of_week(node: exp.Expr, read: Read) -> Node:
-    """Compile `dayofweek`. Sunday is 0 in DuckDB, which newer sqlglot records on the node."""
+    """Compile `dayofweek`, which returns 0 for Sunday.
+
+    Newer versions of sqlglot note this numbering in the argument `zero_based`, which is ignored.
+    """
     check_arguments(node, "this", "zero_based")
     return date_parts("DOW", node.this, read)
 
@@ -204,7 +210,10 @@ def _concatenated(node: exp.Expr, read: Read) -> Node:
 
 
 def _like_call(before: str, after: str) -> Callable[[exp.Expr, Read], Node]:
-    """Return a compiler that turns a prefix, suffix or substring test into a LIKE."""
+    """Return a function that compiles `starts_with`, `ends_with` or `contains` into a LIKE.
+
+    `before` and `after` are the wildcards to put around the search string: '%' or ''.
+    """
 
     def read_test(node: exp.Expr, read: Read) -> Node:
         check_arguments(node, "this", "expression")

@@ -1,4 +1,4 @@
-"""Compiles a gated statement into the portable query from which each dialect's SQL is written."""
+"""Compiles a validated statement into a `PortableQuery`, from which any dialect is written."""
 
 from __future__ import annotations
 

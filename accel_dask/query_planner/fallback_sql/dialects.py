@@ -87,12 +87,17 @@ class SparkWriter(Writer):
 
     @staticmethod
     def _unsigned(number: str) -> str:
-        """Return SQL that turns -0.0 into 0.0, as Sail distinguishes them in sorts and NULLIF."""
+        """Return SQL that turns -0.0 into 0.0.
+
+        Sail treats the two zeros as different values in ORDER BY and NULLIF.
+        """
         return f"({number} + CAST(0e0 AS DOUBLE))"
 
     def in_list(self, node: Node) -> str:
-        """Expand an IN list that is not constant into ORs, because Sail mishandles it for some
-        strings.
+        """Return the SQL for `x IN (...)`, written as `x = a OR x = b` unless all elements are
+        literals.
+
+        Sail returns wrong results for some strings if the list contains other expressions.
         """
         value, *others = node.args
         if all(one.op == "literal" for one in others):
@@ -191,7 +196,8 @@ class MariaDbWriter(Writer):
         return f"({left} <=> {right})"
 
     def narrowed(self, node: Node) -> str:
-        # a cast would clamp, and MariaDB computes with 65 digits
+        # No cast is written: MariaDB would clamp a value that overflows instead of failing, and it
+        # computes with 65 digits anyway.
         return self.expression(node.args[0])
 
     def concat(self, node: Node) -> str:
@@ -236,7 +242,11 @@ class MariaDbWriter(Writer):
         return self._in_calendar(f"DATE_ADD({value}, INTERVAL ({node.text}) DAY)", value, node.type)
 
     def _in_calendar(self, moved: str, value: str, kind: SqlType) -> str:
-        """Return SQL that fails outside the years 1 to 9999, where MariaDB returns NULL."""
+        """Wrap the date arithmetic `moved` so that it fails if the result is out of range.
+
+        MariaDB returns NULL for a result outside the years 1 to 9999. The wrapper then raises an
+        overflow error, unless the original date `value` is NULL too.
+        """
         return f"COALESCE({moved}, {self.cast(f'EXP(1000 + YEAR({value}))', kind)})"
 
     def days_between(self, node: Node) -> str:

@@ -19,7 +19,10 @@ _ARROW_INT: Final = re.compile(r"u?int(?:8|16|32)|int64")
 
 
 def _decimal(kind: SqlType, name: str) -> bool:
-    """Return whether `name` is a decimal type whose scale fits, so loading does not round it."""
+    """Return whether `name` is a decimal type with at most the scale of `kind`.
+
+    Values of such a type were not rounded when they were loaded into memory.
+    """
     match = _NUMBER.fullmatch(name)
     return match is not None and int(match[2]) <= kind.scale
 
@@ -114,7 +117,8 @@ def check_columns(
                 f"Dataset {scan.dataset}: the fallback engine's table {table} has no column "
                 f"{remote_name!r}. Its columns are: {', '.join(sorted(types)[:20]) or 'none'}."
             )
-        # A pinned snapshot may have the type from before a promotion, with the same values.
+        # In an older snapshot, a DOUBLE column may still be a FLOAT, because Iceberg allows
+        # widening the type. The values are the same.
         is_promoted = is_pinned and column.type.kind is TypeKind.DOUBLE and name.lower() == "float"
         if not (is_promoted or accepts(column.type, name.lower())):
             raise EngineDisagrees(

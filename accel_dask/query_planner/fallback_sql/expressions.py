@@ -73,7 +73,7 @@ class Reader:
 
     scope: Scope
     query_of: Callable[[exp.Expr], Query]
-    """Compiles an uncorrelated subquery."""
+    """The function that compiles an uncorrelated subquery."""
     parameters: Mapping[int, Node] = field(default_factory=dict)
     """The parameter values, by the ID of their placeholder node."""
     aliases: Mapping[str, exp.Expr] = field(default_factory=dict)
@@ -435,9 +435,10 @@ def contains_aggregate(node: Node) -> bool:
 
 
 def check_subqueries(condition: Node | None) -> None:
-    """Allow IN (SELECT ...) only as a conjunct of WHERE, where NULL is equivalent to FALSE.
+    """Reject `IN (SELECT ...)` unless it is the WHERE condition or is joined to it by AND.
 
-    In other positions, some databases ignore the subquery's NULLs.
+    Some databases return FALSE instead of NULL if the subquery contains a NULL. Only in these
+    positions do both values have the same effect.
     """
     if condition is None:
         return
@@ -518,8 +519,8 @@ def _aggregate_of(node: exp.Expr, value: Node, is_distinct: bool) -> Node:
     if isinstance(node, exp.Sum):
         return total
     count = Node("count", BIGINT, (value,), text=text, size=63)
-    # Databases differ in the type and scale of avg, so it is computed as sum / count. One of them
-    # raises an error even for NULL / 0.
+    # Databases differ in the type and scale of avg, so it is computed as sum / count. The count is
+    # wrapped in nullif because one database raises an error even for NULL / 0.
     some = replace(count, op="nullif", args=(count, literals.integer(0)), text="")
     parts = (coerced(total, DOUBLE), coerced(some, DOUBLE))
     return Node("div", DOUBLE, parts, is_exact=False)

@@ -52,7 +52,7 @@ class Table:
 
 
 class Queries(Protocol):
-    """The interface of the compiler for whole queries."""
+    """The methods of `QueryReader` that are needed to compile a FROM clause."""
 
     @property
     def tenant(self) -> str: ...
@@ -69,7 +69,9 @@ class Queries(Protocol):
 
 
 def full_size(kind: SqlType) -> int:
-    """Return the largest `Node.size` of a value of this type."""
+    """Return the maximum size of a value of this type: bits without the sign for an integer, and
+    digits for a decimal.
+    """
     return kind.width - 1 if kind.kind is TypeKind.INT else kind.width
 
 

@@ -1,4 +1,4 @@
-"""Maps the binder's resolved columns of one SELECT to portable nodes."""
+"""Resolves the column references of one SELECT to expressions for the fallback engine."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ class Scope:
 
     @classmethod
     def of(cls, name: str, columns: Sequence[Named], tenant: str = "") -> Scope:
-        """Return the scope of a table or subquery. Pass `tenant` for an unaliased dataset."""
+        """Return the scope that contains the `columns` of one table or subquery called `name`.
+
+        Pass `tenant` for a dataset without an alias, so that `tenant.table.column` also resolves.
+        """
         output = Output(tuple(OutputColumn(folded(own), str(node.type)) for own, node in columns))
         source = Source(folded(name), output.with_alias(None), folded(tenant))
         return cls(

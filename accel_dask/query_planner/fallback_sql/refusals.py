@@ -1,4 +1,4 @@
-"""Raises the error for constructs outside the portable subset."""
+"""Raises the error for SQL constructs that cannot be sent to a fallback engine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compiles each SELECT and UNION of a gated statement into a portable query."""
+"""Compiles each SELECT and UNION of a validated statement into a dialect-independent tree."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class QueryReader:
     tables: Mapping[int, Table]
     """The datasets, by the ID of their table node."""
     name_of: NameOf
-    """Returns the name that DuckDB derives for a select-list item without an alias."""
+    """A function that returns DuckDB's name for a select-list item without an alias."""
     tenant: str = ""
     parameters: Mapping[int, Node] = field(default_factory=dict)
     numbers: AliasGenerator = field(default_factory=AliasGenerator)
@@ -396,14 +396,21 @@ class _Clauses:
         return self._computed(node, "GROUP BY")
 
     def _computed(self, node: exp.Expr, clause: str) -> Node:
-        """Compile a key expression. A constant such as `+1` is a position in other databases."""
+        """Compile an expression in GROUP BY or ORDER BY.
+
+        Constants are rejected, because other databases read a constant such as `+1` as a position.
+        """
         found = self._reader.read(node)
         if found.op == "literal":
             refuse(f"{clause} {describe(node)}", "the key is a constant")
         return found
 
     def _split(self, node: Node) -> Node:
-        """Rewrite `node` in terms of the grouping keys and aggregates."""
+        """Return `node` with its grouping keys and aggregate calls replaced by column references.
+
+        The references point to the subquery that does the grouping. Aggregate calls that are not
+        yet part of that subquery are added to it.
+        """
         for key in self._keys:
             if key.node == node or _same_but_type(key.node, node):
                 return self._reference(key, node)

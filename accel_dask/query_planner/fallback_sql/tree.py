@@ -114,7 +114,10 @@ class OrderKey:
 
 @dataclass(frozen=True, slots=True)
 class Grouping:
-    """The aggregation that precedes the select list, whose expressions refer to it as `alias`."""
+    """The GROUP BY, aggregates and HAVING of a SELECT.
+
+    They are written as a subquery called `alias`, whose columns the select list reads.
+    """
 
     alias: str
     keys: tuple[Item, ...]

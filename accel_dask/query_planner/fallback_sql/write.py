@@ -45,8 +45,9 @@ class EngineTable:
     snapshot: str | None = None
     """The snapshot to read, or None to read the table's current state."""
     renamed: tuple[tuple[str, str | None], ...] = ()
-    """The columns that have another name in this table, or None if they are absent and read as
-    NULL.
+    """The columns whose names differ at the fallback engine, as (dataset's name, table's name).
+
+    The second name is None if the table lacks the column, which is then read as NULL.
     """
 
     def name_of(self, column: str) -> str | None:
@@ -209,7 +210,10 @@ class Writer:
         return f"{name} {self.as_of.format(table.snapshot)}"
 
     def scanned(self, column: ScannedColumn) -> str:
-        """Return SQL that reads a column as memory stores it: without NaN and compared bytewise."""
+        """Return SQL that reads a column so that it behaves like the copy in memory.
+
+        Dialects override this to turn NaN into NULL and to make strings compare byte by byte.
+        """
         return self.quote(column.name)
 
     # Expressions
@@ -261,11 +265,14 @@ class Writer:
         return self.cast(self.expression(node.args[0]), node.type, node.size)
 
     def narrowed(self, node: Node) -> str:
-        """Return a decimal restricted to its precision. An overflow raises an error."""
+        """Return SQL that casts a decimal to the precision of its type and fails on overflow."""
         return self.casted(node)
 
     def number(self, node: Node, of: Node) -> str:
-        """Return `node` as an operand of `of`, widened so that the operation cannot overflow."""
+        """Return the SQL for `node`, an operand of the arithmetic expression `of`.
+
+        An integer is cast to a type that is wide enough for the operation not to overflow.
+        """
         text = self.expression(node)
         if of.type.kind is not TypeKind.INT:
             return text
@@ -322,7 +329,10 @@ class Writer:
         return f"CASE{whens} ELSE {self.value(default, node)} END"
 
     def value(self, node: Node, of: Node) -> str:
-        """Return `node` as one of the possible result values of `of`, cast to its width."""
+        """Return the SQL for `node`, one of the possible results of the CASE or COALESCE `of`.
+
+        An integer is cast, so that all possible results have the same kind of type.
+        """
         if of.type.kind is TypeKind.INT and node.op != "null":
             return self.cast_int(self.expression(node), node, is_wide=of.is_wide)
         return self.expression(node)

@@ -108,7 +108,10 @@ FUNCTIONS: Final = frozenset(name for group in GROUPS.values() for name in group
 """The lowercase names of all allowed functions."""
 SERIES: Final = frozenset(["generate_series", "range"])
 SIZED: Final = SERIES | {"format", "lpad", "printf", "rpad"}
-"""Functions that are not in `FUNCTIONS` because each call must pass the checks in `sized_calls`."""
+"""The functions whose arguments determine the size of their result, such as `lpad` and `range`.
+
+They are not in `FUNCTIONS`, because each call must pass the checks in `sized_calls`.
+"""
 AGGREGATES: Final = frozenset(_AGGREGATES.split())
 """The names of the aggregate functions."""
 UNREPEATABLE: Final = frozenset(_UNREPEATABLE.split())

@@ -20,7 +20,10 @@ from accel_dask.query_planner.physical import FIRST_TOKEN, SPAN
 IS_PLUS: Final = "is_plus"
 """The `meta` key that marks a parenthesis node that was written as the unary plus `+x`."""
 LACKS_FROM: Final = "lacks_from"
-"""The `meta` key that marks the table in `SUMMARIZE t`, where only a name is allowed."""
+"""The `meta` key that marks the table in `SUMMARIZE t`.
+
+Only a name is allowed in that position, so a subquery that replaces it needs an added FROM.
+"""
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)
 
@@ -33,7 +36,8 @@ class Parser(DuckDBParser):
         TokenType.PLUS: lambda self: self._parse_plus(),
     }
 
-    # Sized calls are checked as written, but sqlglot's dedicated nodes add and drop arguments.
+    # Parse the functions in `SIZED` as generic calls. The gate checks their arguments as written,
+    # and sqlglot's dedicated nodes would add or drop some.
     FUNCTIONS: ClassVar = {
         name: build for name, build in DuckDBParser.FUNCTIONS.items() if name.lower() not in SIZED
     }
@@ -131,7 +135,10 @@ class Parser(DuckDBParser):
         return self._parse_tail(_select_all_from(source))
 
     def _parse_wide(self) -> exp.Pivot:
-        """Parse `t ON fields USING aggregates` like `t PIVOT (aggregates FOR fields)`."""
+        """Parse the rest of a statement of the form `PIVOT t ON fields USING aggregates`.
+
+        The result is the same node as for `t PIVOT (aggregates FOR fields)`.
+        """
         source = self._parse_table()
         fields = self._parse_csv(self._parse_wide_field) if self._match(TokenType.ON) else []
         values = self._parse_expressions() if self._match(TokenType.USING) else []

@@ -23,17 +23,19 @@ from accel_dask.query_planner.physical import SplicedText, numbered_marks
 from accel_dask.query_planner.plan import Edit, ParsedQuery
 
 UNNAMED_FIELD: Final = "struct_pack has an unnamed argument (use struct_pack(name := ...))"
-"""The reason that is reported when such an argument prevents a rewrite."""
+"""The reason that is reported when `struct_pack(x)`, without a field name, prevents a rewrite."""
 
 _UNNAMED_SUBQUERY: Final = "unnamed_subquery"
 _AROUND_RELATIONS: Final = (exp.From, exp.Join, exp.CTE, exp.Lateral, exp.Summarize)
 
 
 def is_unnamed_field(node: exp.Expr) -> bool:
-    """Return whether `node` is a `struct_pack` argument that DuckDB names after its expression.
+    """Return whether `node` is a `struct_pack` argument without a name, as in `struct_pack(x)`.
 
-    The name depends on how DuckDB binds the argument: it is spelled as in the table, as in the
-    query if it is a group key, and may follow an alias. Lambda parameters are never rewritten.
+    DuckDB derives the field name from the argument, and the result is hard to predict. It normally
+    has the letter case of the table's column, but that of the query if the column is a grouping
+    key, and it may come from an alias. Lambda parameters do not count, because they are never
+    rewritten.
     """
     call = node.parent
     if node.arg_key != "expressions" or isinstance(node, exp.PropertyEQ | exp.Kwarg):
@@ -53,12 +55,13 @@ def is_part_of_name(node: exp.Expr) -> bool:
 
 
 def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
-    """Yield aliases for the columns whose derived names `edits` would change.
+    """Yield edits that add `AS name` to each result column whose name `edits` would change.
 
-    A column whose derived name is unknown is named after its SQL text.
+    This concerns columns without an alias, which DuckDB names after their expression. If the
+    planner cannot predict that name, the alias is the SQL text of the expression.
 
     Raises:
-        UnsupportedQuery: If such a name is unknown and the query may use it as a value.
+        UnsupportedQuery: If the name cannot be predicted and the query may use it as a value.
     """
     text = SplicedText(parsed, numbered_marks(parsed))
     given = {
@@ -86,7 +89,7 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
                     "as values or to match columns. Name the column with AS."
                 )
             if name is None and all((edit.start, edit.end) in marks for edit in inside):
-                continue  # at most a parameter number differs in DuckDB's own name
+                continue  # the edits change at most a parameter number in the name
             yield Edit(start=span[1], end=span[1], replacement=f" AS {quoted(name or written)}")
 
 
@@ -108,11 +111,14 @@ def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:
 
 
 def last_name(item: exp.Expr) -> exp.Expr | None:
-    """Return the identifier that names `item` if it is a column or a path such as `t.s.x`."""
+    """Return the last identifier of a column reference, such as `x` in `t.s.x`.
+
+    DuckDB uses it as the name of the result column. Return None if `item` is another expression.
+    """
     while isinstance(item, exp.Paren) and IS_PLUS not in item.meta:
         item = item.this
     first = item
-    # The parser puts Dot nodes around a column for the parts after the fourth.
+    # A Column node has at most four parts. The parser wraps it in a Dot node for each further part.
     while isinstance(first, exp.Dot) and isinstance(first.expression, exp.Identifier):
         first = first.this
     if not isinstance(first, exp.Column):
@@ -122,7 +128,10 @@ def last_name(item: exp.Expr) -> exp.Expr | None:
 
 
 def _is_named_by_text(item: exp.Expr) -> bool:
-    """Return whether `item` is a select-list item or PIVOT aggregate that names its columns."""
+    """Return whether DuckDB derives a column name from the SQL text of `item`.
+
+    This applies to select-list items and PIVOT aggregates that have no alias.
+    """
     owner = item.parent
     if item.arg_key != "expressions" or not isinstance(owner, exp.Select | exp.Pivot):
         return False
@@ -135,7 +144,10 @@ def _is_named_by_text(item: exp.Expr) -> bool:
 
 
 def _may_use_names(owner: exp.Expr) -> bool:
-    """Return whether the column names of a SELECT or PIVOT may affect more than the header."""
+    """Return whether the column names of a SELECT or PIVOT may affect the result's values.
+
+    For example, `to_json(t)` puts the names into its value, and UNION BY NAME matches on them.
+    """
     node = owner
     while isinstance(parent := node.parent, exp.Subquery | exp.SetOperation | exp.Table):
         if parent.args.get("by_name"):
@@ -155,7 +167,10 @@ def _may_use_names(owner: exp.Expr) -> bool:
 
 
 def _uses_names(node: exp.Expr, tables: set[str]) -> bool:
-    """Return whether `node` reads column names. `tables` are the subqueries and CTEs."""
+    """Return whether the value of `node` depends on column names, as in `to_json(t)` or UNPIVOT.
+
+    `tables` contains the names of the statement's subqueries and CTEs.
+    """
     match node:
         case exp.Column() | exp.Dot() if isinstance(node.this, exp.Identifier):
             name = folded(node.this.name)

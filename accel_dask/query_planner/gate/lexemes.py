@@ -87,7 +87,10 @@ _KEYWORDS_BEHIND: Final = {
     "sample": ("using",),
     **dict.fromkeys(["bernoulli", "reservoir", "system"], ("sample", "tablesample")),
 }
-"""Words that are keywords rather than calls when they follow one of the listed words."""
+"""Maps a word to the preceding words after which it is a keyword and not a function name.
+
+For example, `sample` is a keyword in `USING SAMPLE (10)`.
+"""
 _OPENING: Final = {"(": ")", "[": "]", "{": "}"}
 
 
@@ -128,7 +131,10 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
 
 
 def _check_after_number(sql: str, number: Lexeme, following: Lexeme) -> None:
-    """Reject a word that touches a number, because `0x1F` would be read as 0 with the alias x1F."""
+    """Reject a word that follows a number without a space.
+
+    For example, `0x1F` would be read as the number 0 with the alias x1F.
+    """
     if following.kind is not LexemeKind.SYMBOL:
         line, column = position(sql, number.start)
         raise UnsupportedQuery(

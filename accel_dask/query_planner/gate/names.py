@@ -65,7 +65,10 @@ KEYWORDS: Final = frozenset(_KEYWORD_LIST.split())
 _SHOWN: Final = {"coalesce": "COALESCE", "grouping": "GROUPING", "ifnull": "COALESCE", "try": "TRY"}
 """Functions that DuckDB prints under a different spelling."""
 _CALLED_OTHERWISE: Final = frozenset(["date", "position", "unnest"])
-"""Calls whose names are not derived: a cast, `position(x IN y)`, and `unnest` of a struct."""
+"""The functions for which `derived_name` gives up, because DuckDB does not print them as plain
+calls: `date(x)` is a cast, `position(x IN y)` has special syntax, and `unnest` may expand a struct
+into several columns.
+"""
 _INTERVALS: Final = {
     "centuries": "CENTURY",
     "century": "CENTURY",
@@ -468,7 +471,9 @@ show some summarize symmetric table then to trailing true union unique unpivot u
 where window with
 """
 RESERVED: Final = frozenset(_RESERVED_LIST.split())
-"""Words that cannot be unquoted names, and `interval`, which may start a literal."""
+"""The words that cannot be used as names without quotes. `interval` is included because it may
+start a literal.
+"""
 
 
 def _quoted_if_needed(name: str) -> str:

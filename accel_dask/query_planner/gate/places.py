@@ -2,7 +2,8 @@
 
 A *place* is a literal or an IN list in a WHERE or ON condition, whose value neither the parser nor
 the gate examines. Substituting other values in the places is equivalent to parsing the other
-statement. All remaining literals are *fixed*: they must be equal.
+statement. All remaining literals are *fixed*: two statements can share a parse only if their fixed
+literals are equal. In `SELECT x FROM t WHERE y = 5 LIMIT 10`, 5 is a place and 10 is fixed.
 """
 
 from __future__ import annotations
@@ -26,7 +27,9 @@ _CONDITIONS: Final = (
 )  # fmt: skip
 _AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With)
 _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
-"""The clauses of a SELECT that can have places. Other literals may name a column or be checked."""
+"""The clauses of a SELECT whose literals may be substituted. A literal in another clause may
+determine a column name, or the gate may check its value.
+"""
 _CAST_TYPES: Final = frozenset([
     exp.DType.BIGINT, exp.DType.DATE, exp.DType.DOUBLE, exp.DType.TIMESTAMP,
     exp.DType.TIMESTAMPNTZ, exp.DType.TIMESTAMPTZ, exp.DType.UUID,
@@ -36,7 +39,7 @@ _STRING_OR_SPACE: Final = re.compile(r"('[^']*')|\s+")
 
 
 def parse_with_places(form: Form, context: PlanContext) -> ParsedQuery:
-    """Parse and gate the statement of `form`, and find its places.
+    """Parse and validate the statement of `form`, and find the literals that can be substituted.
 
     Raises:
         QueryError: If the gate rejects the statement.
@@ -54,12 +57,18 @@ def parse_with_places(form: Form, context: PlanContext) -> ParsedQuery:
 
 
 def fits(parsed: ParsedQuery, form: Form) -> bool:
-    """Return whether the statement of `form` differs from `parsed` only in its places."""
+    """Return whether the statement of `form` can reuse the syntax tree of `parsed`.
+
+    It can if the two statements differ only in literals that can be substituted.
+    """
     return parsed.form == form.key and all(form.literals[n] == text for n, text in parsed.fixed)
 
 
 def values_of(parsed: ParsedQuery, form: Form) -> list[str]:
-    """Return the SQL text in each place of a statement that `fits`."""
+    """Return the literals of `form` that replace the substitutable literals of `parsed`.
+
+    Each is returned as SQL text. `fits(parsed, form)` must be true.
+    """
     literals = form.literals
     return [
         _single_spaced(literals[place.number])
@@ -70,7 +79,7 @@ def values_of(parsed: ParsedQuery, form: Form) -> list[str]:
 
 
 def with_values(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
-    """Return the statement that has the SQL text `values` in its places.
+    """Return `parsed` with its substitutable literals replaced by `values`, given as SQL text.
 
     This modifies the tree, which the result shares with `parsed`. The caller must ensure that only
     one statement uses the tree at a time.
@@ -105,7 +114,10 @@ def value_spans(parsed: ParsedQuery) -> Iterator[tuple[int, int]]:
 
 
 def _relocated(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
-    """Adjust all offsets of `parsed` to its text, which already contains `values`."""
+    """Return `parsed` with all offsets shifted to account for the lengths of the new `values`.
+
+    `parsed.text` must already contain the new values.
+    """
     growth = [len(v) - (p.end - p.start) for p, v in zip(parsed.places, values, strict=True)]
     if not any(growth):
         return parsed
@@ -125,7 +137,11 @@ def _relocated(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
 
 
 def _place(parsed: ParsedQuery, form: Form, number: int, first: exp.Literal) -> ValuePlace | None:
-    """Return the place of a literal of `form`, or None if the parser read it differently."""
+    """Return the location of literal `number` of `form` in the parsed text and tree.
+
+    `first` is the literal's node, or the first element's node for an IN list. Return None if the
+    parser read the literal differently from the scan that produced `form`.
+    """
     written = form.literals[number]
     node: exp.Literal | exp.In = first
     nodes, values = [first], (DUCKDB.value(written),)
@@ -164,7 +180,11 @@ def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
 
 
 def _is_value(literal: exp.Literal) -> bool:
-    """Return whether `literal` is an operand in a condition, and no enclosing node examines it."""
+    """Return whether `literal` can be replaced with another value without parsing again.
+
+    It must be an operand in a condition, and must not be inside a function call or another
+    construct whose parsing or validation may depend on the value.
+    """
     node: exp.Expr = literal
     has_condition = False
     while (parent := node.parent) is not None:

@@ -66,7 +66,11 @@ def shape_of(sql: str) -> str | None:
 
 
 def _placeholder_string(text: str) -> str:
-    """Return a placeholder for a string literal. A timestamp retains its calendar alignment."""
+    """Return a fixed string literal that stands in for the string `text`.
+
+    A date or timestamp is replaced with one that falls on the same kind of boundary. For example,
+    '2024-05-01' becomes '2000-02-01', which is also the start of a month.
+    """
     if not _TIME.fullmatch(text):
         return "''"
     try:

@@ -1,6 +1,7 @@
-"""Checks calls whose result size depends on an argument, which the SQL text must bound.
+"""Checks calls whose result size depends on an argument, such as `lpad(x, 10, '0')`.
 
-The length of a series is checked later against the tenant's limits; see `series`.
+The maximum size must be evident from the SQL text. The length of a series (`range` or
+`generate_series`) is checked later against the tenant's limits; see `series`.
 """
 
 from __future__ import annotations
@@ -24,8 +25,10 @@ _FIELDS: Final = {
     "format": re.compile(r"\{\{|\{((?:t\}|[^}])*)"),
     "printf": re.compile(r"%%|%([^A-Za-z%]*)"),
 }
-"""Patterns that match an escaped delimiter or capture a field's width specification. Any character
-after `t` is a thousands separator.
+"""For each formatting function, a pattern that captures the part of a field that holds its width.
+
+The patterns also match `{{` and `%%`, so that these escapes are skipped. In `format`, the character
+after `t` is a thousands separator, so `t}` does not end the field.
 """
 _NUMBER: Final = re.compile(r"[0-9]+")
 _VARYING: Final = (
@@ -36,7 +39,7 @@ _VARYING_CALLS: Final = SERIES | {"gen_random_uuid", "uuidv4", "uuidv7"}
 
 
 def called(node: object) -> str:
-    """Return the lowercase name of a function that sqlglot has no node type for, or ''."""
+    """Return the lowercase function name if `node` is a generic call (`exp.Anonymous`), else ''."""
     return node.name.lower() if isinstance(node, exp.Anonymous) else ""
 
 

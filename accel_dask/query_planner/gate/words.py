@@ -17,15 +17,18 @@ _NEVER_KEYWORDS: Final = frozenset([
     _T.NULLABLE, _T.OBJECT, _T.REF, _T.REVOKE, _T.RLIKE, _T.ROLLBACK, _T.STRAIGHT_JOIN,
     _T.TINYTEXT, _T.UNCACHE, _T.UNKNOWN, _T.VARIANT, _T.VECTOR, _T.XOR,
 ])  # fmt: skip
-"""Tokens that have no meaning inside a query and are not supported types. A cast to one of these
-types is rejected however the word is tokenized.
+"""The sqlglot keywords that are always treated as names.
+
+They have no meaning in a DuckDB query, except that some are unsupported types. A cast to such a
+type is rejected whether or not the word is a keyword.
 """
 _CALLED: Final = frozenset([
     _T.CUBE, _T.CURRENT_CATALOG, _T.CURRENT_ROLE, _T.CURRENT_SCHEMA, _T.CURRENT_USER, _T.ROLLUP,
     _T.SESSION_USER, _T.VALUES,
 ])  # fmt: skip
-"""Tokens that are names unless a parenthesis follows. `session` handles those that refer to the
-session when no column has their name.
+"""The keywords that are treated as names unless a parenthesis follows.
+
+If no column has a name such as `current_user`, the `session` pass later substitutes its value.
 """
 _NESTED_TYPES: Final = frozenset([_T.LIST, _T.STRUCT])
 _BEFORE_TYPES: Final = frozenset([_T.ALIAS, _T.DCOLON])
@@ -56,7 +59,7 @@ _RULES: Final[dict[TokenType, _Rule]] = {
         lambda before, after: before is _T.DOT or (before is _T.ALIAS and after is not _T.VAR),
     ),
     _T.BETWEEN: lambda before, after: before in _BEFORE_OPERANDS,  # noqa: ARG005
-    # `ORDER BY range RANGE BETWEEN 1 PRECEDING AND CURRENT ROW`
+    # In `ORDER BY range RANGE BETWEEN 1 PRECEDING AND CURRENT ROW`, only the first is a name.
     _T.RANGE: lambda before, after: before in _BEFORE_OPERANDS or after not in _BEGIN_FRAMES,
     _T.ENUM: lambda before, after: before not in _BEFORE_TYPES or after is not _T.L_PAREN,
     _T.INSERT: lambda before, after: after is not _T.INTO,  # noqa: ARG005

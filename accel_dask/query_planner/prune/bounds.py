@@ -19,7 +19,11 @@ from accel_dask.query_planner.prune.predicates import HIGHEST, LOWEST, NULL, Bou
 from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 
 _Parse = Callable[[str], tuple[Value, Value] | None]
-"""Parses a bound into a lower and an upper value, which differ if precision is lost."""
+"""A function that parses a minimum or maximum from shard statistics.
+
+It returns a range (low, high) that contains the value, or None if the string is not understood. The
+two ends differ only if the value cannot be represented exactly.
+"""
 
 _MAX_DATASETS: Final = 256
 """The number of datasets whose bounds are cached. A column takes about 50 KiB for 500 shards."""
@@ -67,7 +71,7 @@ class BoundsCache:
 
 
 class TableShards(NamedTuple):
-    """The shards of one table instance; see `predicates.Shards`."""
+    """Provides the shard bounds of one table in a query. Implements `predicates.Shards`."""
 
     table: int
     route: DatasetRoute
@@ -179,7 +183,8 @@ def _stepped(bounds: Bounds, step: Step) -> Bounds:
         else _step_range(step, lower, upper)
         for lower, upper in zip(bounds.lowers, bounds.uppers, strict=True)
     ]
-    # Parts of an infinite date are NULL, and only unknown bounds can conceal such a date.
+    # year() and similar functions return NULL for an infinite date. A shard can contain such a date
+    # only if one of its bounds is unknown.
     nulls = tuple(
         NULL if lower is LOWEST or upper is HIGHEST else null
         for lower, upper, null in zip(*bounds, strict=True)
@@ -245,7 +250,11 @@ _CYCLES: Final = {"quarter": (1, 4), "month": (1, 12), "day": (1, 31)}
 
 
 def _cyclic(part: str, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
-    """Return the bounds of a cyclic date part, which are tight only within a single cycle."""
+    """Return the range of the quarter, month or day number for dates from `lower` to `upper`.
+
+    If the dates span several years (or several months, for the day), this is the full range, such
+    as 1 to 12.
+    """
     if not isinstance(lower, int) or not isinstance(upper, int):
         return _CYCLES[part]
     first, last = calendar_day(lower), calendar_day(upper)

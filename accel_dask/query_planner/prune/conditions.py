@@ -40,7 +40,9 @@ from accel_dask.query_planner.prune.predicates import (
 )
 
 Resolve = Callable[[exp.Column], Operand | None]
-"""Returns the operand for a column reference, or None if its origin is uncertain."""
+"""A function that maps a column reference to the table columns behind it, or to None if they are
+uncertain.
+"""
 
 OPERATORS: Final[dict[type[exp.Expr], str]] = {
     exp.EQ: "=",
@@ -115,7 +117,11 @@ def _constants_compared(operator: str, left: Constant, right: Constant) -> Predi
 
 
 def _compared(operand: Operand | None, operator: str, constants: list[Constant]) -> Predicate:
-    """Compare `operand` with the first constant. The others affect only the comparison type."""
+    """Return the predicate `operand <operator> constants[0]`.
+
+    Further constants, such as the other end of a BETWEEN, affect only the type in which the values
+    are compared.
+    """
     if operand is None:
         return UNKNOWN
     if constants[0].kind == "null":

@@ -31,7 +31,9 @@ _DECIMAL: Final = re.compile(r"(\d*)\.(\d*)", re.ASCII)
 _DOUBLE: Final = re.compile(r"\d+(?:\.\d*)?[eE][+-]?\d+", re.ASCII)
 _MAX_INTEGER: Final = 2**63
 _MAX_DECIMAL_DIGITS: Final = 18
-"""With more digits, a comparison could exceed the precision of DECIMAL."""
+"""The maximum number of digits of a decimal constant. With more, a comparison could exceed the
+precision of DECIMAL.
+"""
 _DOUBLE_SLACK: Final = 1e-12
 _FLOAT_SLACK: Final = 1e-6
 
@@ -205,7 +207,10 @@ def _sum(node: exp.Add | exp.Sub) -> Constant | None:
 def sum_constant(
     node: exp.Add | exp.Sub, left: Constant | None, right: Constant | None
 ) -> Constant | None:
-    """Add `right`, or the interval operand of `node`, to `left`, or subtract it.
+    """Evaluate the addition or subtraction `node`, given the values of its two operands.
+
+    If the second operand is an INTERVAL, it is read from `node` and `right` is ignored. Return None
+    if the operation is not recognized.
 
     Raises:
         ValueError, OverflowError: If the result is outside the years 1 to 9999.
@@ -283,9 +288,11 @@ def _months_later(at: int, months: int) -> int:
 
 
 def ranges_for(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range] | None:
-    """Return the range of each constant when a column of `kind` is compared with all of them.
+    """Convert `constants` to ranges that can be compared with the bounds of a column.
 
-    Return None if it is uncertain how DuckDB compares them.
+    `kind` and `scale` describe the column's type; see `kind_of`. A range is a single value unless
+    DuckDB may round the constant or shift it by a time zone. Return None if it is uncertain how
+    DuckDB compares the column with these constants.
     """
     if not constants:
         return []

@@ -47,7 +47,10 @@ def table_instances(
 
 
 def filtered_by(condition: Filter, predicate: Predicate) -> Iterator[int]:
-    """Yield the table instances that `predicate`, the converted form of `condition`, filters."""
+    """Yield the numbers of the table instances whose shards may be pruned by `condition`.
+
+    `predicate` is the result of `predicate_of` for that condition.
+    """
     resolver = condition.resolver
     tables: Set[int] = {place.table for used in operands(predicate) for place in used.places}
     if not tables and not predicate.truths(NullRow(-1))[0] & TRUE:  # for example, WHERE false

@@ -1,4 +1,4 @@
-"""Finds the shards that `pin_where` pins in memory: those that may satisfy the condition."""
+"""Finds the shards that must stay in memory because they may match a dataset's `pin_where`."""
 
 from __future__ import annotations
 

@@ -63,10 +63,10 @@ def _index_of(route: DatasetRoute, only: ShardRef) -> int:
 
 
 def _fencing_shard(route: DatasetRoute) -> tuple[int, ...]:
-    """Return one shard to read when no shard can match.
+    """Return the index of one shard to read even though pruning has ruled out all shards.
 
-    An executor rejects a ticket whose shards belong to a retired epoch, so reading a shard prevents
-    a stale routing table from producing a result from outdated bounds. The shard on the most
+    The pruning may have used the bounds of an outdated epoch. An executor rejects a request for a
+    shard of a retired epoch, so reading one shard detects this. The shard that is on the most
     executors is preferred, and then the smallest.
     """
     holders = Counter(

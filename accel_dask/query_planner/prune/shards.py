@@ -78,7 +78,10 @@ def _all_shards(route: DatasetRoute) -> RemainingShards:
 
 
 def _union(one: RemainingShards, other: RemainingShards) -> RemainingShards:
-    """Return the union of two results, because all references to a CTE share its table's shards."""
+    """Return the shards and columns that are in either pruning result.
+
+    A table in a CTE is pruned once per reference to the CTE, but must read the shards for all.
+    """
     return RemainingShards(
         shards=tuple(sorted({*one.shards, *other.shards})),
         columns=tuple(sorted({*one.columns, *other.columns})),
@@ -114,7 +117,11 @@ def _linked(
     remaining: Sequence[list[int]],
     cache: BoundsCache,
 ) -> list[int]:
-    """Return the remaining shards whose bounds overlap the bounds of the joined tables."""
+    """Prune the remaining shards of `instance` further by its join conditions.
+
+    For `a.x = b.y`, a shard of `a` is retained only if its range of `x` overlaps the range of `y`
+    in the remaining shards of `b`.
+    """
     found = remaining[instance.number]
     for link in instance.links:
         if kind_of(instance.route.columns[link.column].type)[0] == "float":

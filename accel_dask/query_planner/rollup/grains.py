@@ -1,7 +1,8 @@
-"""Recognizes expressions on a time column that are constant within one time grain.
+"""Recognizes expressions on a time column that a rollup with a coarser time grain can compute.
 
-A rollup stores the start of each grain under the column's own name, so such expressions can remain
-in the query unchanged.
+A grain is the unit, such as day or month, to which a rollup truncates a time column. The truncated
+value is stored under the column's own name. An expression that is constant within a grain, such as
+`year(ts)` for the grain month, can therefore remain in the query unchanged.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ _DERIVED: Final = {
     "quarter": frozenset(["quarter", "year"]),
     "year": frozenset(["year"]),
 }
-"""For each grain, the grains that contain it completely."""
+"""For each grain, the grains that can be computed from it. For example, a month determines its
+quarter and year, but a week may span two months.
+"""
 
 _TRUNCATED: Final = {
     **{grain: grain for grain in _DERIVED},
@@ -81,7 +84,10 @@ _CONTEXT_CHARACTERS: Final = 80
 
 
 def is_derived(grain: str, text: str, start: int, end: int) -> bool:
-    """Return whether the function around the column at `start:end` is constant within a `grain`."""
+    """Return whether the function applied to the column at `text[start:end]` needs only `grain`.
+
+    For example, `year(ts)` gives the same result if `ts` is first truncated to the month.
+    """
     before, after = (
         text[max(0, start - _CONTEXT_CHARACTERS) : start],
         text[end : end + _CONTEXT_CHARACTERS],
@@ -109,9 +115,10 @@ def _is_format_derived(template: str, derived: frozenset[str]) -> bool:
 
 
 def is_aligned_comparison(grain: str, column: exp.Expr) -> bool:
-    """Return whether the comparison of `column` has the same result throughout each `grain`.
+    """Return whether the comparison around `column` is unaffected by truncating it to `grain`.
 
-    This holds for IS NULL, and for `>=` or `<` with the start of a grain.
+    This holds for IS NULL, and for `>=` or `<` with the start of a grain, such as `ts >=
+    '2025-03-01'` for the grain month.
     """
     parent = column.parent
     if isinstance(parent, exp.Is):

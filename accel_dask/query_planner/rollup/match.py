@@ -60,7 +60,7 @@ class NoMatch(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Fact:
-    """A fact table with the dimensions and measures of the rollup that replaces it."""
+    """The table that a rollup would replace, together with the rollup's dimensions and measures."""
 
     name: str
     """The lowercase name or alias of the table in the SELECT."""
@@ -282,7 +282,11 @@ class RollupMatch:
     def _over_measures(
         self, name: str, argument: exp.Expr | None, suffix: str, fact: Fact
     ) -> str | None:
-        """Return SQL that computes an aggregate of a column from the rollup's measures, or None."""
+        """Return SQL that computes the aggregate `name(argument)` from the rollup's measures.
+
+        For example, `count(*)` becomes the sum of the stored counts. `suffix` is the call's FILTER
+        clause, if any. Return None if the rollup lacks the required measures.
+        """
         while isinstance(argument, exp.Paren):
             argument = argument.this
         is_all = argument is None or isinstance(argument, exp.Literal | exp.Star)
@@ -309,7 +313,9 @@ class RollupMatch:
         return None if measure is None else f"{name}({self._measure(fact, measure)}){suffix}"
 
     def _own_column(self, node: exp.Expr | None, fact: Fact) -> str | None:
-        """Return the name of the fact table column that `node` is, or None for anything else."""
+        """Return the lowercase column name if `node` is a column of the table `fact`, otherwise
+        None.
+        """
         found = self._scope.resolve(node) if node is not None else None
         is_own = found is not None and found[0] == fact.name and found[1] in fact.columns
         return found[1] if found is not None and is_own else None
@@ -321,7 +327,7 @@ class RollupMatch:
     def _counted(self, argument: exp.Expr, suffix: str, fact: Fact) -> str:
         """Return SQL for `count` of an expression that is constant within each rollup row."""
         own = self._own_column(argument, fact)
-        if own not in fact.dimensions:  # a time value is NULL exactly when its grain is NULL
+        if own not in fact.dimensions:  # truncating a time value does not change whether it is NULL
             self._check_inside(argument, fact)
         measure = self._measure(fact, fact.measures["count", ""])
         value = self._text.cut(*self._span(argument))
@@ -342,7 +348,7 @@ class RollupMatch:
     # Names
 
     def _names(self, edits: list[Edit]) -> Iterator[Edit]:
-        """Yield aliases that preserve the column names that DuckDB derives from rewritten text."""
+        """Yield edits that add `AS name` to the select-list items that `edits` would rename."""
         for item in self._select.expressions:
             if isinstance(item, exp.Alias | exp.Aliases | exp.Column):
                 continue
@@ -380,7 +386,11 @@ def _calls_in(part: exp.Expr) -> Iterator[exp.Expr]:
 
 
 def _in_window(window: exp.Window) -> list[exp.Expr]:
-    """Return the inputs of a window function, which operates on groups rather than on rows."""
+    """Return the arguments, FILTER, PARTITION BY and ORDER BY expressions of a window function.
+
+    The function call itself is left out, because in `sum(count(*)) OVER ()` only `count(*)`
+    aggregates the table's rows.
+    """
     function = window.this
     parts = [child for child in window.iter_expressions() if child is not function]
     if isinstance(function, exp.Filter):
@@ -414,7 +424,10 @@ def _argument_of(call: exp.Expr, name: str) -> exp.Expr | None:
 
 
 def _closing(text: str, start: int) -> int | None:
-    """Return the offset after the parenthesis that closes the first one at or after `start`."""
+    """Find the first `(` at or after `start`, and return the offset just after its matching `)`.
+
+    Return None if there is no match.
+    """
     depth, quote = 0, ""
     for at in range(start, len(text)):
         letter = text[at]

@@ -86,7 +86,7 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def is_resident(scan: Scan, context: PlanContext) -> bool:
-    """Return whether all shards of the scan are attached to hot executors that are not avoided."""
+    """Return whether every shard of the scan is in memory on an executor not in `context.avoid`."""
     attached = frozenset[Attachment]().union(
         *(
             executor.attachments
@@ -108,7 +108,10 @@ def _candidates(draft: QueryDraft) -> Iterator[tuple[exp.Select, Scan]]:
 def _best(
     select: exp.Select, scan: Scan, text: SplicedText, draft: QueryDraft, context: PlanContext
 ) -> tuple[_Chosen | None, str]:
-    """Return the smallest rollup that matches `select`, or None and the reason."""
+    """Return a pair: the smallest rollup that `select` can read, and why others were rejected.
+
+    The first element is None if no rollup can be used.
+    """
     if not is_resident(scan, context):
         return None, "not all of its shards are in memory"
     try:

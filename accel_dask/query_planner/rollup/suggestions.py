@@ -59,7 +59,7 @@ class Candidate:
 
 @dataclass
 class _Block:
-    """One SELECT of a shape, with the dimensions and measures that it needs from a rollup."""
+    """One SELECT of a recorded query, with the dimensions and measures that its rollup needs."""
 
     shape: QueryShape
     match: RollupMatch
@@ -68,7 +68,10 @@ class _Block:
 
 
 def candidates(shapes: Iterable[QueryShape], context: PlanContext) -> tuple[Candidate, ...]:
-    """Return the rollups that do not exist yet, by descending run time of their queries."""
+    """Return new rollups that the queries in `shapes` could use.
+
+    The rollup whose queries have the highest total run time comes first.
+    """
     blocks: dict[DatasetId, list[_Block]] = {}
     for shape in shapes:
         for route, block in _blocks(shape, context):
@@ -130,7 +133,10 @@ def _of_dataset(route: DatasetRoute, blocks: Sequence[_Block]) -> Iterable[Candi
 
 
 def _covers(dimensions: frozenset[Dimension], others: frozenset[Dimension]) -> bool:
-    """Return whether `dimensions` cover the columns of `others`. Grains are checked by matching."""
+    """Return whether every column in `others` is also in `dimensions`.
+
+    Time grains are ignored here. The caller checks them with `RollupMatch.matches`.
+    """
     columns = {dimension.column for dimension in dimensions}
     return all(dimension.column in columns for dimension in others)
 
@@ -152,7 +158,9 @@ class _Uses:
     """The ways in which a SELECT uses one column outside aggregates."""
 
     grains: set[str] = field(default_factory=lambda: {*GRAINS, ""})
-    """The grains within which all of these uses are constant."""
+    """The time grains to which the column could be truncated without changing the result. The empty
+    string stands for no truncation.
+    """
 
 
 class _Requirements(RollupMatch):
