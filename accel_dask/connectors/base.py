@@ -26,7 +26,7 @@ class SnapshotInfo:
 
 @dataclass(frozen=True, slots=True)
 class PlanMonitor:
-    """Callbacks for the progress and cancellation of a long-running plan."""
+    """Callbacks with which a source reports progress and detects cancellation during `plan`."""
 
     is_wanted: Callable[[], bool] = lambda: True
     """Returns whether the plan is still needed. If it is not, the plan may fail with any error."""
@@ -75,7 +75,7 @@ class SnapshotSource(Protocol):
         return
 
     def distrust_statistics(self) -> None:
-        """Make `plan` select delete files without using statistics, which are known to be wrong."""
+        """Stop `plan` from using statistics, which proved wrong, to skip delete files."""
         return
 
     def preview(self, snapshot: str | None) -> SourceSnapshot:

@@ -20,7 +20,7 @@ from accel_dask.model.names import did_you_mean
 from accel_dask.object_stores.options import STORAGE_OPTIONS, scheme_of
 
 EXTRACT_DIR: Final = "extract_dir"
-"""The option that tells an extracting connector where to write its files."""
+"""The option that sets where a connector writes the rows that it copies from a database."""
 
 CredentialProvider = Callable[[], Mapping[str, str]]
 """Returns current object store options, including credentials."""

@@ -60,8 +60,10 @@ class PartitionKeys:
     def split(
         self, stored: Mapping[str, str], refused: Iterable[str]
     ) -> tuple[PartitionKeys, PartitionKeys]:
-        """Split the keys into those that no file has as a column, and the rest with the files'
-        types.
+        """Split the partition keys by whether the files also store them as columns.
+
+        Return the keys that no file stores, and the keys that files store with a supported type.
+        The second group has the types of the stored columns.
 
         Args:
             stored: The types of the files' columns.

@@ -64,7 +64,8 @@ def left_out_by_default(dataset: Dataset, caveats: Mapping[str, str]) -> Mapping
     """Return the columns that are omitted unless the dataset lists them, each with the reason.
 
     Args:
-        caveats: For each column that can only be served as stored, the meaning that is lost.
+        caveats: For each column that would behave differently than at its source, such as a string
+            with a collation, a description of the difference.
     """
     return {
         name: f"{caveat}. To serve the stored values, list the column in --columns"

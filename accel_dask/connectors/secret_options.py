@@ -17,7 +17,9 @@ from accel_dask.errors import AccessRefused
 from accel_dask.model.datasets.dataset import Dataset
 
 VARIABLE_PREFIX: Final = "ACCEL_SOURCE_"
-"""The required prefix of secret variables, so that options cannot expose other variables."""
+"""The prefix that the name of a secret's environment variable must have. It prevents a dataset's
+options from reading unrelated variables.
+"""
 
 _SECRET: Final = re.compile(
     r"(^|[._-])(token|credentials?|secret|pass(word|wd|phrase)|authorization|connection[-_]string|"
@@ -29,7 +31,9 @@ _LOGIN_IN_URI: Final = re.compile(r"://[^/@\s]*:[^/@\s]+@")
 ENV_SUFFIX: Final = "_env"
 FILE_SUFFIX: Final = "_file"
 _CA_FILE: Final = "tls_ca_file"
-"""An ordinary option despite its suffix: drivers need the path, not the content."""
+"""An option that ends in `_file` but is not a secret. Drivers need the path, not the file's
+content.
+"""
 
 
 def looks_secret(name: str, value: str) -> bool:

@@ -1,7 +1,7 @@
-"""The main loop of an executor, which the zygote forks.
+"""The main loop of an executor process, which is forked from the `zygote` process.
 
-An executor attaches its shards, locks its settings, runs a test query, serves tickets, drains and
-exits.
+An executor attaches its shards, locks its settings, runs a test query and serves tickets. When it
+is replaced, it *drains*: it accepts no new tickets, finishes its queries and exits.
 """
 
 from __future__ import annotations
@@ -184,7 +184,10 @@ class ExecutorProcess:
             self._abort(f"only {left // MIB} MiB of its address space remain although it is idle")
 
     def _end_if_drained(self) -> None:
-        """Exit if draining is complete. The kernel still delivers responses that were sent."""
+        """Exit if the executor is draining and its last query has finished.
+
+        The kernel still delivers the responses that were already written to their sockets.
+        """
         assert self._handler is not None
         assert self._drain_deadline is not None
         if not self._handler.in_flight or time.monotonic() > self._drain_deadline:

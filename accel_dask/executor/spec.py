@@ -29,7 +29,7 @@ class ColdShard:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inspection:
-    """The checks that a cold executor runs on a validating epoch before it reports READY."""
+    """The checks that a cold executor runs on a new epoch before the executor reports READY."""
 
     dataset: str
     epoch: EpochNumber
@@ -54,7 +54,9 @@ class ExecutorSpec:
     shard_dir: str
     """The directory that contains `<shard id>.duckdb` for every attachment."""
     cold: tuple[ColdShard, ...] | None = None
-    """The source of every attachment of a cold executor, or None for a hot executor."""
+    """For a cold executor, the source files of each attached shard. None for an executor that reads
+    shard files in memory.
+    """
     unread: tuple[tuple[str, str], ...] = ()
     """The read failures (`Executor.unread`) inherited from the tenant's executors on this host."""
     inspections: tuple[Inspection, ...] = ()
@@ -65,7 +67,9 @@ class ExecutorSpec:
     host: str = "127.0.0.1"
     """The address to listen on. The operating system chooses the port."""
     grace_seconds: float = 300.0
-    """How long to keep serving after the last known lease deadline, or initially after startup."""
+    """How long to keep serving after the host's lease has expired. Until the host reports a lease
+    deadline, this time counts from the executor's start.
+    """
     stuck_seconds: float = 1.0
     """The executor exits if a query uses this much CPU time after being interrupted."""
     join_files: tuple[str, ...] = ()

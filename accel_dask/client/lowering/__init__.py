@@ -1,1 +1,1 @@
-"""Compilation of frames to SQL. Start reading at `rows`."""
+"""Compilation of frames to SQL, which this package calls *lowering*. Start reading at `rows`."""

@@ -75,7 +75,8 @@ def _epoch(values: Values, call: Aggregation) -> exp.Expr:
     operand = call.operands[0]
     result = values.of(operand)
     if operand.dtype.unit == "ns":
-        # A cast would round. pandas also loses nanoseconds, because it computes means as floats.
+        # Nanoseconds are truncated instead of cast, because a cast would round. Losing them is
+        # acceptable: pandas also loses them, because it computes means as floats.
         is_zoned = operand.dtype.kind is Kind.TIMESTAMPTZ
         return sql.func("epoch_us", sql.func("timezone", sql.text("UTC"), result) if is_zoned
                         else result)  # fmt: skip
@@ -187,7 +188,10 @@ def _product(values: Values, call: Aggregation, over: Over) -> exp.Expr:
 
 
 def _window_function(name: str) -> Callable[[Values, Aggregation, Over], exp.Expr]:
-    """Return the lowering of a pure window function, which passes missing values through."""
+    """Return a function that generates the SQL of the window function `name`.
+
+    Unlike an aggregate, such a function does not skip missing values.
+    """
 
     def lower(values: Values, call: Aggregation, over: Over) -> exp.Expr:
         return over(sql.func(name, *map(values.of, call.operands)))

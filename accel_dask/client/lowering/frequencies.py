@@ -107,7 +107,8 @@ def floored(expr: Expr, freq: Any) -> Expr:
     """Round the timestamp `expr` down to a fixed frequency, counted from 1970."""
     unit = _TRUNCATED.get(parse(freq).text)
     if unit is not None:
-        # The planner matches rollups by date_trunc, and fallback engines support it.
+        # Use date_trunc, because the planner recognizes it when it looks for a rollup, and because
+        # fallback engines support it.
         return call("date_trunc", dtypes.TIMESTAMP, expr, options=(unit,))
     step = fixed_microseconds(freq)
     here = operations.microseconds(expr)
@@ -189,9 +190,10 @@ def _floored_from(first: Expr, expr: Expr, step: int) -> Expr:
 
 
 def _joined(start: Expr, first: Expr, frequency: Frequency) -> Expr:
-    """Return the start of the period that labels a bin of several periods, counted from `first`.
+    """Return the start of the period that labels a bin of several periods, such as `3MS`.
 
-    That period is the first of the bin, or the last if bins are labeled by their end.
+    `start` is the start of the row's own period, and bins are counted from the period `first`. The
+    label is the bin's first period, or its last period for frequencies such as `ME`.
     """
     is_week = frequency.unit == "W"
     length = 7 * _DAY if is_week else _MONTHS_OF[_CALENDAR[frequency.unit]]

@@ -83,7 +83,7 @@ def _integral(op: str, left: Expr, right: Expr) -> Expr:
         by_zero = call("and", dtypes.BOOL, compare("eq", right, literal(0)), _present(left))
         return call("case", dtypes.INT, by_zero, literal(0), call(op, dtypes.INT, left, right))
     if op == "floordiv" and not (is_fixed and value):
-        # Division by zero is infinite, which an integer cannot represent.
+        # In pandas, division by zero gives infinity, which an integer type cannot represent.
         return call("floordiv", dtypes.FLOAT, left, right)
     if op == "pow":
         if is_fixed and isinstance(value, int) and 0 <= value <= 8:
@@ -341,7 +341,7 @@ def _localized(value: dt.date, zone: str) -> dt.datetime:
 
 
 def _day(value: dt.date) -> Expr:
-    """Return `value` as a literal. Midnight becomes a DATE, which the planner can prune by."""
+    """Return `value` as a literal. Midnight becomes a DATE, so that the planner can skip shards."""
     if isinstance(value, dt.datetime):
         clock = (value.hour, value.minute, value.second, value.microsecond)
         if any(clock) or dtypes.nanoseconds_of(value):

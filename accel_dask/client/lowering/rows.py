@@ -210,7 +210,8 @@ class _Lowering:
         columns = columns or list(node.columns[:1])
         exprs = [expr for _, expr in columns]
         select = self.lower(node.input, exprs, is_top=not node.elements)
-        if node.elements and select.is_closed:  # Otherwise LIMIT would count elements.
+        # In the same SELECT, a LIMIT would count list elements instead of rows.
+        if node.elements and select.is_closed:
             select = self._wrap(select, exprs)
         if not select.is_limited:
             select.order = []
@@ -347,7 +348,10 @@ class _Lowering:
     def _wrap(
         self, select: Select, above: Sequence[Expr], windows: Iterable[Window] = ()
     ) -> Select:
-        """Wrap `select` in a new SELECT that preserves its order and exposes what `above` needs."""
+        """Return a new SELECT that reads from `select` as a subquery.
+
+        The new SELECT has the same row order, and all columns that the expressions in `above` need.
+        """
         order = list(select.order)
         needed = [*above, *(key.expr for key in order)]
         keys = list(_keys_of(needed, select.scope, frozenset(windows)))
@@ -398,7 +402,10 @@ class _Lowering:
         return Values(scope, self._subquery, self._pins)
 
     def _subquery(self, expr: InRows, count_missing: bool) -> exp.Expr:
-        """Return a subquery of the column's non-missing values, or of the count of missing ones."""
+        """Return a subquery that selects the non-missing values of `expr.column`.
+
+        With `count_missing`, the subquery returns the number of missing values instead.
+        """
         select = self.lower(expr.rows, [expr.column], is_top=True)
         if not select.is_limited:
             select.order = []
@@ -481,7 +488,10 @@ def _names_of(source: Node, above: Iterable[Expr]) -> set[str]:
 def _keys_of(
     exprs: Iterable[Expr], scope: Scope, windows: frozenset[Window]
 ) -> dict[ScopeKey, None]:
-    """Return the entries of `scope` that `exprs` need, treating `windows` as single values."""
+    """Return the keys of the columns and windows that are needed to compute `exprs`.
+
+    A window that is in `windows` or `scope` counts as one value, and its operands are not searched.
+    """
     keys: dict[ScopeKey, None] = {}
     pending = list(exprs)[::-1]
     seen: set[Expr] = set()

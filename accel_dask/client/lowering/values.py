@@ -204,7 +204,8 @@ class Values:
             this=sql.paren(self.cleaned(expr.value)), query=self._subquery(expr, False)
         )
         if _may_miss(expr.value) and _may_miss(expr.column) and not expr.dtype.has_na:
-            # A missing value matches if the other rows have one, unless it is a nullable number.
+            # As in pandas, a missing value matches if the other column also has a missing value.
+            # The exception is nullable numbers, for which `pd.NA` never matches.
             missing = sql.is_null(self.cleaned(expr.value))
             others_have_missing = sql.binary(exp.GT, self._subquery(expr, True), sql.number(0))
             result = sql.connect(
@@ -226,8 +227,8 @@ def _may_miss(expr: Expr) -> bool:
     return expr.may_null or expr.may_nan
 
 
-# Predicates. In pandas they are never missing, except for nullable dtypes, which follow SQL and are
-# missing where an operand is missing.
+# Predicates. In pandas, a predicate is true or false even if an operand is missing. The exception
+# is nullable dtypes, for which the result is then missing, as in SQL.
 
 _COMPARISONS: Final[dict[str, type[exp.Binary]]] = {
     "lt": exp.LT,
@@ -279,7 +280,10 @@ def _is_plain(expr: Expr) -> bool:
 
 
 def _guarded(op: str, left: Expr, right: Expr) -> Expr | None:
-    """Return the operand that needs a NaN check, because DuckDB ranks NaN above all numbers."""
+    """Return the operand of a comparison that needs a NaN check, or None if neither does.
+
+    In DuckDB, NaN is greater than all numbers, so `x > 1` is true for NaN. In pandas it is false.
+    """
     if op in {"gt", "ge"} and left.may_nan:
         return left
     return right if op in {"lt", "le"} and right.may_nan else None
@@ -627,9 +631,9 @@ def _microseconds(values: Values, expr: Call) -> exp.Expr:
 
 
 def _checked(values: Values, expr: Call) -> exp.Expr:
-    """Return the first operand if the other two are equal, and otherwise fail the query.
+    """Return SQL for the first operand that fails the query if the other two operands differ.
 
-    The failure is an invalid cast of the error message, which is the expression's option.
+    The SQL fails by casting the error message, `expr.options[0]`, to a type that it is invalid for.
     """
     result, one, other = (values.of(operand) for operand in expr.operands)
     differ = exp.NullSafeNEQ(this=sql.paren(one), expression=sql.paren(other))
@@ -654,7 +658,10 @@ def _same(values: Values, expr: Call) -> exp.Expr:
 
 
 def _pinned(values: Values, expr: Call) -> exp.Expr:
-    """Record that an expression built from an epoch's values is valid only for that epoch."""
+    """Return the operand's SQL, and record the epochs for which that SQL is valid.
+
+    The operand contains values that were fetched from those epochs, such as the edges of bins.
+    """
     for dataset, epoch in expr.options:
         if values.pins.setdefault(dataset, epoch) != epoch:
             raise EpochRetired(
@@ -686,7 +693,10 @@ _BIN_ENDS: Final = {
 
 
 def _bin_end(values: Values, expr: Call) -> exp.Expr:
-    """Return midnight of the last day of the week, month, quarter or year with the given start."""
+    """Return SQL for midnight on the last day of a week, month, quarter or year.
+
+    The operand is the start of that period.
+    """
     unit, count, days_back = _BIN_ENDS[expr.options[0]]
     start = values.of(expr.operands[0])
     end = sql.binary(exp.Add, start, sql.interval(count, unit))

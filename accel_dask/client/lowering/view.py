@@ -187,7 +187,7 @@ def _derived(
         replace(item, expr=nodes.derived_column(source, f"{i}"))
         for i, item in enumerate(view.items)
     ]
-    # An explicit order stays explicit, and a dataset's declared order stays implicit.
+    # Keep the distinction between an order from `sort_values` and the dataset's declared order.
     count = len(view.index)
     result = replace(view, rows=source, columns=tuple(items[count:]), index=tuple(items[:count]))
     if nodes.order_of(view.rows, declared=False):
@@ -206,7 +206,8 @@ def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
     while isinstance(below, Sort):
         below = below.input
         if below is rows:
-            # In `df["x"] = df.sort_values("t").y.shift()`, pandas aligns the values by index.
+            # `other` is `rows` in another order, as in `df["x"] = df.sort_values("t").y.shift()`.
+            # pandas assigns each value to its original row.
             order = nodes.order_of(rows, declared=False)
             return Sort(other, order) if order else other
     return None

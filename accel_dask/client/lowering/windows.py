@@ -111,7 +111,8 @@ class Over:
         """Replace missing values with the previous value, or with the next one if `backwards`."""
         keys = self.order("bfill" if backwards else "ffill")
         keys = reversed_keys(keys) if backwards else keys
-        # A value and the missing values after it have the same running count.
+        # Count the non-missing values up to each row. A value and the missing values that follow it
+        # get the same count, so they form a group whose maximum is that value.
         number = self.window("count", dtypes.INT, expr, order=keys, frame=Frame(None, 0))
         peers = Over(self.rows, (*self.partition, number))
         return self.grouped(peers.window("max", expr.dtype, expr))
@@ -195,7 +196,10 @@ class Over:
 
 
 def _plain(found: Expr, expr: Expr) -> Expr:
-    """Mark a value from another row as possibly NaN if `expr` may be NaN."""
+    """Return `found`, marked as possibly NaN if `expr` may be NaN.
+
+    `found` is the value of `expr` in another row, as computed by a window function.
+    """
     if not expr.may_nan:
         return found
     return call("nan_guarded", found.dtype, found)

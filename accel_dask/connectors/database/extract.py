@@ -94,7 +94,7 @@ class Extract:
     """The file names, relative to the order's location."""
     notices: tuple[str, ...] = ()
     types: tuple[tuple[str, str], ...] = ()
-    """See `Pin.types`."""
+    """The name and type of each column that the files store as strings. See `Pin.types`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

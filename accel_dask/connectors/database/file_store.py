@@ -28,7 +28,10 @@ class FileStore(Protocol):
         """Return the age in seconds of every file, by name."""
 
     def adopt(self, directory: Path, names: Iterable[str]) -> None:
-        """Move in files from a directory in `workspace`, skipping those that already exist."""
+        """Move the files `names` from `directory`, which is inside `workspace`, into this store.
+
+        Files that the store already has are skipped.
+        """
 
     def read(self, name: str) -> bytes | None:
         """Return the content of a file, or None if it does not exist."""

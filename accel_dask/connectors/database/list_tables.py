@@ -17,7 +17,7 @@ WHERE table_schema NOT IN
     ('information_schema', 'pg_catalog', 'mysql', 'sys', 'performance_schema', '_statistics_')
 ORDER BY table_schema, table_name LIMIT 1000000
 """
-"""An explicit LIMIT overrides MySQL's `sql_select_limit`."""
+"""The query that lists the tables. Its explicit LIMIT overrides MySQL's `sql_select_limit`."""
 
 
 def list_tables(dataset: Dataset) -> tuple[str, ...]:

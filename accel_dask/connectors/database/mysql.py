@@ -33,7 +33,9 @@ from accel_dask.model.type_names import enum_refusal, enum_type
 
 _BATCH_ROWS: Final = 10_000
 _WRITE_TIMEOUT_SQL: Final = "SET SESSION net_write_timeout = 600"
-"""By default the server disconnects a client that stalls for a minute, as on a busy disk."""
+"""Raises the server's write timeout. By default, the server disconnects a client that stops reading
+for a minute, which can happen while the client writes to a busy disk.
+"""
 _BEGIN_SNAPSHOT: Final = (
     _WRITE_TIMEOUT_SQL,
     "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY",
@@ -138,7 +140,8 @@ def _column(field: Any) -> ReadColumn:
         return ReadColumn(field.name, arrow_type or pa.null(), sql, why)
     if code in _INTEGERS:
         return ReadColumn(field.name, _INTEGERS[code][is_unsigned], sql)
-    if code == _FLOAT and field.scale < _NO_SCALE:  # FLOAT(7, 2) is shown and compared as rounded
+    # MySQL rounds a FLOAT(7, 2) to its scale when it displays or compares the value.
+    if code == _FLOAT and field.scale < _NO_SCALE:
         return ReadColumn(field.name, pa.float64(), sql)
     if code == _FLOAT:
         sql = f"CAST({sql} AS DOUBLE) AS {sql}"  # FLOAT is sent with only six digits

@@ -57,7 +57,9 @@ FROM unnest(ARRAY[{names}]::text[]) WITH ORDINALITY AS u(name, place)
     (SELECT to_jsonb(b) FROM pg_database b WHERE datname = current_database()) AS database(d)
 ORDER BY place
 """
-"""Returns each collation's name, or the database's locale, whose column depends on the version."""
+"""Returns the name of each collation. For the default collation it returns the database's locale,
+which different PostgreSQL versions store in different columns.
+"""
 _BYTE_ORDER: Final = frozenset(
     {"c", "posix", "c.utf8", "c.utf-8", "ucs_basic", "pg_c_utf8", "pg_unicode_fast"}
 )
@@ -114,7 +116,10 @@ def _describe(cursor: Any, base: str) -> list[PostgresColumn]:
 
 
 def _of_null_row(cursor: Any, base: str, expressions: Sequence[str]) -> list[str]:
-    """Evaluate `expressions` on a row `q` of typed NULLs, and return them as SQL literals."""
+    """Evaluate `expressions` without reading any rows, and return the results as SQL literals.
+
+    The expressions can refer to a row `q`, which has the columns of `base` and is entirely NULL.
+    """
     items = ", ".join(f"quote_nullable({expression})" for expression in expressions)
     cursor.execute(
         f"SELECT {items} FROM (SELECT) AS one "  # noqa: S608 - owner's SQL
@@ -133,7 +138,10 @@ def _collations(cursor: Any, base: str, names: Sequence[str]) -> list[tuple[str,
 
 
 def _modifiers(cursor: Any, base: str, numerics: Sequence[PostgresColumn]) -> list[int]:
-    """Return the `typmod` of each column. The driver reports it for elements, not for arrays."""
+    """Return the type modifier (`typmod`) of each column, which encodes precision and scale.
+
+    The driver reports the modifier of an array's element, but not that of the array column itself.
+    """
     if not numerics:
         return []
     items = ", ".join(_quoted(column.name) + "[1]" * column.is_array for column in numerics)

@@ -51,7 +51,9 @@ _STRINGS: Final = (
     "text", "varchar", "name", "char", "citext", "xml", "bit", "varbit", "macaddr", "macaddr8",
     "bpchar",  # the cast removes its padding, which PostgreSQL ignores in comparisons
 )  # fmt: skip
-"""Types whose text form has the equality and order of their values, apart from a collation."""
+"""The types that can be loaded as strings, because the strings compare and sort like the original
+values, apart from any collation.
+"""
 _CAST: Final = {
     **{name: (name, kind) for name, kind in _NATIVE.items()},
     **dict.fromkeys(_STRINGS, ("text", pa.string())),

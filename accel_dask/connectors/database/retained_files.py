@@ -1,7 +1,7 @@
 """Retains extracted files for as long as an epoch may be loaded from them.
 
-A dataset's pins are stored next to its files, and each pin lists the files of one snapshot. A file
-is removed when no pin lists it anymore.
+A *pin* is a small file that lists the extracted files of one snapshot. A dataset's pins are stored
+next to its extracted files. An extracted file is removed when no pin lists it anymore.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ _PINS: Final = "pins/"
 _PIN: Final = re.compile(rf"(\w+)\.(\w+)/{_PINS}accel-\w+-\1-\2-.+", re.DOTALL)
 """Matches a pin's path relative to `extract_dir`, which may also contain unrelated files."""
 _WEEK: Final = 7 * 24 * 3600.0
-"""A pin that has not been renewed for this long belongs to a cluster that no longer exists."""
+"""The time after which a pin expires. A pin that has not been renewed for this long belongs to a
+cluster that no longer exists.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -30,8 +30,8 @@ _STEP_ROWS: Final = 2048
 _GROUP_ROWS: Final = 122_880
 _GROUP_BYTES: Final = 64 * 1024 * 1024
 _FILE_BYTES: Final = 128 * 1024 * 1024
-"""The in-memory size after which a file ends at the next boundary row. The hard limit is 8 times
-this.
+"""The target size of a file's rows in memory. After this size, the file ends at the next boundary
+row, or at 8 times this size if no boundary row occurs.
 """
 _PICKED: Final = 1024
 """On average, one row in this many is a boundary row."""
@@ -146,7 +146,8 @@ def _sorted_sql(schema: pa.Schema, order: Order) -> str:
 class _Stream:
     """Splits sorted rows into files and row groups.
 
-    Steps are counted from the start of each file, so a file's bytes depend only on its own rows.
+    Rows are taken in steps of `_STEP_ROWS`, counted from the start of each file. A file's bytes
+    therefore depend only on its own rows, and not on the files before it.
     """
 
     def __init__(self, rows: Iterable[pa.RecordBatch]) -> None:

@@ -291,7 +291,10 @@ def _data_files(
 
 
 def _partition_values(column: pa.ChunkedArray) -> list[Any]:
-    """Return values that order the partitions; strings for years that Python cannot represent."""
+    """Return the partition values as Python values that can be sorted.
+
+    All values become strings if any has a year outside the range that Python supports.
+    """
     try:
         return list(column.to_pylist())
     except OverflowError:

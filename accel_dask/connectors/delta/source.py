@@ -240,7 +240,8 @@ def _storage(path: str, options: Mapping[str, str]) -> dict[str, str] | None:
         except Exception as error:  # from botocore, e.g. for an expired SSO session
             raise ConfigError(f"Cannot get credentials from the AWS profile: {error}") from error
         storage |= {name: known[name] for name in ("access_key_id", "secret_access_key")}
-        if known["token"] or "AWS_SESSION_TOKEN" in os.environ:  # that token belongs to other keys
+        # The session token in the environment belongs to different access keys.
+        if known["token"] or "AWS_SESSION_TOKEN" in os.environ:
             storage["session_token"] = known["token"] or ""
         storage = profile.config | storage
     return storage | {"allow_http": str(settings.allows_http).lower()} | _TIMEOUTS

@@ -22,7 +22,8 @@ _Bounds = tuple[str | None, str | None]
 
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),")
 _EXACT_DIGITS: Final = 15
-"""The precision up to which decimal bounds are exact. Some writers convert them through a double.
+"""The highest decimal precision at which bounds are exact. Some writers convert bounds to doubles,
+which loses any further digits.
 """
 _REPLACEMENT: Final = "\ufffd"
 """Replaces a character that was truncated between two of its bytes."""
@@ -30,9 +31,11 @@ _SUFFIXES: Final = f"{_REPLACEMENT}?\x7f"
 """Characters that writers append to a truncated maximum, or leave in place of half a character.
 Appending one does not always give an upper bound: U+FFFD sorts before every emoji."""
 _SUPPLEMENTARY: Final = re.compile("[\U00010000-\U0010ffff]")
-"""A maximum is cut before these characters, which deltalake 1.7 can misread as smaller ones."""
+"""The characters that deltalake 1.7 can misread as smaller ones. A string maximum is truncated
+before the first such character.
+"""
 _LAST_ODD_OFFSET: Final = 1972
-"""Until this year some time zones had offsets with seconds, which the log's format omits."""
+"""The last year in which a time zone's UTC offset included seconds. The log omits those seconds."""
 
 
 def guaranteed_stats(column: Column, logged: ColumnStats, rows: int, deleted: bool) -> ColumnStats:

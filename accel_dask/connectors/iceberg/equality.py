@@ -60,7 +60,7 @@ def unselected_keys(
 def without_idle_deletes(live: LiveFile, keys: Mapping[int, NestedField]) -> LiveFile:
     """Drop the equality deletes that, according to the statistics, match no row of the file.
 
-    A new delete then leaves unaffected shards unchanged.
+    A new delete file then changes only the shards that it affects, and the others are not reloaded.
     """
     return replace(
         live,

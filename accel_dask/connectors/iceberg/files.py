@@ -126,8 +126,8 @@ def _entries(table: Table, snapshot: Snapshot) -> Iterator[ManifestEntry]:
 def _only_path(deletes: DataFile) -> str | None:
     """Return the only data file that `deletes` refers to, or None if there may be several.
 
-    The partition is ignored, because DuckDB writes delete files to one of the table's newest
-    partitions.
+    The delete file's partition is not used to find the data file. DuckDB writes delete files to one
+    of the table's newest partitions, which need not be that of the data file.
     """
     lower, upper = deletes.lower_bounds or {}, deletes.upper_bounds or {}
     for field_id in _PATH_IDS:
@@ -139,7 +139,11 @@ def _only_path(deletes: DataFile) -> str | None:
 def _match_truncated_paths(
     by_path: defaultdict[str, list[SequencedFile]], paths: Sequence[str]
 ) -> None:
-    """Attach deletes with truncated path bounds to each of the sorted `paths` with that prefix."""
+    """Assign delete files to data files where the manifest has only a prefix of the path.
+
+    `by_path` maps a data file's path to its delete files. A key that is not in the sorted `paths`
+    is a prefix, and its delete files are added to every path that starts with it.
+    """
     for prefix in sorted(by_path.keys() - paths):
         for index in range(bisect_left(paths, prefix), len(paths)):
             if not paths[index].startswith(prefix):

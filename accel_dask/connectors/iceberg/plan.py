@@ -122,7 +122,10 @@ def _column(field: NestedField) -> Column:
 
 
 def _sort_columns(planned: PlanInputs, selected: dict[int, str]) -> tuple[str, ...]:
-    """Return the prefix of the sort order that uses loaded columns, or the partition columns."""
+    """Return the columns by which the table is sorted, or else its partition columns.
+
+    The sort columns are used up to the first one that is transformed or that the dataset omits.
+    """
     names: list[str] = []
     for ordered in planned.table.sort_order().fields:
         if (
@@ -210,7 +213,8 @@ def _row_count(planned: PlanInputs, file: ManifestFile) -> int:
     try:
         with planned.table.io.new_input(file.file_path).open() as opened:
             return int(pq.read_metadata(opened).num_rows)
-    except (FileNotFoundError, pa.ArrowInvalid):  # nothing contradicts the manifest
+    # The footer cannot be read, so accept the manifest's count.
+    except (FileNotFoundError, pa.ArrowInvalid):
         return file.record_count
 
 
@@ -253,7 +257,10 @@ def _partition_text(spec: PartitionSpec, file: ManifestFile) -> str:
 def _constants(
     spec: PartitionSpec, fields: Sequence[NestedField], file: ManifestFile
 ) -> tuple[tuple[str, str | None], ...]:
-    """Return identity partition values, which tables migrated from Hive omit from their files."""
+    """Return the name and value of each column by whose plain value the file is partitioned.
+
+    Tables that were migrated from Hive do not store these columns in their files.
+    """
     by_id = {field.field_id: field for field in fields}
     found = []
     for index, part in enumerate(spec.fields):
@@ -261,7 +268,9 @@ def _constants(
         if field is None or not isinstance(part.transform, IdentityTransform):
             continue
         value = file.partition[index]
-        if value is not None or field.initial_default is not None:  # NULL, not the default
+        # A NULL partition value must be listed if the column has a default, which would apply
+        # otherwise.
+        if value is not None or field.initial_default is not None:
             found.append((field.name, value_text(field.field_type, value)))
     return tuple(found)
 
@@ -318,7 +327,10 @@ def _names_in_file(
 def _find_names(
     mapped: Sequence[MappedField], kind: pa.DataType, names: dict[int, str]
 ) -> tuple[str, str] | None:
-    """Add the field names of `kind` to `names`. Return two names that map to one ID, if any."""
+    """Add the field names of `kind` to `names`.
+
+    If two names map to the same field ID, return these two names.
+    """
     by_name = {name: field for field in mapped for name in field.names}
     if pa.types.is_struct(kind):
         stored = [(field.name, field) for field in kind]

@@ -76,7 +76,10 @@ class IcebergSource(SnapshotSource):
         self._trusts_statistics = False
 
     def current_version(self) -> str:
-        """Return the table, snapshot and schema IDs, which our own tags do not change."""
+        """Return a version that consists of the table, snapshot and schema IDs.
+
+        The version does not change when accel-dask adds or removes its own tags.
+        """
         table = self._load_table()
         newest = newest_snapshot(self._dataset, table)
         snapshot = newest.snapshot.snapshot_id if newest.snapshot else 0

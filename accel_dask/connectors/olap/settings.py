@@ -14,7 +14,9 @@ from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.names import did_you_mean
 
 PASSWORD_PREFIX: Final = "ACCEL_ENGINE_"  # noqa: S105 - not a password
-"""The required prefix of password variables, so that options cannot expose other variables."""
+"""The prefix that the name of a password's environment variable must have. It prevents a dataset's
+options from reading unrelated variables.
+"""
 
 _SCHEMES: Final = {
     "flightsql": ("grpc", "grpc+tcp", "grpc+tls"),

@@ -55,7 +55,7 @@ def _dictionaries(reader: pq.ParquetFile, name: str) -> Iterator[Categories]:
 
 
 def _polars_labels(encoded: bytes) -> Iterator[str]:
-    """Decode `3;low4;high`."""
+    """Yield the labels of a Polars enum. Each is preceded by its length, as in `3;low4;high`."""
     while encoded:
         length, _, rest = encoded.partition(b";")
         yield rest[: int(length)].decode()
@@ -63,7 +63,9 @@ def _polars_labels(encoded: bytes) -> Iterator[str]:
 
 
 def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
-    """Return a type that preserves the order of all category lists, and the reason if none does.
+    """Return a column type that preserves the order of all category lists, and a reason.
+
+    If there is such a type, the reason is empty. Otherwise the type is empty.
 
     Args:
         found: Each distinct list, with the path of a file that contains it.

@@ -21,7 +21,10 @@ from accel_dask.object_stores.options import is_remote
 
 
 def tables_below(dataset: Dataset, on_skip: Callable[[str], None]) -> Iterator[SourceTable]:
-    """Yield each table and directory of Parquet files. `month=7` is part of its parent."""
+    """Yield each table and each directory of Parquet files.
+
+    A partition directory such as `month=7` is not a table, but a part of its parent directory.
+    """
     path = (dataset.source.option("path") or "").rstrip("/")
     place = place_of(path, dict(with_secrets(dataset).source.options))
     base = place.real_directory if is_remote(path) else str(place.root)

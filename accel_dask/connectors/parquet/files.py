@@ -44,7 +44,9 @@ _READERS: Final = 8
 _MAX_CACHED_COLUMNS: Final = 300_000
 """The capacity of the footer cache in columns, which is about 100 MiB."""
 _SETTLED_NS: Final = 1_000_000_000
-"""Younger files are not cached, because they can change again without a new timestamp."""
+"""The minimum age of a file whose footer is cached. A younger file could change again without
+getting a new timestamp.
+"""
 # The statistics of these types do not round-trip through strings.
 _NO_BOUNDS: Final = ("BLOB", "UUID", "INT96")
 _NO_INDEX: Final = StoredIndex()
@@ -102,7 +104,7 @@ class _CachedFooter(NamedTuple):
 
 
 class _Entries(LRUCache[str, _CachedFooter]):
-    """Footers by path, with an index by source that follows evictions."""
+    """The cached footers by path, with an index by source that is updated on each eviction."""
 
     def __init__(self) -> None:
         super().__init__(_MAX_CACHED_COLUMNS, getsizeof=lambda entry: 1 + len(entry.facts.stats))

@@ -66,7 +66,10 @@ class Place(Protocol):
         """Open a listed file for random access. The caller must close it."""
 
     def opened(self, files: Sequence[ListedFile]) -> AbstractContextManager[Mapping[str, str]]:
-        """Provide local paths from which DuckDB reads the footers, mapped to the originals."""
+        """Make the footers of `files` available as local files that DuckDB can read.
+
+        The context manager provides a mapping from each local path to the file's original path.
+        """
 
 
 class LocalPlace:

@@ -67,7 +67,9 @@ class DirectorySchema:
     zones: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """The time zones that the files use for each timestamp column. An empty string is UTC."""
     nullable: Mapping[str, frozenset[bool]] = field(default_factory=dict)
-    """Whether the files have a pandas nullable type for each column. Both values if they differ."""
+    """For each column, whether the files declare a nullable pandas type such as `Int64`. The set
+    has both True and False if the files disagree.
+    """
     ordered: frozenset[str] = frozenset()
     """The case-folded names of ordered categories whose order the files do not store."""
 
@@ -270,7 +272,9 @@ class ColumnMapping:
     None if all are present under their own names and the files contain no partition key.
     """
     columns: tuple[tuple[str, str, FileColumn | None], ...]
-    """Each column's name and type, with the file's column, or None if it is absent or all NULL."""
+    """For each of the dataset's columns: its name, its type and the matching column of the files.
+    The last is None if the files lack the column or have only NULLs in it.
+    """
 
 
 def map_columns(

@@ -207,7 +207,11 @@ class ParquetSource(SnapshotSource):
             )
 
     def _read(self, listing: Listing) -> Mapping[str, FileFacts] | SnapshotGone | NotAcceleratable:
-        """Return the footers, or an error that the caller raises if the listing has not changed."""
+        """Return the footers of the listed files, or return the error if they cannot be read.
+
+        The error is not raised, because a concurrent write may have caused it. The caller lists the
+        files again, and raises the error only if the listing has not changed.
+        """
         try:
             with errors_prefixed(self._dataset):
                 return read_facts(listing.files, self._place, self._where)
@@ -451,7 +455,11 @@ def _data_file(
     keys: PartitionKeys,
     defaults: PartitionKeys,
 ) -> DataFile:
-    """Describe a file. `defaults` are partition keys that apply only if it lacks the column."""
+    """Return the `DataFile` for a listed file.
+
+    `keys` are the columns whose values always come from directory names. `defaults` are the columns
+    whose values come from directory names only if the file lacks the column.
+    """
     types = dict(keys.types)
     constants = keys.constants(values)
     values_by_key = {folded(key): text for key, text in values}

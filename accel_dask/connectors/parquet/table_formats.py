@@ -32,7 +32,7 @@ class Format(StrEnum):
     LANCE = "Lance"
     HIVE_ACID = "Hive ACID"
     SPARK_SINK = "Spark Structured Streaming"
-    """Supported, because `commits` reads its log."""
+    """Unlike the other formats, this one can be read as Parquet files. See the module `commits`."""
 
 
 _UUID: Final = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
@@ -62,7 +62,9 @@ _MARKERS: Final = (*((kind, re.escape(name) + rest) for kind, name, rest in _MET
 _MARKER: Final = re.compile(f"/(?:{'|'.join(f'({pattern})' for _, pattern in _MARKERS)})")
 _METADATA_DIRECTORIES: Final = frozenset(name for _, name, _ in _METADATA)
 _ICEBERG_FILE: Final = re.compile(rf"/(?:\d{{5}}-\d+-|\d{{8}}_\d{{6}}_\w+-)?{_UUID}[^/]*$")
-"""Matches the file names of Iceberg libraries, Trino and DuckDB. Conclusive only with field IDs."""
+"""Matches the names that Iceberg libraries, Trino and DuckDB give to data files. A match identifies
+an Iceberg file only if the file also has field IDs.
+"""
 _REQUESTS: Final = 8
 
 
@@ -150,5 +152,9 @@ def _tables_in(paths: Iterable[str]) -> Iterator[Table]:
 
 
 def _precedence(table: Table) -> tuple[bool, int, int]:
-    """Prefer metadata to file names, then the innermost table, then the supported formats."""
+    """Return a key for choosing among several tables that a file may belong to.
+
+    A table found by its metadata is preferred to one found by file names. Next comes the innermost
+    table, and then a supported format.
+    """
     return not table.has_metadata, -len(table.directory), list(Format).index(table.format)

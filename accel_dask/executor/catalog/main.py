@@ -30,8 +30,8 @@ def main(socket: int, life_line: int, tenant: str) -> None:
     restrict_file_access(())
     # DuckDB and Arrow import these modules if available, doubling startup time and memory use.
     sys.modules.update(pandas=None, polars=None)  # type: ignore[call-overload]
-    # Import only after confinement: these libraries start threads, and Landlock does not apply to
-    # threads that already exist.
+    # Import these libraries only after Landlock has restricted the process. They start threads, and
+    # Landlock does not apply to threads that already exist.
     from accel_dask.executor.catalog.database import MEMORY_BYTES, CatalogDatabase
 
     database = CatalogDatabase(tenant)

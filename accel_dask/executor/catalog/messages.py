@@ -18,7 +18,9 @@ class CatalogRequest:
     """An Arrow IPC stream with one row, or empty if there are no parameters."""
     describe_only: bool = False
     setup: tuple[str, ...] | None = None
-    """Statements that populate a new database first, or None to reuse the current database."""
+    """The statements with which to fill a new database before the request runs, or None to reuse
+    the current database.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

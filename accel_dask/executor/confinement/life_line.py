@@ -23,7 +23,8 @@ def die_with(read_end: int) -> int:
     relies on noticing that its control socket has closed.
     """
     try:
-        # The owner and signal are properties of an open file, so each process opens its own.
+        # The signal and the process that receives it are stored with the open file, which forked
+        # processes share. Each process therefore opens the pipe again.
         own = os.open(f"/proc/self/fd/{read_end}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         fcntl.fcntl(own, fcntl.F_SETOWN, os.getpid())
         fcntl.fcntl(own, fcntl.F_SETSIG, signal.SIGKILL)

@@ -15,9 +15,11 @@ from accel_dask.errors import ExecutorUnavailable
 from accel_dask.model.tenant import MIB
 
 OOM_SCORE_ADJ = 600
-"""Makes the kernel's OOM killer choose an executor before the host agent."""
+"""The OOM score adjustment that makes the kernel kill an executor before the host agent."""
 ENGINE_STACK_BYTES = 16 * MIB
-"""Plans can be deeply nested. Plans within DuckDB's depth limits fit in 8 MiB, but not in 2 MiB."""
+"""The stack size of query threads. The most deeply nested plans that DuckDB allows fit in 8 MiB,
+but not in 2 MiB.
+"""
 CONNECTION_STACK_BYTES = MIB // 2
 """Connection threads have small stacks: there can be hundreds, and they run no deep recursion."""
 _PTHREAD_ATTR_BYTES = 256

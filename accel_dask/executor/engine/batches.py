@@ -20,8 +20,9 @@ from accel_dask.errors import UnsupportedQuery, integer_too_wide
 READ_ROWS: Final = 4096
 """The number of rows to fetch from DuckDB at a time."""
 READ_ELEMENTS: Final = 256
-"""Replaces `READ_ROWS` for queries that use `unnest`. Each of their rows can contain an entire
-list, and DuckDB's memory limit does not cover that memory.
+"""The number of rows to fetch at a time for queries that use `unnest`. It is lower than
+`READ_ROWS`, because each row can contain an entire list, which DuckDB's memory limit does not
+cover.
 """
 _MAX_ROWS: Final = 64 * 1024
 _MAX_CACHED: Final = 256
@@ -48,8 +49,8 @@ class SentSchema:
 class SentSchemas:
     """A thread-safe cache that converts DuckDB's result schemas to `SentSchema`.
 
-    The same schemas recur constantly, and searching one for dictionaries takes as long as verifying
-    a ticket.
+    The same schemas recur constantly, and it would be wasteful to search each of them for
+    dictionary types again. That search takes as long as verifying a ticket.
     """
 
     def __init__(self) -> None:
@@ -119,9 +120,10 @@ def _has_interval(kind: pa.DataType) -> bool:
 
 
 def _has_overflowed(column: pa.Array) -> bool:
-    """Return whether an interval overflowed when DuckDB's microseconds became nanoseconds.
+    """Return whether an interval overflowed in the conversion to Arrow's nanoseconds.
 
-    For intervals of up to 72,000 years, an overflowed value is not a multiple of 1,000.
+    DuckDB stores microseconds, so a correct value is a multiple of 1,000. For intervals of up to
+    72,000 years, an overflowed value is not.
     """
     if pa.types.is_interval(column.type):
         valid = column.drop_null()

@@ -1,8 +1,8 @@
-"""The DuckDB instance of a cold executor, in which each shard is a view over its source files.
+"""The DuckDB instance of a cold executor, which reads shards that are not in memory.
 
-A view has the same name as the shard's table in a hot executor and selects exactly the rows that
-the loader would store, so the same SQL runs on both. DuckDB can access only the shards' files. Each
-view is created when a query first needs it.
+Each shard is a view over its source files. The view has the name that the shard's table would have
+in memory, and selects exactly the rows that the loader would store, so the same SQL runs on both.
+DuckDB can access only the shards' files. Each view is created when a query first needs it.
 """
 
 from __future__ import annotations
@@ -64,9 +64,9 @@ _LOCK_POLL_SECONDS: Final = 0.02
 _REHEARSAL_SECONDS: Final = 10.0
 """The time allowed for reading footers at startup. An executor must be READY within 30 seconds."""
 _SAMPLING_SECONDS: Final = 3.0
-"""No further sample files are read after this time."""
+"""The time after which an inspection starts reading no further sample files."""
 _CHECKING_SECONDS: Final = 8.0
-"""After this time, no data is read solely to verify statistics."""
+"""The time after which an inspection stops reading data only to verify statistics."""
 _INSPECTION_SECONDS: Final = 25.0
 """The time allowed from the creation of the `ColdEngine` until all inspections have finished."""
 _MAY_BE_FILE: Final = re.compile(
@@ -188,7 +188,10 @@ class ColdEngine(Engine):
         )
 
     def _watermark(self, inspection: Inspection, column: Column, skip_from: float) -> Watermark:
-        """Measure the watermark. A timeout fails only the epoch, not the executor."""
+        """Measure the watermark, which is the maximum of `column` in the epoch's cold shards.
+
+        If this times out, the epoch fails, but the executor keeps running.
+        """
         shards = [
             (self._tasks[shard_id], None if column.name in self._distrusted[shard_id] else upper)
             for shard_id, upper in inspection.shards
@@ -249,7 +252,8 @@ class ColdEngine(Engine):
 
     def ended(self, ticket: Ticket, error: BaseException | None) -> None:
         if isinstance(error, ColdReadFailed):
-            # In a join, blame only the datasets that the error names, if it names any.
+            # A query can read several datasets. If the error names some of them, record the failure
+            # only for those.
             owner = rf"\b{re.escape(self.spec.tenant)}\.(%s)\b"
             text = str(error)
             named = [t for t in ticket.tokens if re.search(owner % re.escape(t.dataset), text)]
@@ -308,7 +312,8 @@ class ColdEngine(Engine):
             return isinstance(error, duckdb.Error | OSError) and "bad_alloc" not in text
         if kind == "invalid":  # A Python exception in an open result comes from the object store.
             return _PYTHON_TRACEBACK in text
-        # Queries cause this kind too, and their errors can quote any text.
+        # A mistake in the query can also cause an "invalid input" error, so check the message for
+        # signs of a file.
         if kind == "invalid input":
             return "Parquet" in text or any(path in text for path in self._paths)
         return kind in {"io", "serialization"}

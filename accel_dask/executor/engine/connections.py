@@ -1,9 +1,10 @@
 """A pool of DuckDB connections, with a query's inputs registered as views.
 
-Opening and closing a connection costs about 0.14 ms, and creating a view 0.4 ms, which is half of a
-small query. A connection is therefore reused by the next query whose inputs have the same names,
-columns and types; only the tables behind the views change. Queries without inputs are the common
-case of this rule.
+The inputs are the tables that a query has fetched from other executors. Opening and closing a
+connection costs about 0.14 ms, and creating a view 0.4 ms, which is half of a small query. A
+connection is therefore reused by the next query whose inputs have the same names, columns and
+types; only the tables behind the views change. Most queries have no inputs, and can all reuse each
+other's connections.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ class ConnectionPool:
         self._new_cursor = new_cursor
         self._lock = threading.Lock()
         self._idle: OrderedDict[_Key, list[PooledConnection]] = OrderedDict()
-        """The least recently used key comes first."""
+        """The idle connections by key, with the least recently used key first."""
         self._count = 0
 
     def acquire(self, tables: Mapping[str, pa.Table]) -> PooledConnection:

@@ -37,7 +37,9 @@ class CpuMeter:
         self._open: list[CpuAccount] = []
         self._seen_ns = time.process_time_ns()
         self._ahead_ns = 0
-        """A correction, never positive, because the thread clocks are read after the process clock.
+        """The CPU time that was charged too early, as a negative number or zero. The thread clocks
+        are read after the process clock, so they can include time that it does not. The next update
+        subtracts that time from the shared time.
         """
 
     def begin(self, account: CpuAccount, clock: int | None) -> None:

@@ -83,8 +83,9 @@ class Engine:
         self._hook = pkgutil.resolve_name(spec.statement_hook) if spec.statement_hook else None
         quota = spec.quota
         self.threads = EngineThreads(spec.tenant, "queries", quota.concurrency, quota.queue_length)
-        # Parts have a separate thread pool. Otherwise, two executors whose queries each wait for a
-        # part from the other could deadlock.
+        # Parts, which this executor computes for other executors' queries, have their own thread
+        # pool. Otherwise two executors could deadlock, each with all of its threads waiting for a
+        # part from the other.
         self.part_threads = EngineThreads(spec.tenant, "query parts", quota.concurrency, None)
         self.peers = Peers(spec.tenant, quota, bytes.fromhex(spec.ticket_key))
         self.connections = ConnectionPool(self.cursor)

@@ -63,7 +63,7 @@ _READ_ONLY = re.compile(r"read-only mode")
 
 
 def clean_text(text: str) -> str:
-    """Remove physical SQL, shard names and paths from a DuckDB error message, and truncate it."""
+    """Shorten a DuckDB error message, and remove generated SQL, shard names and paths from it."""
     text = re.split(r"\n\s*\n?LINE \d+:", text, maxsplit=1)[0]
     text = re.split(r"\n\s*Stack Trace:", text, maxsplit=1)[0]
     text = _PATH.sub("<...>", _SHARD.sub("the table", text))

@@ -1,4 +1,8 @@
-"""Inspect cold shards before their epoch is served: verify sample files, measure the watermark."""
+"""Inspect cold shards before their epoch is served.
+
+An inspection compares a sample of the files with their statistics. It also measures the
+*watermark*, the maximum of a column that shows how far the table has been written.
+"""
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals
 from __future__ import annotations
@@ -35,7 +39,8 @@ from accel_dask.readers.source_rows import SourceRows, open_rows
 log = logging.getLogger(__name__)
 
 ROWS_READ_REGARDLESS: Final = 20_000_000
-"""At least this many rows are read for the watermark, even if statistics rule out a greater value.
+"""The number of rows that are read to measure the watermark before statistics are trusted to skip
+shards.
 """
 _INTERRUPT_SECONDS: Final = 0.05
 _GROUPS_SQL: Final = (
@@ -101,7 +106,8 @@ def _check_footer(cursor: duckdb.DuckDBPyConnection, source: SourceRows) -> Iter
     values, claims = {}, []
     for column, reading in zip(columns, readings_of(columns, file, footer), strict=True):
         stored = next((one for one in footer.columns if reading.reads(one)), None)
-        # Filters on floating-point columns are never pushed down, because NaN is replaced first.
+        # DuckDB never skips row groups by a floating-point column, because the shard's view
+        # replaces NaN in it before any filter applies.
         if stored is None or stored.parts or stored.type in FLOATS:
             continue
         values[replace(column, type=stored.type)] = f"TRY({quoted(stored.name)})"

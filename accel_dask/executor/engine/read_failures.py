@@ -1,7 +1,8 @@
 """Track the epochs that a cold executor cannot read, for `accel-dask status`.
 
-A successful query may have skipped the broken file, so only a success of the query that failed
-clears a failure. In addition, the files are probed in the background until they are readable again.
+A failure is cleared when the query that failed succeeds. The success of another query proves
+nothing, because that query may have skipped the broken file. A background check (a *probe*) also
+clears the failure once the files are readable again.
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ class _Failure:
     failed_at: float
     is_probed: bool = False
     broken_shard: ShardId | None = None
-    """The shard whose probe failed. If this is None after a probe, either the damage is inside a
-    file or the problem has been resolved.
+    """The shard whose files the last probe could not open. None after a probe means that all files
+    can be opened: either the problem is gone, or the damage is inside a file.
     """
 
 

@@ -86,8 +86,9 @@ class RunningQuery:
         self._ticket: Final = ticket
         self._is_cancelled: Final = is_cancelled
         self.deadline = started_at + ticket.timeout_ms / 1000
-        """The deadline in monotonic seconds. While a batch is waiting to be read, the query's
-        timeout is paused and this is the client's idle deadline.
+        """The current deadline in monotonic seconds. Normally this is the query's timeout. While a
+        batch is waiting to be read, that timeout is paused, and this is the time by which the
+        client must read the batch.
         """
         self._seconds_left: float | None = None
         """The remainder of the query's timeout while it is paused."""
@@ -280,7 +281,8 @@ class RunningQuery:
         """Release all resources. This may be called repeatedly and from any thread."""
         with self._lock:
             if self._thread is not None:
-                self._record_stop(StopReason.CANCELLED)  # Lets the watchdog detect a stuck close.
+                # Marking the query as stopped lets the watchdog notice if closing it hangs.
+                self._record_stop(StopReason.CANCELLED)
                 self._run_metered(
                     partial(self._thread.call, self._free_result), self._thread.cpu_clock
                 )
@@ -436,8 +438,9 @@ class RunningQuery:
             with contextlib.suppress(pa.ArrowException, OSError):
                 reader.close()
         if connection is not None:
-            # `stop` sets the reason before it reads `_connection`. A connection that may still be
-            # interrupted is therefore never passed on to another query.
+            # Do not reuse the connection of a stopped query, because `stop` may be about to
+            # interrupt it. This test is safe because `stop` sets the reason before it reads
+            # `_connection`.
             if succeeded and not self._changes_connection and self._stop_reason is None:
                 self._engine.connections.release(connection)
             else:
@@ -456,14 +459,18 @@ def _start_thread(work: Callable[[], None]) -> bool:
 
 
 def _max_rows(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """Return the row limit. The quota applies to final results; parts use the ticket's limit."""
+    """Return the maximum number of rows that the ticket's query may return.
+
+    The tenant's quota limits a final result. A partial result for another executor is limited only
+    by its ticket.
+    """
     if ticket.is_part:
         return ticket.max_result_rows
     return min(ticket.max_result_rows, spec.quota.max_result_rows)
 
 
 def _max_bytes(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """Return the byte limit. As in `_max_rows`, the coordinator sets the limit for parts."""
+    """Return the maximum number of bytes that the ticket's query may return. See `_max_rows`."""
     if ticket.is_part and ticket.max_result_bytes:
         return ticket.max_result_bytes
     return _lower(ticket.max_result_bytes, spec.quota.max_result_bytes)
@@ -474,7 +481,7 @@ def _max_cpu_ms(ticket: Ticket, spec: ExecutorSpec) -> int:
 
 
 def _lower(requested: int, limit: int) -> int:
-    """Return the lower of the two limits, where a requested limit of 0 means no request."""
+    """Return the lower of the two limits, or `limit` if `requested` is 0."""
     return min(requested, limit) if requested else limit
 
 

@@ -1,4 +1,4 @@
-"""The executor's check of SQL statements: a second line of defense after the gateway's gate."""
+"""The executor's check of SQL statements, a second line of defense after the gateway's check."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ from accel_dask.errors import AccelError, InvalidQuery, ReadOnly, TextLimit, Uns
 from accel_dask.model.tenant import MIB
 
 MAX_TEXT: Final = MIB // 2
-"""The maximum length of physical SQL, which lists every shard. The gateway's limit is much lower.
-
-The parser holds the GIL, for a quarter of a second at this length, and must finish before a ping
-times out.
+"""The maximum length of the SQL in a ticket. The planner lists every shard in that SQL, so this is
+much higher than the gateway's limit on a user's statement. Parsing this much holds the GIL for a
+quarter of a second, and must finish before a ping times out.
 """
 
 # Functions and views that expose the process's internals or read files. DuckDB itself denies access
@@ -72,11 +71,11 @@ def check_select(sql: str) -> Select:
         return _check(sql)
     if "$" in sql or "\\" in sql or "\0" in sql or "duckdb" in sql.lower():
         return _check_cached(sql)  # The contents of its strings may affect the result of the check.
-    # Statements that differ only in their strings and digits get the same result, because no
-    # keyword contains a digit. Only the parser distinguishes digits, in names that must be unique;
-    # such statements are cached with their names intact. A rejection is always derived from the
-    # original statement, so that the error quotes the right text. This deliberately does not use
-    # the gateway's lexer: one bug must not defeat both checks.
+    # The result is cached for the statement with its strings emptied and its digits replaced by 0.
+    # That is safe because no keyword contains a digit. It can make two names equal that the parser
+    # requires to be unique, such as `t1` and `t2`, so the second attempt replaces only numbers. If
+    # both attempts fail, the original statement is checked, so that the error quotes the right
+    # text. This deliberately does not use the gateway's lexer: one bug must not defeat both checks.
     form = _without_strings(sql)
     if "?" in form:  # Digits may be parameter numbers.
         return _check_cached(sql)

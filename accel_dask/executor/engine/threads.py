@@ -1,12 +1,13 @@
 """The pools of query threads, on which all calls into DuckDB run.
 
 An executor has one thread per concurrent query of its tenant, and a second pool of the same size
-for the parts that it computes for other executors. Query threads are few and have large stacks, for
-deeply nested plans. Connection threads are numerous and have small stacks, because the address
-space is limited.
+for the partial results that it computes for other executors. The address space is limited, so only
+these few query threads have the large stacks that deeply nested plans need. The many connection
+threads have small stacks.
 
-A free query thread can be parked on a connection. It then reads and runs that connection's next
-ticket without a thread hand-off, while remaining available to other queries.
+A free query thread can be *parked* on a connection, which means that it waits for that connection's
+next ticket. It then reads and runs the ticket itself, which saves a switch between threads. Other
+queries can still take a parked thread.
 """
 
 from __future__ import annotations
@@ -105,7 +106,10 @@ class EngineThread:
 
 
 class Reservation:
-    """A thread that is reserved for the first query that calls `acquire` on that thread."""
+    """A claim on a query thread, so that a query that starts on the thread can also run on it.
+
+    The next call of `acquire` from that thread returns the thread itself.
+    """
 
     def __init__(self, thread: EngineThread) -> None:
         self.thread: Final = thread
@@ -266,7 +270,10 @@ def _run_catching(work: Callable[[], None]) -> BaseException | None:
 
 
 def _without_frames(error: BaseException) -> BaseException:
-    """Strip the tracebacks from `error`, so that the plans in their frames are freed here."""
+    """Strip the tracebacks from `error`, so that the query plans they refer to are freed now.
+
+    Freeing a deeply nested plan needs the large stack of a query thread.
+    """
     if not isinstance(error, AccelError):
         log.error("A task on a query thread failed unexpectedly", exc_info=error)
     pending: list[BaseException | None] = [error]

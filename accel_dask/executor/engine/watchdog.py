@@ -20,7 +20,7 @@ FROZEN_SECONDS = 5
 
 
 STARVED_TIMES = 10
-"""The factor by which a stopped query's grace period grows if it is starved of CPU time."""
+"""The factor by which a stopped query gets more time to end if it receives little CPU time."""
 
 
 class StopReason(Enum):
@@ -132,8 +132,9 @@ class Watchdog:
         self._parked = False
 
     def _arm(self, seconds: float) -> None:
-        # The default action of SIGALRM works without the GIL. It also terminates a process whose
-        # watchdog has crashed, in which queries would otherwise have no deadline.
+        # If the alarm is not reset in time, SIGALRM terminates the process, even while another
+        # thread holds the GIL. This also ends a process whose watchdog has crashed, in which
+        # queries would otherwise have no deadline.
         if self._die_frozen:
             signal.setitimer(signal.ITIMER_REAL, seconds)
 

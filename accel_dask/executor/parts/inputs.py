@@ -1,11 +1,14 @@
-"""Fetch a query's inputs, in parallel, as parts from the tenant's other executors.
+"""Fetch a query's inputs, in parallel, from the tenant's other executors.
+
+An *input* is a table that the query's SQL refers to. It consists of *pieces*, and each piece is the
+result of a partial query (a *part*) that another executor runs.
 
 Either an input is complete or the query fails. If a part's stream breaks, its rows are discarded
 and the entire part is requested from another executor that has the same data.
 
-An input under a LIMIT without ORDER BY is also complete once its finished parts have `enough_rows`;
-the other parts are then canceled. Unfinished parts never count, because an executor verifies the
-files that it read only at the end.
+For a LIMIT without ORDER BY, any rows will do. Such an input is complete once its finished parts
+have `enough_rows`, and the other parts are then canceled. Rows of unfinished parts never count,
+because an executor checks only at the end that the files it read were unchanged.
 
 The query's own thread sends the tickets and polls all responses. Blocking operations, such as
 connecting and pinging, run on helper threads that report back through a mailbox.
@@ -49,7 +52,9 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.1
 _GRACE_SECONDS: Final = 0.02
-"""How long parts that are no longer needed may keep running. Canceling closes their connections."""
+"""How long parts that are no longer needed may keep running. A part that finishes in this time
+leaves its connection reusable, whereas canceling it closes the connection.
+"""
 _THREADS_PER_QUERY: Final = 16
 _SPARE_THREADS: Final = 16
 _FRAME_SPARE_BYTES: Final = MIB
@@ -100,7 +105,8 @@ class _PieceFetch:
 
     def __init__(self, target: Input, piece: Piece, connections: Connections) -> None:
         self.target: Final = target
-        # Try peers that recently failed a ping last, because a hung peer costs seconds each time.
+        # Peers that recently failed a ping are tried last, because waiting for a hung peer takes
+        # seconds.
         self.sources: Final = deque(
             sorted(piece.alternatives, key=lambda source: connections.was_silent(source.address))
         )

@@ -1,7 +1,9 @@
 """A connection from a gateway or a peer executor, which carries one ticket at a time.
 
-If a query thread is free, it handles the entire ticket and then stays parked on the connection
-until it is needed elsewhere, because hand-offs between two threads cost as much as a small query.
+Passing work between two threads costs as much as a small query. If a query thread is free, it
+therefore handles the entire ticket, and then waits for the connection's next ticket until it is
+needed elsewhere.
+
 The connection's own thread, which has a small stack, handles only the slow cases that do not
 involve DuckDB: waiting for a query thread, and sending to a caller that reads slowly.
 """
@@ -148,7 +150,10 @@ class TicketConnection:
             raise ClientDisconnected("The caller does not read the responses to its pings.")
 
     def _authenticate_large(self, header: memoryview, size: int) -> None:
-        """Authenticate a large ticket by its header, as the rest may arrive after the timeout."""
+        """Authenticate a large ticket as soon as its header has arrived.
+
+        The rest of the ticket may arrive after the time limit for authentication.
+        """
         self._check(header, size)
         self._is_authenticated = True
         self._tracker.mark_authenticated(self._connection)
@@ -197,7 +202,11 @@ class TicketConnection:
     def _next_ticket(
         self, kind: FrameKind, thread: EngineThread
     ) -> tuple[Reservation, bytes] | None:
-        """Wait for the next ticket of this kind. Return None to resume the connection's thread."""
+        """Wait on this query thread for the next ticket of `kind`.
+
+        Return the thread's reservation and the ticket, or None if the connection's own thread must
+        take over.
+        """
         threads = self._threads[kind]
         reservation = threads.park(thread, self._connection)
         if reservation is None:

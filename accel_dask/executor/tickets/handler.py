@@ -15,11 +15,17 @@ from accel_dask.model.serving.ticket import Ticket, check_inputs, fence, verify,
 
 
 class LeaseStatus:
-    """The lease and drain state that determines whether this executor may accept tickets."""
+    """Whether this executor may still accept tickets.
+
+    It may not if it is being replaced, or if its host's lease in the metastore expired too long
+    ago.
+    """
 
     def __init__(self, lease_deadline: float, grace_seconds: float) -> None:
         self.lease_deadline = lease_deadline
-        """In monotonic seconds, which are comparable between the processes of a host."""
+        """The time at which the host's lease expires, in monotonic seconds. All processes of a host
+        share that clock.
+        """
         self.is_draining = False
         self._extended_at = lease_deadline
         self._grace_seconds = grace_seconds
@@ -31,10 +37,11 @@ class LeaseStatus:
             self._extended_at = time.monotonic()
 
     def check_metastore_lost(self) -> None:
-        """Reject a gateway that has lost the metastore, unless this host has lost it too.
+        """Check a ticket from a gateway that has lost its connection to the metastore.
 
-        A lease is renewed well before half of its lifetime has passed, so a lease that is older
-        than that indicates a lost connection.
+        The ticket is accepted only if this host has lost its connection too. The host renews its
+        lease well before half of the lease's lifetime has passed, so an older lease shows that the
+        connection is lost.
 
         Raises:
             StoreUnavailable: If this host can reach the metastore.

@@ -1,4 +1,8 @@
-"""The conditions of a cached query, which are translated again when their values change."""
+"""The WHERE predicates of a cached query, such as `day > '2026-01-01'`.
+
+The rest of the query's translation is reused as it is. A predicate is translated again when its
+literals or parameters have new values.
+"""
 
 from __future__ import annotations
 
@@ -22,22 +26,32 @@ index into this sequence."""
 
 
 def identity(values: Values, slots: Sequence[int]) -> str:
-    """Return a key for the values in `slots` that distinguishes `1`, `1.0` and `1.00`."""
+    """Return a cache key for the values in `slots`.
+
+    The values `1`, `1.0` and `1.00` get different keys, although they are equal in Python.
+    """
     return repr([values[slot] for slot in slots]) if slots else ""
 
 
 class Verbatim(NamedTuple):
-    """A class of values that a comparison with a column of the same type copies into the SQL."""
+    """A class of values, such as all strings, that can be copied into SQL without translation.
+
+    For example, if `name` is a string column, the translation of `name = 'x'` is the same for every
+    string, apart from the string itself.
+    """
 
     render: Callable[[Any], str | None]
     """Returns the SQL of a value, or None if the value is not in the class."""
     sample: Callable[[int], object]
-    """Returns a recognizable value for a slot."""
+    """Returns a distinctive test value for a slot, which can be found again in translated SQL."""
     extremes: tuple[object, object]
 
 
 def integers(digits: int = 18, convert: Callable[[int], object] = str) -> Verbatim:
-    """Return the class of integers from 0 with up to `digits` digits, as `convert` stores them."""
+    """Return the class of non-negative integers that have at most `digits` digits.
+
+    `convert` turns an integer into the Python type that the dialect uses for such a value.
+    """
     pattern, kind = re.compile(f"0|[1-9][0-9]{{0,{digits - 1}}}"), type(convert(0))
     return Verbatim(
         lambda value: str(value) if type(value) is kind and pattern.fullmatch(str(value)) else None,
@@ -79,17 +93,21 @@ class Term(Protocol[_C_contra]):
     ) -> str | None:
         """Translate the predicate for `values` with the dialect's ordinary rules.
 
-        `observe` must be applied to the context that the rules see. Return None if the result is
-        not a Boolean expression, or if translating it affects the rest of the statement.
+        If `observe` is given, the rules must use `observe(context)`, which records what they read.
+        Return None if the result is not a Boolean expression, or if translating the predicate
+        affects the rest of the statement.
         """
 
     def verbatim(self, slot: int) -> Verbatim | None:
-        """Return the class of `slot` if a plain integer or string column is compared with it."""
+        """Return the class of values that can be copied into `slot` without translation.
+
+        Return None unless the predicate compares the slot with a plain integer or string column.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class Condition(Generic[_C]):
-    """A term, with the results that make most translations of it unnecessary."""
+    """A predicate and its cached translations, with which most queries need not translate it."""
 
     term: Term[_C]
     slots: tuple[int, ...]
@@ -97,7 +115,7 @@ class Condition(Generic[_C]):
     """The `identity` of the values for which the translation is `first_sql`."""
     first_sql: str
     reads: Reads
-    """The reads on which `first_sql` and `template` depend."""
+    """The context values that were read to produce `first_sql` and `template`."""
     template: SqlTemplate | None
     classes: tuple[tuple[int, Verbatim], ...]
     """The class that the value in each slot must be in for `template` to apply."""
@@ -114,7 +132,10 @@ class Condition(Generic[_C]):
 def condition_of(
     term: Term[_C], slots: tuple[int, ...], context: _C, values: Values, log: ReadLog
 ) -> Condition[_C] | None:
-    """Analyze `term`, or return None if it cannot be translated separately from its statement."""
+    """Translate `term` and return it as a `Condition` for the cache.
+
+    Return None if the predicate cannot be translated separately from its statement.
+    """
     sql = term.translate(context, values, log.observe)
     if sql is None:
         return None
@@ -143,7 +164,11 @@ def _verbatim_template(
     classes: Sequence[tuple[int, Verbatim]],
     values: Values,
 ) -> SqlTemplate | None:
-    """Return the template of a simple comparison, if the rules confirm it for extreme values."""
+    """Return SQL for a comparison such as `id = 7`, with a placeholder for each value.
+
+    The template is tested with extreme values. Return None if filling them in gives different SQL
+    than translating them.
+    """
     samples, low, high = list(values), list(values), list(values)
     for slot, kind in classes:
         samples[slot], (low[slot], high[slot]) = kind.sample(slot), kind.extremes

@@ -27,20 +27,21 @@ def are_unchanged(reads: Reads, context: object) -> bool:
             found = read(context)
             if found is not expected and (type(found) is not type(expected) or found != expected):
                 return False
-    except AccelError:  # The translation raises it again, unless it finds another error first.
+    # The caller then translates the statement, which reports this error or an earlier one.
+    except AccelError:
         return False
     return True
 
 
 class ReadLog:
-    """The reads of one translation, in order and without repetitions."""
+    """The values that one translation read from its context, in order and without duplicates."""
 
     def __init__(self, excluded: Set[str]) -> None:
         """Create a log that ignores the attributes in `excluded`, which are not inputs."""
         self.excluded: Final = excluded
         self._reads: dict[tuple[object, ...], tuple[Callable[[Any], object], object]] = {}
         self.is_repeatable = True
-        """False if a read failed or gave different results."""
+        """False if a read raised an error, or if the same read returned two different results."""
 
     @property
     def reads(self) -> Reads:

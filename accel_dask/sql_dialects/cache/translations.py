@@ -1,11 +1,15 @@
-"""Caches translations by statement form, without knowledge of the translation rules.
+"""Caches translations by statement form: the statement with placeholders for its literals.
 
-A translation can depend on any literal in any way, so literals are never substituted in translated
-SQL. Instead, a query is translated a second time with each predicate of its WHERE clauses replaced
-by an opaque Boolean marker. The resulting template cannot depend on the values in those predicates,
-and is stored only if it reproduces the ordinary translation. A cache hit translates the predicates
-whose values changed, with the ordinary rules. All other literals and parameters are part of the
-key, and everything that was read from the context is checked again.
+Changing a literal can change a translation in any way, so the cache never replaces a literal in SQL
+that is already translated. It works as follows, without knowing the translation rules:
+
+1. A new query is translated a second time, with a marker in place of each WHERE predicate. The
+   result is a *template*, which cannot depend on the values in those predicates.
+2. The template is stored only if filling in the predicates gives the ordinary translation.
+3. On a cache hit, the ordinary rules translate the predicates whose values have changed.
+
+All other literals and parameters are part of the cache key. A hit also checks that everything that
+the translation read from its context, such as a session setting, is unchanged.
 """
 
 from __future__ import annotations
@@ -42,17 +46,17 @@ _C = TypeVar("_C")
 _R = TypeVar("_R")
 
 _MAX_VARIANTS: Final = 4
-"""The number of templates with the same key, for different contexts."""
+"""The maximum number of templates with the same key, each for a different context."""
 _TEMPLATE_BYTES: Final = 4096
 """The estimated size of a template without its SQL and its conditions."""
 
 
 class TemplateBuilder(Generic[_C]):
-    """Collects the reads and the conditions while a dialect translates a query into a template."""
+    """Collects a query's predicates and context reads while it is translated into a template."""
 
     def __init__(self, context: _C, values: Values, excluded: Set[str], *, defers: bool) -> None:
         self.defers: Final = defers
-        """Whether predicates are to be passed to `defer`."""
+        """Whether the dialect should call `defer` for each predicate instead of translating it."""
         self.log: Final = ReadLog(excluded)
         self.conditions: Final[list[Condition[_C]]] = []
         self.uses: Final = Counter[int]()
@@ -64,7 +68,9 @@ class TemplateBuilder(Generic[_C]):
     def defer(
         self, key: Hashable, slots: Sequence[int], resolve: Callable[[], Term[_C]]
     ) -> str | None:
-        """Return the SQL that stands for a predicate, or None if it must be translated in place.
+        """Record a predicate for separate translation, and return the marker that replaces it.
+
+        Return None if the predicate must be translated together with its query.
 
         Args:
             key: Identifies the predicate, which the rules may translate more than once.
@@ -83,7 +89,10 @@ class TemplateBuilder(Generic[_C]):
         return marker(len(self.conditions) - 1)
 
     def fixed_slots(self) -> tuple[int, ...]:
-        """Return the slots that are used anywhere but in deferred predicates."""
+        """Return the slots whose values must be part of the cache key.
+
+        These are all slots except those that occur only in predicates that `defer` accepted.
+        """
         deferred = Counter(slot for slots in self._deferred.values() for slot in slots)
         free = {slot for slot, count in deferred.items() if count == self.uses[slot]}
         free -= self._rejected
@@ -93,7 +102,7 @@ class TemplateBuilder(Generic[_C]):
 class _Template(NamedTuple, Generic[_C, _R]):
     sql: SqlTemplate
     conditions: Sequence[Condition[_C]]
-    """The condition for each slot of `sql`."""
+    """The predicate that fills each marker in `sql`."""
     reads: Reads
     metadata: _R
     size: int
@@ -117,15 +126,18 @@ class TranslationCache(Generic[_C, _R]):
         """
         self._excluded, self._volatile = excluded, tuple(volatile)
         self._fixed = BoundedCache[Hashable, tuple[int, ...] | bool](budget.split(4))
-        """The slots whose values complete each key, or False if the form cannot be cached."""
+        """For each form, the slots whose values are added to its key, or False if it cannot be
+        cached.
+        """
         self._templates = BoundedCache[Hashable, tuple[_Template[_C, _R], ...]](
             CacheBudget(budget.entries, budget.bytes * 3 // 4)
         )
 
     def find(self, key: Hashable, values: Values, context: _C, turn: Turn) -> tuple[str, _R] | None:
-        """Return the translation for `values`, or None if the query must be translated.
+        """Return the cached translation for `values`, or None if the query must be translated.
 
-        `turn` is entered only if unusually long conditions must be translated.
+        `turn` limits the tenant's compilation work (see `Turn`). It is entered only if unusually
+        long predicates must be translated.
         """
         fixed = self._fixed.get(key)
         if not isinstance(fixed, tuple):
@@ -165,7 +177,8 @@ class TranslationCache(Generic[_C, _R]):
                 raise
             except (AccelError, RecursionError):
                 continue
-            except Exception as error:  # A bug here must not fail the query, which is translated.
+            # The query has already been translated, so a bug in the cache must not fail it.
+            except Exception as error:
                 log.exception(
                     "Failed to create a translation template.", exc_info=without_text(error)
                 )
@@ -189,7 +202,9 @@ class TranslationCache(Generic[_C, _R]):
     def _is_worthwhile(self, key: Hashable, values: Values, length: int) -> bool:
         """Return whether to build a template, which costs more than a translation.
 
-        If a known form has new fixed values, as when a client pages with OFFSET, they must recur.
+        A new form always gets a template. A known form can have new values outside of WHERE, as
+        when a client pages with OFFSET. It then gets a template only when the same values occur
+        again.
         """
         fixed = self._fixed.get(key)
         if not isinstance(fixed, tuple):
@@ -211,7 +226,8 @@ def _filled(template: _Template[_C, _R], values: Values, context: _C, turn: Turn
             try:
                 for number, condition in changed:
                     fragments[number] = condition.term.translate(context, values, None) or ""
-            except (AccelError, RecursionError):  # The ordinary translation decides the error.
+            # The caller then translates the whole query, which reports the right error.
+            except (AccelError, RecursionError):
                 return None
         if not all(fragments):
             return None

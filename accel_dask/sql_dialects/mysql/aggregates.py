@@ -38,9 +38,11 @@ class Rows:
     over: str
     """The OVER clause, or the empty string for an aggregate over a group."""
     anchor: str = ""
-    """A FILTER clause that is always true and assigns the aggregate to a query level."""
+    """A FILTER clause that is always true. It names a column of one of the nested SELECTs, so that
+    DuckDB aggregates the rows of that SELECT.
+    """
     accumulates: bool = False
-    """Whether MySQL stores the running value in a temporary table."""
+    """Whether MySQL stores the aggregate's intermediate result in a temporary table."""
 
     def call(self, name: str, kind: Type, *arguments: object) -> Value:
         distinct = "DISTINCT " if self.is_distinct else ""

@@ -166,10 +166,15 @@ def _argument_scope(scope: Scope) -> Scope:
 
 
 def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
-    """Return the query level of an aggregate with the references since `counts`, and its anchor.
+    """Return the scope of the SELECT whose rows an aggregate reads, and a FILTER clause for it.
 
-    MySQL starts at the innermost referenced level, and moves inward to a clause that allows
-    aggregates. DuckDB ignores references inside subqueries, so the anchor names a column.
+    In a subquery, an aggregate can belong to an enclosing SELECT. MySQL starts at the innermost
+    SELECT whose columns the arguments reference, and moves inward until it finds a clause that
+    allows aggregates. DuckDB ignores references inside subqueries and could choose another SELECT.
+    The FILTER clause prevents that: it is always true, and names a column of the right SELECT. It
+    is empty if it is not needed.
+
+    `counts` is the result of `scope.reference_counts()` before the arguments were translated.
     """
     referenced = [depth for depth, found in enumerate(scope.referenced_since(counts)) if found]
     owner, anchor = scope, ""
@@ -187,7 +192,7 @@ def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
 
 
 def _any_value(node: exp.Expr, scope: Scope) -> Value:
-    """MySQL's ANY_VALUE is not an aggregate, so it never belongs to an outer query."""
+    """Translate ANY_VALUE, which in MySQL is not an aggregate and so stays in its own SELECT."""
     counts = scope.reference_counts()
     value = _argument_scope(scope).value(node)
     if not scope.rounding.is_grouped:
@@ -234,7 +239,8 @@ def group_concat(node: exp.Expr, scope: Scope) -> Value:
     separator = as_text(scope.value(node.args.get("separator") or exp.Literal.string(",")))
     rows = aggregates.Rows(is_distinct, "", _owner(scope, counts)[1])
     if is_distinct and not value.is_constant:
-        # DuckDB orders distinct values only by themselves, so they become strings afterwards.
+        # With DISTINCT, DuckDB can sort only by the aggregated value itself. The values are
+        # therefore sorted first and converted to strings afterward.
         item = as_number(value) if value.kind is Kind.BOOLEAN else value
         item = item.cast(decimal(item.type.places)) if item.kind is Kind.DECIMAL else item
         item = item if item.kind in NUMBERS else text.sort_key

@@ -68,9 +68,10 @@ def _name(item: exp.Expr) -> str:
 
 
 def conditions(condition: exp.Expr, scope: Scope) -> list[str]:
-    """Translate a WHERE or ON condition to a list of conjuncts.
+    """Translate a WHERE or ON condition to a list of tests that must all be true.
 
-    A conjunct that references a single derived table sees that table's aggregates before rounding.
+    MySQL moves a test that refers to only one subquery in FROM into that subquery. Such a test
+    therefore uses the subquery's aggregates before they are rounded for display.
     """
     unrounded = {column.value.sql: column.unrounded for column in scope.columns if column.unrounded}
     if not unrounded:
@@ -119,9 +120,10 @@ def group_keys(node: exp.Expr, scope: Scope) -> list[Value]:
 
 
 def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[str, Value]:
-    """Return the select list's replacements for the quotient columns among `keys`.
+    """Return the values that the select list must use for grouped columns that hold quotients.
 
-    MySQL groups by the rounded value, but computes with the unrounded value of one row.
+    MySQL groups such a column by its rounded value, but the select list computes with the unrounded
+    value from one row of the group. The result maps each column's SQL to that unrounded value.
     """
     found = {}
     for column in scope.columns if keys else ():
@@ -135,12 +137,15 @@ def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[
 
 
 def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequence[Named]) -> str:
-    """Translate GROUP BY and HAVING, in which only grouped columns take precedence over aliases.
+    """Translate GROUP BY and HAVING.
 
-    `exact` holds the selected expressions before they are rounded for display.
+    In HAVING, a name refers to a column if the query groups by that column, and otherwise to an
+    alias of that name, if there is one. `exact` contains the selected expressions before they are
+    rounded for display.
     """
     group = node.args.get("group") or exp.Group()
-    # GROUPING() must name a key literally, and DuckDB matches a subquery by position only.
+    # The cheaper `group_key` cannot be used in two cases. GROUPING() must repeat a key exactly, and
+    # DuckDB recognizes a key that contains a subquery only by its position in the select list.
     is_literal = any(key.group_key for key in keys) and count_calls(node, "GROUPING")
     sql = ", ".join(
         _reference(key, scope.aliases)
@@ -205,7 +210,7 @@ def limit(node: exp.Expr, scope: Scope) -> str:
             count = scope.value(clause.expression)
             if count == NULL and scope.translator.context.parameters is None:
                 continue
-            # MySQL's idiom for no limit
+            # MySQL users write the largest 64-bit number to mean no limit.
             if count.kind is Kind.DECIMAL and count.constant == 2**64 - 1:
                 rows = _ALL_ROWS
             else:

@@ -109,7 +109,10 @@ def as_condition(value: Value) -> Value:
 
 
 def as_shown(value: Value) -> Value:
-    """Round a decimal to the places that MySQL displays, dropping those it only computes with."""
+    """Round a decimal to the number of places that MySQL displays.
+
+    For example, MySQL computes `1 / 7` as 0.142857142 and displays 0.1429.
+    """
     if value.kind is Kind.DECIMAL and value.type.carried != value.type.places:
         kind = decimal(value.type.places)
         return Value(value.shown, kind) if value.shown else value.cast(kind)
@@ -191,7 +194,7 @@ def as_time(value: Value) -> Value:
 
 
 def checked(text: Value, pattern: str) -> Value:
-    """Return `text` if it matches `pattern`, or else a string that DuckDB cannot convert."""
+    """Return SQL for `text` that makes a later cast fail unless the string matches `pattern`."""
     return Value(
         f"CASE WHEN regexp_full_match({text}, {quoted_text(pattern)}) THEN {text} "
         f"ELSE 'malformed: ' || {text} END",
@@ -247,7 +250,7 @@ def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
     elif kinds == {Kind.TIME}:
         common = Type(Kind.TIME, "TIME", places)
     elif Kind.TEXT in kinds:
-        # The planner gives string constants the type of an ENUM among them.
+        # If one branch is an ENUM, the planner gives string constants in other branches that type.
         enums = {value.type for value in values if value.type.engine.startswith("ENUM(")}
         return [as_text(value) for value in values], enums.pop() if len(enums) == 1 else TEXT
     else:

@@ -41,8 +41,8 @@ _COMPARISONS: Final[dict[type[exp.Expr], str]] = {
 _BARE_FUNCTIONS: Final = frozenset(["UTC_DATE", "UTC_TIME", "UTC_TIMESTAMP"])
 """The functions without parentheses that sqlglot parses as columns."""
 _PREDICATES: Final = (exp.Between, exp.In, exp.Like, exp.RegexpLike)
-"""After BETWEEN, MySQL applies these predicates to the upper bound, but sqlglot applies them to the
-whole expression.
+"""The predicates that MySQL and sqlglot group differently when they follow BETWEEN. MySQL applies
+them to the upper bound, but sqlglot applies them to the whole BETWEEN expression.
 """
 _NAMES: Final = {"parameter": "a user variable", "tuple": "a row constructor in this position"}
 
@@ -168,7 +168,8 @@ def _compare_with_subquery(left: Value, operator: str, query: exp.Expr, scope: S
     test = _quantified(left, operator, column, rows)
     if as_shown(column) == column or operator not in {"IN", "= ANY", "<> ALL"}:
         return test
-    # MySQL rounds the subquery's quotients only if it estimates that materializing is cheaper.
+    # MySQL rounds the subquery's quotients only if it chooses to store them in a temporary table,
+    # which cannot be predicted. Compare both ways, and fail the query if the results differ.
     rounded = _quantified(left, operator, as_shown(column), rows)
     error = (
         "error: the result of IN depends on whether MySQL rounds the quotients of the subquery; "

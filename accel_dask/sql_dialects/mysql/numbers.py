@@ -91,14 +91,15 @@ def divide(left: Value, right: Value) -> Value:
     shift = 10 ** (carried - upper + lower)
     digits = f"CAST({_unscaled(a)} AS HUGEINT) * {shift} // nullif({_unscaled(b)}, 0)"
     sql = scaled(digits, carried)
-    # the planner limits nested parentheses
+    # Drop the outer parentheses, because the planner limits their nesting depth.
     shown = f"CAST({sql[1:-1]} AS {decimal(places).engine})"
     if places < min(carried, _WORD) and upper <= places and _is_column_like(a, b):
         shown = _narrow_quotient(a, b, places, shown)
     ratio = None
     if isinstance(b.constant, int | Decimal) and b.constant > 0 and _is_repeatable(a):
         divisor = Fraction(b.constant) * 10**upper
-        # MySQL truncates the quotient to `carried` places, which must not hide a remainder.
+        # MySQL truncates the quotient to `carried` places. `ratio` gives the same rounded result
+        # only if that truncation cannot turn a nonzero remainder into zero.
         if divisor.numerator <= 10**carried and carried > places:
             ratio = _unscaled(a), divisor
     return Value(sql, kind, unscaled=f"({digits})", shown=shown, ratio=ratio)
@@ -124,7 +125,7 @@ def _is_column_like(*numbers: Value) -> bool:
 
 
 def _is_repeatable(number: Value) -> bool:
-    """Return whether a fast path may contain the SQL of `number` several times."""
+    """Return whether the generated SQL may repeat the expression `number` several times."""
     return len(number.sql) <= _MAX_REPEATED and not re.search(r"SELECT|random\(", number.sql)
 
 

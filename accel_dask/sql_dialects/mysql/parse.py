@@ -97,8 +97,9 @@ def statements(text: str) -> list[str]:
 
 
 def parse(statement: str) -> exp.Expr:
-    """Return the syntax tree of one statement. The tree may be cached, so callers must not modify
-    it.
+    """Return the syntax tree of one statement.
+
+    The tree may be cached, so callers must not modify it.
 
     Raises:
         QueryError: If the statement cannot be parsed.
@@ -141,7 +142,10 @@ def refused(what: str, instead: str = "") -> UnsupportedQuery:
 
 
 def only(node: exp.Expr, *known: str) -> None:
-    """Reject `node` if it has a part outside `known`, so that no part is silently ignored."""
+    """Reject `node` if it has a clause or option that is not listed in `known`.
+
+    This ensures that the translation never silently ignores a part of the statement.
+    """
     for name, part in node.args.items():
         if part and name not in known:
             raise refused(f"{node.key.upper()} with {name.strip('_').upper()}")

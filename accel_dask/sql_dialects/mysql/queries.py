@@ -27,8 +27,9 @@ from accel_dask.sql_dialects.mysql.scope import Context, Named, Output, Relation
 from accel_dask.sql_dialects.mysql.values import TEXT, Kind, Type, Value, decimal
 
 _BUDGET: Final = 4 << 20
-"""The maximum number of characters generated plus names compared in one translation. Rules repeat
-their operands, so a short query could otherwise grow exponentially.
+"""The limit on the work of one translation, counted as characters generated plus names compared.
+Translation rules repeat their operands, so the SQL of a short query could otherwise grow
+exponentially.
 """
 _MAX_EXPRESSION: Final = 128 << 10
 _MODIFIERS: Final = ("with_", "order", "limit", "offset")
@@ -130,7 +131,7 @@ class QueryTranslator:
         return f"WITH {', '.join(parts)} ", scope
 
     def _select(self, node: exp.Expr, scope: Scope, use: Use) -> Relation:
-        # operation modifiers are only hints
+        # Modifiers such as SQL_BIG_RESULT are only hints.
         only(node, *_CLAUSES, *_MODIFIERS, "operation_modifiers")
         source = self._from(node, scope)
         windows = {window.name.lower(): window for window in node.args.get("windows") or ()}
@@ -280,7 +281,11 @@ def _rounded(outputs: Sequence[Named]) -> list[Named]:
 
 
 def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: bool) -> list[Named]:
-    """Return the columns of a SELECT with as many places as its consumer receives in MySQL."""
+    """Return the output columns of a SELECT, rounded wherever MySQL would round them.
+
+    `exact` contains the columns with all computed decimal places. Whether MySQL drops the places
+    that it does not display depends on `use`, which describes what reads the rows.
+    """
     is_mergeable = has_tables and all(c.subqueries is not Subqueries.PER_ROW for c in exact)
     if keeps_places(node, use) and (is_mergeable or use is Use.VALUES):
         if any(column.unrounded for column in exact) and accepts_conditions(node, use):
@@ -298,7 +303,10 @@ def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: b
 
 
 def _nested_operation(node: exp.Expr) -> exp.Expr | None:
-    """Return the set operation that `node` is, unless it has clauses of its own."""
+    """Return `node` without its parentheses if it is a set operation, such as a UNION.
+
+    Return None for any other node, and for a set operation with its own clauses, such as LIMIT.
+    """
     while not any(node.args.get(name) for name in _MODIFIERS):
         if not isinstance(node, exp.Subquery):
             return node if isinstance(node, exp.SetOperation) else None
@@ -327,7 +335,10 @@ def _combined(node: exp.Expr, parts: Iterator[str]) -> str:
 
 
 def _stored(values: Sequence[Value]) -> tuple[list[Value], Type]:
-    """Return one column of each operand of a set operation in their common type, and that type."""
+    """Convert one column of a set operation to a common type, and return the values and the type.
+
+    `values` contains the column's expression in each operand.
+    """
     converted, kind = unified(values)
     if kind.kind is Kind.TEXT and any(as_shown(value) != value for value in values):
         raise refused("a quotient or AVG combined with strings", "apply ROUND or CAST(x AS CHAR)")

@@ -21,19 +21,21 @@ _IGNORE_DISTINCT: Final = ("MIN", "MAX")
 
 
 class Use(Enum):
-    """The consumer of a query's rows."""
+    """The consumer of a query's rows, which determines whether MySQL rounds its quotients."""
 
     STORED = auto()
-    """The client or a temporary table; all columns are rounded."""
+    """The rows go to the client or into a temporary table. All columns are rounded."""
     TABLE = auto()
-    """FROM or WITH; the columns are rounded unless MySQL merges the query into the outer one."""
+    """The query is in FROM or WITH. Its columns are rounded unless MySQL merges it into the outer
+    query.
+    """
     VALUES = auto()
-    """An expression or a set operation, which receives the values as they are computed."""
+    """The query is part of an expression or a set operation, which receives unrounded values."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rounding:
-    """The points at which one SELECT rounds."""
+    """The stages of one SELECT at which MySQL rounds quotients to their displayed places."""
 
     is_grouped: bool = False
     has_windows: bool = False
@@ -49,7 +51,11 @@ class Rounding:
         return self.has_windows or self.accumulates or self.stores_results
 
     def stores(self, node: exp.Expr) -> bool:
-        """Return whether `node` is computed before a window function or aggregate next to it."""
+        """Return whether MySQL stores `node` in a temporary table, which rounds it.
+
+        This can happen if `node` is combined with a window function or an aggregate, as `a / b` is
+        in `a / b + sum(c) OVER ()`.
+        """
         parent = node.parent
         if isinstance(parent, exp.If) and isinstance(parent.parent, exp.Case):
             parent = parent.parent
@@ -60,7 +66,7 @@ class Rounding:
 
 
 def rounding_of(select: exp.Expr) -> Rounding:
-    """Return the rounding points of a SELECT."""
+    """Return the stages at which MySQL rounds quotients in `select`."""
     group, has_windows = select.args.get("group"), _has_window(select)
     if group is None:
         return Rounding(has_windows=has_windows and not has_aggregate(select))
@@ -87,7 +93,7 @@ def rounding_of(select: exp.Expr) -> Rounding:
 
 
 def keeps_places(select: exp.Expr, use: Use) -> bool:
-    """Return whether the clauses of a SELECT let its output keep the undisplayed places."""
+    """Return whether a SELECT can pass on its quotients unrounded, judging by its clauses."""
     if use is Use.STORED or select.args.get("distinct") or _has_window(select):
         return False
     if use is Use.VALUES:
@@ -113,7 +119,8 @@ def is_pushed_down(term: exp.Expr) -> bool:
     clause = term.find_ancestor(exp.Where, exp.Join)
     if term.find(exp.Select) or clause is None or clause.text("side"):
         return False
-    # A condition that rejects NULL turns an outer join into an inner one.
+    # A condition that is never true for NULL turns an outer join into an inner join, so MySQL can
+    # move it even if the query has outer joins.
     may_accept_null = term.find(exp.Anonymous, exp.Case, exp.If, exp.Is, exp.NullSafeEQ)
     joins = (term.parent_select or term).args.get("joins") or ()
     return not (may_accept_null and any(join.side for join in joins))

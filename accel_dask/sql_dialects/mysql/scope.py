@@ -17,7 +17,10 @@ from accel_dask.sql_dialects.mysql.values import Constant, Type, Value
 
 
 class Subqueries(Enum):
-    """Whether a selected expression contains subqueries, which decides if MySQL merges a query."""
+    """Whether a selected expression contains subqueries.
+
+    MySQL does not merge a query into the outer query if it selects a `PER_ROW` expression.
+    """
 
     NONE = auto()
     IN_CONSTANT = auto()
@@ -35,7 +38,9 @@ class Output(NamedTuple):
     """See `Value.enum`."""
     subqueries: Subqueries = Subqueries.NONE
     unrounded: Output | None = None
-    """A hidden column with the value before rounding, for conditions that MySQL pushes down."""
+    """A hidden column that has this column's value before rounding. It is used by conditions of the
+    outer query that MySQL would evaluate inside this query.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,8 +81,10 @@ class Translator(Protocol):
     def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation: ...
 
     def spend(self, amount: int) -> None:
-        """Count generated characters or compared names, and raise `TextLimit` if they exceed the
-        limit.
+        """Add `amount` generated characters or compared names to the translation's work.
+
+        Raises:
+            TextLimit: If the total exceeds the limit.
         """
 
 
@@ -91,10 +98,10 @@ class Named(NamedTuple):
 
 @dataclass(slots=True)
 class Usage:
-    """The uses of one query level by the expressions translated so far."""
+    """How the expressions translated so far have used the columns and rows of one SELECT."""
 
     references: list[Named] = field(default_factory=list)
-    """The referenced columns of this level in order, including references from subqueries."""
+    """The columns of this SELECT that were referenced, in order, including from subqueries."""
     has_aggregates: bool = False
 
 
@@ -113,21 +120,27 @@ class Scope:
     aliases: Sequence[Named] = ()
     """The selected expressions that a name refers to if no column has that name."""
     keys: Mapping[str, Value] = field(default_factory=dict)
-    """Replacements for quotient columns that are rounded differently here, by the column's SQL."""
+    """Maps the SQL of a column to the value to use in its place. This is for quotients that MySQL
+    rounds differently in the current clause.
+    """
     parses_formatted_dates: bool = False
-    """Whether to ignore `Value.formatted`, because the query groups by such a string and its other
-    expressions cannot refer to the date."""
+    """Whether to parse the result of DATE_FORMAT instead of using the original date
+    (`Value.formatted`). This is necessary if the query groups by the formatted string, because its
+    other expressions then cannot refer to the date.
+    """
     rounding: Rounding = field(default_factory=Rounding)
     allows_aggregates: bool = False
-    """Whether the clause being translated may aggregate the rows of this level."""
+    """Whether the clause being translated may contain aggregates over the rows of this SELECT."""
     usage: Usage = field(default_factory=Usage)
 
     def value(self, node: exp.Expr) -> Value:
         return self.translator.value(node, self)
 
     def lookup(self, table: str, name: str) -> Value:
-        """Return the column with the given name. Raise `InvalidQuery` if it is unknown or
-        ambiguous.
+        """Return the column with the given name.
+
+        Raises:
+            InvalidQuery: If the column is unknown or ambiguous.
         """
         for scope in self.levels():
             unqualified = (scope.preferred, scope.visible, scope.aliases)
@@ -146,11 +159,14 @@ class Scope:
             scope = scope.outer
 
     def reference_counts(self) -> list[int]:
-        """Return a starting point for `referenced_since`."""
+        """Return the number of column references so far in each scope, for `referenced_since`."""
         return [len(level.usage.references) for level in self.levels()]
 
     def referenced_since(self, counts: Sequence[int]) -> list[list[Named]]:
-        """Return for each of `levels` the columns that were referenced since `counts`."""
+        """Return the columns that were referenced since `reference_counts` returned `counts`.
+
+        The result has one list per scope, innermost first.
+        """
         pairs = zip(self.levels(), counts, strict=True)
         return [level.usage.references[count:] for level, count in pairs]
 

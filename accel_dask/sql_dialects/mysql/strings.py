@@ -74,7 +74,10 @@ def _concat(first: Value, *others: Value) -> Value:
 
 
 def _with_suffix(first: Value, *others: Value) -> tuple[Value, str] | None:
-    """Return `Value.formatted` for a formatted date followed by string constants."""
+    """Return the DATE_FORMAT arguments that produce the same string as a CONCAT, or None.
+
+    For `CONCAT(DATE_FORMAT(d, '%Y-%m'), '-01')`, they are `d` and `'%Y-%m-01'`.
+    """
     suffixes = [part.constant for part in others if isinstance(part.constant, str)]
     if not first.formatted or len(suffixes) < len(others):
         return None
@@ -89,7 +92,10 @@ def _example(part: Value) -> str:
 
 
 def _count(value: Value) -> str:
-    """Return a character count of at least 0. DuckDB would count backward if negative."""
+    """Return SQL for a number of characters, with negative values raised to 0.
+
+    DuckDB would count backward for a negative number.
+    """
     count = as_integer(value)
     if isinstance(count.constant, int):
         return str(max(count.constant, 0))

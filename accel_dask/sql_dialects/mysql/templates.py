@@ -57,14 +57,18 @@ _INTEGER_PARAMETERS: Final = integers(18, int)
 def translate_template(
     tree: exp.Expr, form: Form, context: Context, builder: TemplateBuilder[Context]
 ) -> tuple[str, Relation]:
-    """Translate `tree` again, and return the SQL and the relation without it."""
+    """Translate `tree` into a cache template, and return its SQL and its `Relation`.
+
+    The relation's own `sql` is empty, because the cache stores the SQL separately.
+    """
     slots, terms = _Slots(form, tuple(context.parameters or ())), {}
     if builder.defers and context.parameters is not None:
         tree = tree.copy()
         builder.uses.update(slots.used_in(tree))
         for node in list(_predicates(tree)):
             terms[id(node)] = node.copy()
-            # The rules may inspect the shape of a predicate, but must not depend on its values.
+            # Replace the literals with 0. The translation rules can then see the structure of the
+            # predicate, but the template cannot depend on its values.
             for literal in node.find_all(exp.Literal):
                 literal.set("this", "0")
     translator = _DeferringTranslator(builder.log.observe(context), slots, terms, builder)
@@ -73,9 +77,10 @@ def translate_template(
 
 
 def _predicates(node: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield the predicates without subqueries in the WHERE clauses of a query.
+    """Yield the predicates in the WHERE clauses of a query, except those that contain subqueries.
 
-    Subqueries in other clauses are skipped, because their text can name a column.
+    Only the SELECTs in FROM, WITH and WHERE are searched. A subquery in the select list is skipped,
+    because MySQL can use its text, including its literals, as the name of a column.
     """
     if isinstance(node, exp.Select):
         for child in node.iter_expressions():
@@ -100,7 +105,7 @@ def _in_condition(node: exp.Expr) -> Iterator[exp.Expr]:
 
 
 class _Slots:
-    """Maps the nodes of a syntax tree to the slots of its statement."""
+    """Maps the literals and parameters of a syntax tree to their slots (indexes into `Values`)."""
 
     def __init__(self, form: Form, parameters: Sequence[int]) -> None:
         """Index `form`. `parameters` are the offsets of the `?` placeholders, in order."""

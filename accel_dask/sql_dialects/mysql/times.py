@@ -88,7 +88,8 @@ def difference(unit: str, first: Value, last: Value) -> Value:
     a, b = as_datetime(read_moment(first)), as_datetime(read_moment(last))
     if unit in _MICROSECONDS:
         return Value(f"((epoch_us({b}) - epoch_us({a})) // {_MICROSECONDS[unit]})", INTEGER)
-    month = 32 * _MICROSECONDS["DAY"]  # a scale on which all months have the same length
+    # Count every month as 32 days, so that one division gives the number of whole months.
+    month = 32 * _MICROSECONDS["DAY"]
 
     def place(x: Value) -> str:
         within = f"epoch_us({x}) - epoch_us(date_trunc('month', {x}))"
@@ -122,7 +123,10 @@ def _week_mode(mode: Value) -> int:
 
 
 def _deciding_day(day: Value, mode: int) -> str:
-    """Return the day that determines the year of `day`'s week: its first or fourth, by `mode`."""
+    """Return SQL for the day that decides which year the week of `day` belongs to.
+
+    Depending on the week `mode`, this is the first or the fourth day of that week.
+    """
     passed = f"isodow({day}) - 1" if mode % 2 else f"dayofweek({day})"
     return f"({day} - CAST({passed} AS INTEGER) + {3 if mode in {1, 3, 4, 6} else 0})"
 

@@ -31,8 +31,9 @@ class Description(NamedTuple):
 class MySqlTranslator:
     """Translates the statements of one tenant. Thread-safe.
 
-    The results are cached by statement form. The methods ignore `context.parameters`, and enter
-    `turn` around parsing and translating, but not for a cache hit. `describe` is not cached.
+    Statements that differ only in their literals share a cache entry, but `describe` is not cached.
+    The methods ignore `context.parameters`. They parse and translate inside the context manager
+    `turn`, with which the caller limits that work. A cache hit does not enter `turn`.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:

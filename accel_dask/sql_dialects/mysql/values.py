@@ -85,7 +85,9 @@ class Value:
     type: Type
     constant: Constant = None
     unscaled: str = ""
-    """The digits of a decimal as an integer expression, if they are cheap to compute."""
+    """SQL for a decimal's digits as an integer, such as 1234 for 12.34. Empty unless they are cheap
+    to compute.
+    """
     example: str = ""
     """A sample of the value as a string, if all rows have the same format."""
     enum: str = ""
@@ -95,14 +97,16 @@ class Value:
     shown: str = ""
     """SQL for the decimal rounded to its displayed places, to use instead of casting `sql`."""
     double: str = ""
-    """SQL for the decimal as a double, if MySQL computes that double without converting the
-    decimal.
+    """SQL for the value as a double. It is set only if MySQL computes the double directly, instead
+    of converting the decimal result.
     """
     ratio: tuple[str, Fraction] | None = None
     """For a quotient with a constant divisor: an integer expression, and the positive number to
     divide it by. The quotient can then be rounded without 128-bit decimal arithmetic."""
     formatted: tuple[Value, str] | None = None
-    """The arguments of DATE_FORMAT that produce this string, so that it need not be parsed."""
+    """The date and the format, if this string is the result of DATE_FORMAT. Converting the string
+    back to a date can then use the original date instead of parsing the string.
+    """
     group_key: str = ""
     """A cheaper subexpression of `sql` that divides the rows into the same groups. When a query
     groups by it, DuckDB computes the rest of `sql` once per group."""

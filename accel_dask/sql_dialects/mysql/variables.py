@@ -1,4 +1,4 @@
-"""System variables. A value is accepted only if the gateway behaves as that value requires."""
+"""MySQL's system variables. Setting one fails unless the gateway can honor the new value."""
 
 from __future__ import annotations
 

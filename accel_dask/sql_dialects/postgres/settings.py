@@ -1,4 +1,4 @@
-"""Session settings. A value is accepted only if the gateway behaves as that value requires."""
+"""PostgreSQL's session settings. Changing one fails unless the gateway can honor the new value."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ class Metadata(NamedTuple):
 
 
 def with_metadata(translation: Translation, context: Context) -> tuple[str, Metadata]:
-    """Return a finished translation as the cache stores it."""
+    """Split a finished translation into the SQL and the metadata that the cache stores."""
     kinds = tuple(context.parameters.kinds)
     return translation.sql, Metadata(replace(translation, sql=""), dict(context.datasets), kinds)
 
@@ -73,10 +73,14 @@ def translate_template(
     kinds: Sequence[PgType],
     builder: TemplateBuilder[Context],
 ) -> tuple[str, Metadata]:
-    """Translate `tree` again. `kinds` are the parameter types before the first translation."""
+    """Translate `tree` a second time, into a template for the cache.
+
+    `kinds` are the parameter types as they were before the first translation inferred any.
+    """
     fresh = _new_context(context, Parameters(list(kinds), context.parameters.text_values), {})
     fresh.check = context.check
-    # Type inference depends on the order of evaluation, and catalog queries suppress errors.
+    # Predicates are not translated separately in two cases. Inferred parameter types depend on the
+    # order in which expressions are translated, and catalog queries ignore some translation errors.
     is_typed = types.UNKNOWN not in kinds and len(kinds) == len(context.parameters.kinds)
     has_values = len(context.parameters.text_values or ()) == len(kinds)
     if builder.defers and is_typed and has_values and not context.reads_catalog:
@@ -113,7 +117,10 @@ def _walk(node: Any) -> Iterator[Any]:
 
 
 def _rewritten(node: Any, rule: Callable[[Any], Any]) -> Any:
-    """Return a copy of a syntax tree, with `rule(node)` for each node where that is not None."""
+    """Return a copy of a syntax tree in which each node is replaced by `rule(node)`.
+
+    A node for which `rule` returns None is not replaced.
+    """
     if not isinstance(node, tuple) and not is_dataclass(node):
         return node
     if (new := rule(node)) is not None:
@@ -123,7 +130,7 @@ def _rewritten(node: Any, rule: Callable[[Any], Any]) -> Any:
 
 
 class _Slots:
-    """Maps the nodes of a syntax tree to the slots of its statement."""
+    """Maps the literals and parameters of a syntax tree to their slots (indexes into `Values`)."""
 
     def __init__(self, form: Form) -> None:
         self.types: Final = form.types

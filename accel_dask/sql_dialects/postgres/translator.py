@@ -40,9 +40,11 @@ from accel_dask.sql_text.forms import MAX_LENGTH, POSTGRES, Form
 
 
 class PostgresTranslator:
-    """Translates the statements of one tenant, and caches the results by form. Thread-safe.
+    """Translates the statements of one tenant. Thread-safe.
 
-    The methods enter `turn` around parsing and translating, but not for a cache hit.
+    Statements that differ only in their literals have the same *form*, and share a cache entry. The
+    methods parse and translate inside the context manager `turn`, with which the caller limits that
+    work. A cache hit does not enter `turn`.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
@@ -52,7 +54,7 @@ class PostgresTranslator:
         self._query_forms = BoundedCache[Hashable, bool](budget.split(8))
         """The keys of the statement forms that consist of a single query."""
         self._trees = BoundedCache[str, QueryTree](budget.split(4))
-        """Saves `translate` from parsing a query again after `split`."""
+        """The syntax trees from `split`, so that `translate` need not parse a query again."""
         self._last_form = "", POSTGRES.form("")
 
     def split(self, text: str, turn: Turn = nullcontext) -> tuple[Statement, ...]:

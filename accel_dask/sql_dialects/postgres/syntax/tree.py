@@ -20,10 +20,13 @@ class Constant:
 
 @dataclass(frozen=True, slots=True)
 class Deferred:
-    """A predicate that the translation cache has taken over. The parser never produces one."""
+    """A placeholder for a WHERE predicate that the translation cache translates separately.
+
+    The parser never produces this node.
+    """
 
     translate: Callable[[Any], Any]
-    """Takes the `Expressions` of the clause and returns a `Value`."""
+    """Translates the predicate, given the `Expressions` of its clause, and returns a `Value`."""
 
 
 @dataclass(frozen=True, slots=True)

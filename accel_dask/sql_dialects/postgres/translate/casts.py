@@ -89,7 +89,8 @@ def unified(context: Context, values: Sequence[Value]) -> list[Value]:
     """
     kind = common_type(value.type for value in values)
     values = [convert(context, value, kind) for value in values]
-    kind = common_type(value.type for value in values)  # string constants now have a scale
+    # Compute the type again, because string constants that became numerics now have a scale.
+    kind = common_type(value.type for value in values)
     return [
         replace(value, type=kind)
         if types.widened(value.type).engine == kind.engine
@@ -119,7 +120,8 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
     values = [
         value if value.type in compatible else convert(context, value, kind) for value in values
     ]
-    # DuckDB runs in UTC, and the planner only evaluates constants without a time zone.
+    # Write timestamptz constants as plain timestamps, because the planner can evaluate only those.
+    # The meaning is the same, because DuckDB runs in UTC.
     return [
         replace(value, sql=constant(value.text, types.TIMESTAMP).sql)
         if value.is_constant and value.type == types.TIMESTAMPTZ
@@ -226,8 +228,10 @@ def to_decimal(value: Value, to: PgType) -> Value:
 def rounded(function: str, value: Value, to: PgType) -> Value:
     """Round an inexact numeric to the scale of `to` with `round`, `trunc`, `floor` or `ceil`.
 
-    The exact method converts the double to a string, which costs hundreds of nanoseconds. It is
-    applied only to the rows for which floating-point arithmetic cannot decide the result.
+    An inexact numeric, such as a quotient, is computed as a double (see `types.INEXACT`). Rounding
+    it exactly requires a conversion to a string, which costs hundreds of nanoseconds. The SQL
+    therefore uses floating-point arithmetic, and converts only the values that are too close to a
+    rounding boundary.
     """
     scale = to.scale
     has_fast_path = (
@@ -253,15 +257,20 @@ def rounded(function: str, value: Value, to: PgType) -> Value:
             f"{function}({value.estimate or value.sql} * {margin}e{scale})"
             for margin in ("0.999999999999", "1.000000000001")
         )
-        # A subtraction, unlike a comparison, sends NaN and infinity to the exact method.
+        # `high - low = 0` is false for NaN and infinity, so these use the exact method. `high =
+        # low` would be true for them.
         digits = f"CASE WHEN {high} - {low} = 0 THEN {high} ELSE {digits} END"
     sql = f"CAST({digits} AS DECIMAL(18,0)) * 0.{1:0{scale}}" if scale else digits
     return Value(f"CAST({sql} AS {to.engine})", to, group_key=digits)
 
 
 def _range_checked(value: Value, scale: int, magnitude: float) -> Value:
-    """Return a double that fails if `scale` decimal places would exceed its precision."""
-    # A random number has no true digits to lose, and must not be evaluated twice.
+    """Return `value` with a check that a double can represent it to `scale` decimal places.
+
+    The query fails if the value is too large for that. `magnitude` is an upper bound of the value.
+    """
+    # Skip the check for random(), whose last digits do not matter and which must not be evaluated
+    # twice.
     if "random()" in value.sql or magnitude + 1 < 10 ** (_DOUBLE_DIGITS - scale):
         return value
     checked = raising(

@@ -15,8 +15,9 @@ from accel_dask.sql_dialects.postgres.translate.scope import Relation, Scope, re
 class WithClause:
     """The common table expressions (CTEs) of one query.
 
-    Without RECURSIVE a CTE sees the earlier ones; with RECURSIVE it sees all, including itself.
-    DuckDB sees only earlier ones, so a CTE is translated and written at its first reference.
+    Without RECURSIVE, a CTE can refer to the CTEs before it. With RECURSIVE, it can refer to all of
+    them, including itself. DuckDB allows only references to earlier CTEs, so each CTE is translated
+    when it is first referenced, and the CTEs are written in the resulting order.
     """
 
     def __init__(self, context: Context, subquery: Subqueries) -> None:
@@ -66,7 +67,10 @@ class WithClause:
         return self._relations[name]
 
     def _self_reference(self, cte: Table, query: QueryTree) -> Relation:
-        """Return the working table of a recursive CTE, typed by its non-recursive term."""
+        """Return the relation that a recursive CTE reads when it refers to itself.
+
+        The column types are those of the CTE's non-recursive term.
+        """
         name, body = cte.alias, query.body
         if self._unfinished[-1] != name:
             raise not_supported(

@@ -144,8 +144,9 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
         count = "epoch_us({0})" if places else "epoch({0})"
     if not is_checked:
         return _scaled(count, places, value)
-    # The operands of the infinity check are truncated so that a rollup can supply them. The two
-    # units differ because DuckDB would compute a repeated expression for every row.
+    # The check for infinity uses truncated values, so that it can be computed from a rollup, which
+    # has only truncated times. It truncates to two different units, because DuckDB would compute an
+    # expression that occurs twice for every row, instead of only when the check needs it.
     source, infinite = (
         "{0}" if name == "epoch" else f"date_trunc('{span}', {{0}})"
         for span in ("decade", "century")

@@ -109,7 +109,9 @@ class Expressions:
         self._context = context
         self._subquery = subquery
         self._unmovable = 0
-        """The number of calls so far that would read other rows if moved into a subquery."""
+        """The number of calls translated so far, such as `count(*)`, that would read different rows
+        if they were moved into a subquery.
+        """
         self._unnested: list[Value] = []
 
     def before_grouping(self) -> Expressions:
@@ -168,10 +170,12 @@ class Expressions:
         return value
 
     def _aggregate(self, node: Call) -> Value:
-        """Translate an aggregate over the rows of the innermost query level that it references.
+        """Translate an aggregate, which belongs to the innermost SELECT whose columns it
+        references.
 
-        DuckDB has the same rule, but ignores references inside subqueries. An aggregate with outer
-        references therefore gets a filter that is always true and names a column of its level.
+        DuckDB has the same rule, but ignores references inside subqueries. An aggregate that
+        references an outer SELECT therefore gets a FILTER that is always true and names a column of
+        the SELECT that the aggregate belongs to.
         """
         counts = self.scope.reference_counts()
         inner = self if node.name == "grouping" else self.before_grouping()
@@ -181,7 +185,8 @@ class Expressions:
         if levels and levels[-1].usage is not self.scope.usage and node.name != "grouping":
             anchor = f"({owner.source.columns[0].value.sql} IS NULL OR true)"
         if node.name in _CONCATENATING and owner.source.numbered:
-            # PostgreSQL aggregates a sorted subquery in its order, which DuckDB does not keep.
+            # PostgreSQL feeds the rows of a sorted subquery to the aggregate in sorted order.
+            # DuckDB does not, so the aggregate is ordered by row number.
             position = "" if node.order or node.is_distinct else owner.source.numbered.position
             owner.usage.needs_positions |= bool(position)
         if anchor or position:
@@ -206,9 +211,7 @@ class Expressions:
                 return written_cast(self._context, self.value(node), to)
 
     def _interval(self, count: Value, unit: str) -> Value:
-        """Translate `(7 || ' days')::interval`, the form in which Looker and many users write
-        intervals.
-        """
+        """Translate an interval that is written as `(7 || ' days')::interval`, as Looker does."""
         count = resolved(self._context, count)
         if count.is_constant:
             return constant(None if count.text is None else count.text + unit, types.INTERVAL)
@@ -343,7 +346,11 @@ class Expressions:
         return Value(f"CASE {branches} ELSE {otherwise.sql} END", otherwise.type)
 
     def call(self, node: Call, anchor: str = "", position: str = "") -> Value:
-        """Translate a call, with `anchor` added to its FILTER and `position` as its ORDER BY."""
+        """Translate a function call.
+
+        If given, the condition `anchor` is added to the call's FILTER, and the column `position`
+        becomes its ORDER BY. See `_aggregate` for their purposes.
+        """
         tail = self._filter_and_over(node, anchor)
         if node.within_group:
             return self._ordered_set(node, tail)

@@ -40,9 +40,10 @@ def corrected(name: str, result: Value, arguments: list[Value], tail: str) -> Va
 def interpolated(
     result: Value, key: Value, fraction: Value, tail: str, *, is_descending: bool
 ) -> Value:
-    """Return the `result` of percentile_cont, or NaN if it starts interpolating at an infinity.
+    """Return the `result` of percentile_cont, corrected for infinite values.
 
-    PostgreSQL computes `first + (second - first) * proportion`.
+    PostgreSQL interpolates between two rows as `first + (second - first) * proportion`, which is
+    NaN if `first` is infinite.
     """
     first, last, precedes = ("inf", "-inf", ">") if is_descending else ("-inf", "inf", "<")
     row = f"{fraction.sql} * (count({key.sql}){tail} - 1)"

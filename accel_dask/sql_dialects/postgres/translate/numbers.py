@@ -46,7 +46,8 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
         and right.type in types.INTEGERS
         and kind not in types.INTEGERS
     ):
-        # a cast would prevent fallback
+        # Change the type without a cast, which would keep the query from running on a fallback
+        # engine.
         right = Value(right.sql, types.NUMERIC if kind == types.NUMERIC else kind)
     left, right = convert(context, left, kind), convert(context, right, kind)
     kind = common_type((left.type, right.type))
@@ -78,7 +79,8 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
     value = composed(template, kind, left, right)
     if kind != types.INEXACT:
         return value
-    if operator in ("*", "/"):  # a sum or difference could amplify the relative error
+    # A sum or difference gets no estimate, because it could amplify the relative error.
+    if operator in ("*", "/"):
         estimates = (side.estimate or side.sql for side in (left, right))
         value = replace(value, estimate=template.format(*estimates))
     return snapped(value)
@@ -98,7 +100,11 @@ def _remainder(left: Value, right: Value, kind: PgType) -> Value:
 
 
 def _shared_group_key(operator: str, left: Value, right: Value) -> str:
-    """Return the group key of an operand if the operation maps distinct values to distinct ones."""
+    """Return the `Value.group_key` of an operand if it is also valid for the result, or "".
+
+    It is valid if different values give different results, as when the operation adds a constant or
+    multiplies by a nonzero constant.
+    """
     for value, other in (left, right), (right, left):
         if other.text and (operator in ("+", "-") or (operator == "*" and float(other.text))):
             return value.group_key

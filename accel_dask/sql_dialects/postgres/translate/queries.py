@@ -172,7 +172,8 @@ class _Queries:
             )
             return SelectWriter(self._context, node, expressions)
 
-        # Grouping sets replace a key by NULL, so each key must appear literally.
+        # In the total rows of grouping sets, a key is replaced by NULL. That works only if the SQL
+        # of each expression contains the key exactly as GROUP BY has it.
         writer = new_writer(is_opaque=has_grouping_sets(node))
         rows = writer.relation(order, keeps_unknown=keeps_unknown)
         if writer.groups_by_estimated_value:

@@ -67,14 +67,14 @@ class Source:
     tables: Mapping[str, tuple[Output, ...]] = field(default_factory=dict)
     is_empty: bool = False
     qualifiable: frozenset[str] = frozenset()
-    """The `tables` that a schema can qualify: stored relations without an alias."""
+    """The `tables` that can be referenced as `schema.table`: stored relations without an alias."""
     numbered: NumberedRows | None = None
     """Set if FROM is a single subquery whose rows are sorted."""
 
 
 @dataclass(slots=True)
 class Usage:
-    """The uses of one query level by the expressions translated so far."""
+    """How the expressions translated so far have used the columns and rows of one SELECT."""
 
     references: int = 0
     """The number of references to its columns, including those from subqueries."""
@@ -91,7 +91,9 @@ class Scope:
     source: Source = field(default_factory=Source)
     outer: Scope | None = None
     ctes: Mapping[str, Callable[[], Relation]] = field(default_factory=dict)
-    """For each CTE name, a function that returns a relation whose `sql` is its name in DuckDB."""
+    """Maps each CTE name to a function that returns the CTE's relation. The relation's `sql` is the
+    name that the CTE has in DuckDB.
+    """
     windows: Mapping[str, Window] = field(default_factory=dict)
     usage: Usage = field(default_factory=Usage)
 
@@ -142,11 +144,14 @@ class Scope:
             scope = scope.outer
 
     def reference_counts(self) -> list[int]:
-        """Return a starting point for `referenced_since`."""
+        """Return the number of column references so far in each scope, for `referenced_since`."""
         return [level.usage.references for level in self.levels()]
 
     def referenced_since(self, counts: Sequence[int]) -> list[Scope]:
-        """Return the levels whose columns were referenced since `counts`, innermost first."""
+        """Return the scopes whose columns were referenced since `reference_counts` gave `counts`.
+
+        The innermost scope comes first.
+        """
         pairs = zip(self.levels(), counts, strict=True)
         return [level for level, count in pairs if level.usage.references > count]
 

@@ -61,8 +61,10 @@ class SelectWriter:
         self._outputs: list[Output] = []
         self._positions: dict[Expression, int] = {}
         self.groups_by_estimated_value = False
-        """Whether a key of GROUP BY has a `Value.estimate`. The estimate does not follow from the
-        key, so the SELECT must be translated again with opaque values."""
+        """Whether a GROUP BY key has a `Value.estimate`. The estimate uses columns that are not
+        grouped, so DuckDB would reject it. The SELECT must then be translated again without such
+        shortcuts (see `Value.opaque`).
+        """
         for target in node.targets:
             self._add(target)
         if self._is_empty and expressions.scope.usage.aggregates and not node.groups:
@@ -140,9 +142,10 @@ class SelectWriter:
         return "".join(f" {keyword} {text}" for keyword, text in clauses.items() if text)
 
     def _has_lost_aggregates(self, *clauses: str) -> bool:
-        """Return whether the query has aggregates, but none remains in its translation.
+        """Return whether the query has aggregates, but its translation has none.
 
-        They decide the number of rows even if their values are unused, as in `pg_typeof(sum(x))`.
+        This happens for `pg_typeof(sum(x))`, which is translated to a constant. The query must
+        still return a single row, as any aggregate without GROUP BY does.
         """
         aggregates = self._expressions.scope.usage.aggregates
         sql = " ".join((*(value.sql for _, value in self._outputs), *clauses))
@@ -202,8 +205,9 @@ class SelectWriter:
 
 
 def output_position(node: Expression, outputs: Sequence[Output]) -> int:
-    """Return the 1-based position of the output that `node` names or numbers, or 0 if there is
-    none.
+    """Return the 1-based position of the output column that `node` refers to by name or number.
+
+    Return 0 if `node` refers to no output column.
     """
     match node:
         case Constant(text, kind):

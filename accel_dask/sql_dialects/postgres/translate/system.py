@@ -51,7 +51,9 @@ _PRIVILEGE_OBJECTS: Final = {
     "has_column_privilege": ("regclass", -3),
     "has_schema_privilege": ("regnamespace", -2),
 }
-"""For each privilege function, the type of its object and the argument's index from the end."""
+"""For each privilege function, the type of the object that it checks, and the position of that
+object's argument, counted from the last argument.
+"""
 _SIZES: Final = (
     "pg_database_size pg_indexes_size pg_relation_size pg_table_size pg_total_relation_size"
 )

@@ -52,30 +52,44 @@ class Value:
     template: str = ""
     """The template from which `composed` built the value."""
     as_double: str = ""
-    """The same number as a double, if `sql` is a decimal that fails where it would be infinite."""
+    """SQL for the same number as a double. It is set if the number can be infinite, which makes the
+    decimal expression in `sql` fail.
+    """
     group_key: str = ""
-    """A cheaper subexpression of `sql` that divides the rows into the same groups. When a query
-    groups by it, DuckDB computes the rest of `sql` once per group. Any check that protects against
-    merging distinct values must be part of the key."""
+    """A cheaper subexpression of `sql` that divides the rows into the same groups, such as `floor(n
+    / 10)` for `floor(n / 10) * 10`. When a query groups by it, DuckDB computes the rest of `sql`
+    once per group. If a range check keeps different values from falling into one group, the key
+    must include that check.
+    """
     unscaled: str = ""
-    """The digits of a numeric as an integer, if they are cheaper to compute than `sql`."""
+    """SQL for a numeric's digits as an integer, such as 1234 for 12.34. Empty unless they are
+    cheaper to compute than `sql`.
+    """
     magnitude: float = math.inf
     """An upper bound of a number's absolute value, which can make a range check unnecessary."""
     estimate: str = ""
-    """An inexact numeric without its slow rounding to 15 digits. The relative error of the
-    estimate is below 1e-12."""
+    """SQL for a fast approximation of an inexact numeric (`types.INEXACT`), which omits the slow
+    rounding to 15 digits. Its relative error is below 1e-12.
+    """
     day: Value | None = None
     """The local date or midnight from which a timestamptz was converted."""
 
     @property
     def opaque(self) -> Value:
-        """The value without the alternative forms that let a rule bypass `sql`."""
+        """The value without its shortcuts, such as `group_key` and `estimate`.
+
+        Any expression that is built from the result contains `sql` unchanged.
+        """
         if not (self.group_key or self.estimate or self.magnitude < math.inf):
             return self
         return replace(self, group_key="", unscaled="", magnitude=math.inf, estimate="", day=None)
 
     def is_worth_repeating(self, max_length: int) -> bool:
-        """Return whether a fast path may repeat `sql`: it is short, stable and computed per row."""
+        """Return whether `sql` may be repeated in the generated SQL.
+
+        It must be short, and must not contain a subquery, an aggregate, a window function, `unnest`
+        or `random()`.
+        """
         return len(self.sql) <= max_length and not _NOT_PER_ROW.search(self.sql)
 
     def known(self, what: str) -> str | None:
@@ -90,7 +104,9 @@ class Value:
 
     @property
     def bare(self) -> Value:
-        """The value without its cast if it is an exact numeric constant, for use where width is
+        """The value without its cast, if it is an integer or an exact numeric constant.
+
+        For example, `CAST(7 AS BIGINT)` becomes `7`. Use it only where the type's size is
         irrelevant.
         """
         is_exact = self.type in types.INTEGERS or self.type == types.NUMERIC
