@@ -130,7 +130,7 @@ class Transaction:
 
 
 class Lease(Protocol):
-    """A lease that a background thread renews until it is closed."""
+    """A lease that a background thread keeps renewing until `close` is called."""
 
     @property
     def lease_id(self) -> int: ...
@@ -142,7 +142,7 @@ class Lease(Protocol):
         """
 
     def is_lost(self) -> bool:
-        """Return whether the metastore has reported the lease as gone. This is permanent."""
+        """Return whether the metastore has reported that the lease is gone for good."""
 
     def is_unanswered(self) -> bool:
         """Return whether two consecutive renewals received no response.
@@ -209,10 +209,11 @@ class StateStore(Protocol):
         may_renew: Callable[[], bool] | None = None,
         on_lost: Callable[[], None] | None = None,
     ) -> Lease:
-        """Grant a lease that is renewed three times per `ttl_seconds` while `may_renew` is true.
+        """Grant a lease and keep renewing it, three times per `ttl_seconds`.
 
-        `may_renew` is a health check that ties the lease to the progress of the work that it
-        guards.
+        Args:
+            may_renew: A health check. The lease is renewed only while this function returns True,
+                so the lease expires if the work that it protects stops making progress.
         """
 
     def has_revision(self, revision: int) -> bool:

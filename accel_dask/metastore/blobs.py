@@ -30,7 +30,7 @@ def put_blob(store: StateStore, data: bytes, token: FencingToken | None = None) 
     """Store `data` and return its SHA-256 in hex, which identifies it.
 
     Raises:
-        CommitConflict: If the term of `token` is over.
+        CommitConflict: If `token` is given and its master is no longer the leader.
     """
     digest = hashlib.sha256(data).hexdigest()
     if store.get(blob_key(digest, 0)) is not None:
@@ -79,7 +79,7 @@ def delete_blob(store: StateStore, digest: str, token: FencingToken | None = Non
     """Remove a blob atomically, if it exists.
 
     Raises:
-        CommitConflict: If the term of `token` is over.
+        CommitConflict: If `token` is given and its master is no longer the leader.
     """
     _write(store, DeleteOp(blob_prefix(digest), prefix=True), token)
 

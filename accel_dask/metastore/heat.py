@@ -1,7 +1,7 @@
-"""Stores heat reports and residency ledgers in the metastore.
+"""Stores shard read statistics: the gateways' heat reports and the master's ledgers.
 
-They are outside the record key space, so mirrors do not receive them. There is at most one key per
-live gateway and one per dataset.
+Their keys are outside the prefix of the cluster's records, so a `Mirror` does not receive them.
+There is at most one key per live gateway and one per dataset.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def send_reports(
 
 
 def take_reports(store: StateStore, token: FencingToken) -> list[HeatReport]:
-    """Return the stored reports and delete them, so that no read is counted twice."""
+    """Return the stored reports and delete them, so that no report is counted twice."""
     items = store.read(HEAT).items
     _as_leader(store, token, [DeleteOp(item.key) for item in items])
     return [report for reports in _decoded(items, list[HeatReport]) for report in reports]

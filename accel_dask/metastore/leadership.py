@@ -39,7 +39,7 @@ _RETRY_SECONDS: Final = 0.5
 
 
 def is_leader(token: FencingToken) -> CreateRevisionIs:
-    """Return the comparison that holds only during the term of `token`."""
+    """Return a condition that is true only while the master with `token` is the leader."""
     return CreateRevisionIs(key_of(LEADER_PATH), token.create_revision)
 
 
@@ -76,7 +76,10 @@ class Campaign:
         return self
 
     def token(self) -> FencingToken | None:
-        """Return the fencing token if this master leads with a certainly valid lease, or None."""
+        """Return this master's fencing token, or None if it is not the leader.
+
+        The result is also None while the leader's lease may have expired.
+        """
         won = self._won
         if won is None:
             return None
@@ -148,9 +151,10 @@ class Campaign:
             return leader.create_revision if leader and leader.lease_id == lease.lease_id else 0
 
     def _follow(self, create_revision: int) -> None:
-        """Wait until the leader record created at `create_revision` is gone or our term is over.
+        """Wait until the leader record that was created at `create_revision` is gone.
 
-        Only the loss of the lease ends a term. A compaction or a metastore outage does not.
+        If this master is the leader, the wait also ends when it loses its lease. A compaction or a
+        metastore outage does not end the wait.
         """
         while self._keeps_following():
             try:

@@ -148,8 +148,9 @@ class Mirror:
         listing = self._store.read(RECORDS)
         self._last_contact = time.monotonic()
         revision, items = listing.revision, deque(listing.items)
-        del listing  # The listing is half as large as the view.
-        # Start the watch first: decoding a large listing can outlast the revision.
+        del listing  # Free the listing early: it takes half as much memory as the view.
+        # Start the watch before decoding. Decoding a large listing takes so long that etcd could
+        # compact the listing's revision in the meantime.
         self._watch = watch = self._store.watch(RECORDS, revision + 1)
         try:
             self._replace(revision, items)

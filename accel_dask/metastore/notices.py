@@ -25,7 +25,7 @@ class Requested:
     nonce: str
     revision: Revision
     turn: int = 0
-    """See `PublishRequest.turn`."""
+    """The request's position in the dataset's sequence of requests. See `PublishRequest.turn`."""
 
 
 def notify(

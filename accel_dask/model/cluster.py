@@ -153,7 +153,10 @@ class ClusterView(View):
         return next((e for e in self.epochs_of(dataset) if e.state in OPEN_STATES), None)
 
     def last_failure(self, dataset: DatasetId) -> Epoch | None:
-        """Return the dataset's latest epoch if it failed and no later publish resolved that."""
+        """Return the dataset's latest epoch if that epoch failed, or None otherwise.
+
+        The result is also None if a later publish found that the right snapshot is already served.
+        """
         epochs = self.epochs_of(dataset)
         if not epochs or epochs[-1].state is not EpochState.FAILED or epochs[-1].is_made_good:
             return None
@@ -161,7 +164,11 @@ class ClusterView(View):
 
     @property
     def workers(self) -> Mapping[WorkerId, Versioned[Worker]]:
-        """The live hosts. A record's create revision is the host's incarnation."""
+        """The live hosts.
+
+        The create revision of a host's record is called the host's incarnation. It changes whenever
+        the host registers again.
+        """
         return Lookup(lambda worker: self.read(worker_path(worker)), lambda: self.names(Worker))
 
     def replicas_of(self, shard_id: ShardId) -> tuple[Replica, ...]:
@@ -170,11 +177,11 @@ class ClusterView(View):
         return tuple(replica for replica in bucket if replica.shard_id == shard_id)
 
     def ready_replicas(self, shard_id: ShardId) -> tuple[Replica, ...]:
-        """Return the shard's READY replicas that belong to their host's current incarnation."""
+        """Return the shard's READY replicas, if reported since their host last registered."""
         return tuple(filter(self.is_ready, self.replicas_of(shard_id)))
 
     def is_ready(self, replica: Replica) -> bool:
-        """Return whether `replica` is READY and was reported by its host's current incarnation."""
+        """Return whether `replica` is READY and was reported since its host last registered."""
         host = self.get(worker_path(replica.worker))
         is_current = host is not None and host.create_revision == replica.worker_incarnation
         return is_current and replica.state is ReplicaState.READY

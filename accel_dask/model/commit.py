@@ -77,7 +77,11 @@ def unchanged(view: ClusterView, path: Path) -> Unchanged:
 
 
 def fence_by(view: ClusterView, token: FencingToken) -> tuple[Requirement, ...]:
-    """Return requirements that `token` is still the leader's and no backup has been restored."""
+    """Return the requirements that make a commit fail if its master is no longer the leader.
+
+    `token` identifies that master. The commit also fails if a backup has been restored since
+    `view`.
+    """
     return (Incarnation(LEADER_PATH, token.create_revision), unchanged(view, META_PATH))
 
 

@@ -1,4 +1,4 @@
-"""Collect the known contradictions between an epoch's rows and its source's statistics."""
+"""Collects the known cases in which a source's statistics do not match an epoch's actual rows."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from accel_dask.model.datasets.measurements import Contradiction, one_per_column
 
 
 def loaded_contradictions(view: ClusterView, epoch: Epoch) -> tuple[Contradiction, ...]:
-    """Return the contradictions that loaders found in the epoch's shards."""
+    """Return the errors in the source's statistics that the epoch's loaders found."""
     return one_per_column(
         contradiction
         for shard in epoch.shards

@@ -116,7 +116,13 @@ def check_possible(view: ClusterView, tenant: Tenant) -> None:
 def _check(
     tenant: TenantId, worker: WorkerId, was: HostPromises, now: HostPromises, host: Worker | None
 ) -> None:
-    """Raise `QuotaExceeded` if `now` overcommits the host. `host` is None if it is offline."""
+    """Raise `QuotaExceeded` if a host's reservations would grow to more than its capacity.
+
+    Args:
+        was: The host's reservations before the change.
+        now: The host's reservations after the change.
+        host: The host's record, or None if the host is offline.
+    """
     if now.memory_bytes > max(host.memory_bytes if host else 0, was.memory_bytes):
         detail = _OFFLINE
         if host:

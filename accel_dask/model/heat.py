@@ -11,8 +11,10 @@ from dataclasses import dataclass
 from accel_dask.model.ids import DatasetId, ShardId
 
 Heat = tuple[float, ...]
-"""A shard's read count at each of several decay rates, followed by the sum of the squared read
-counts of the individual reports.
+"""How often a shard has been read recently.
+
+The tuple has one read count for each of several decay rates. Its last element is the sum of the
+squared read counts of the individual reports, which shows how bursty the reads are.
 """
 
 
@@ -29,7 +31,7 @@ class ShardReads:
 
 @dataclass(frozen=True, slots=True)
 class Scanned:
-    """The time that executors spent on some shards, and the size of those shards' source files."""
+    """A timing sample: the time spent on some shards, and the size of their source files."""
 
     ms: float = 0.0
     source_bytes: float = 0.0
@@ -69,12 +71,18 @@ class LedgerEntry:
     is_pinned: bool = False
     since_ns: int = 0
     because: str = ""
-    """Why the shard was admitted or evicted at `since_ns`. Empty if a publish decided its state."""
+    """Why the shard was loaded into memory or evicted at `since_ns`. Empty if the shard has not
+    moved since it was published.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetLedger:
-    """The heat of a dataset's shards, the time saved by caching them, and why they last moved."""
+    """The master's statistics of one dataset's shards, from which it decides which stay in memory.
+
+    They include how often each shard is read, how much time memory saves, and why each shard was
+    last loaded or evicted.
+    """
 
     dataset_id: DatasetId
     created: int = 0
@@ -87,16 +95,18 @@ class DatasetLedger:
     """The column whose bounds best distinguish the shards. Empty if no column has bounds."""
     entries: tuple[LedgerEntry, ...] = ()
     heat: tuple[Heat, ...] = ()
-    """The heat of each of `entries`."""
+    """The recent read counts of each shard, in the same order as `entries`."""
     hot: Scanned = Scanned()
-    """Recent reads from memory. `cold` has the recent reads from the source's files."""
+    """The timings of recent reads from memory. `cold` has the timings of recent cold reads."""
     cold: Scanned = Scanned()
     loaded: Scanned = Scanned()
-    """Recent loads of the dataset's shard files."""
+    """The timings of recent loads of the dataset's shard files."""
     growth: float = 1.0
     """The ratio of shard file size to source size in the previous epoch."""
     failed_at_ns: int = 0
-    """The time of the latest `FailedAdmission` that is reflected in `entries`."""
+    """The time of the latest failed attempt to load a cold shard into memory (`FailedAdmission`)
+    that `entries` already takes into account.
+    """
     replicas: int = 1
     guaranteed_bytes: int = 0
     held_up: str = ""

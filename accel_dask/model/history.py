@@ -10,7 +10,10 @@ from accel_dask.model.ids import Path
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LongHistory:
-    """A warning that remains until the metastore has compacted the revision that wrote it."""
+    """A warning that the metastore's history is not being compacted.
+
+    The record remains until the revision at which it was written has been compacted.
+    """
 
     KIND: ClassVar[str] = "long_history"
 

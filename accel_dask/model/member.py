@@ -140,11 +140,15 @@ class Gateway:
     endpoints: tuple[str, ...] = ()
     """The URLs of all protocols that the gateway serves, starting with `address`."""
     applied_revision: Revision
-    """Every query admitted from now on is routed with this revision or a later one."""
+    """The revision of the gateway's routing table. New queries are routed with this revision or a
+    later one.
+    """
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
     """Replaced epochs that the gateway's open transactions still read."""
     life_sign_in: str = ""
-    """The scope of the gateway's liveness marker, or empty if none. See `system.liveness`."""
+    """Identifies the machine and network namespace within which other processes can check whether
+    this gateway is alive. Empty if no such check is possible. See `system.liveness`.
+    """
     started_ns: int = 0
     """When the gateway started counting queries. It is 0 for older gateway versions."""
     queries: int = 0
@@ -180,7 +184,7 @@ class Share:
     wanted: int = 0
     """The number of queries that the gateway would run concurrently without a limit."""
     served_at: Revision = _NEVER
-    """The revision at which the share last grew from zero slots."""
+    """The revision at which this gateway last went from having no slots to having some."""
 
     @property
     def path(self) -> Path:

@@ -31,10 +31,11 @@ def cold_limit_bytes(quota: Quota) -> int:
 
 
 def engine_quota(quota: Quota, limit_bytes: int) -> Quota:
-    """Return `quota` with DuckDB's memory reduced to fit within `limit_bytes`.
+    """Return `quota` with DuckDB's memory limit reduced to fit a process limited to `limit_bytes`.
 
-    The limit must also cover the process itself and query inputs, which may use half as much as
-    DuckDB. An oversized query then fails with an error before the kernel kills the executor.
+    Besides DuckDB, `limit_bytes` must cover the process's own overhead and the rows fetched from
+    other executors, which may take half as much memory as DuckDB. With this margin, an oversized
+    query fails with an error before the kernel kills the executor.
     """
     room = (limit_bytes - PROCESS_BYTES) * 2 // 3
     return replace(quota, executor_memory_bytes=min(quota.executor_memory_bytes, room))

@@ -68,7 +68,7 @@ class DatasetRoute:
     """The dataset's declared sort order."""
     rollups: tuple[Rollup, ...] = ()
     rollup_rows: tuple[tuple[int, ...], ...] = ()
-    """See `Epoch.rollup_rows`."""
+    """For each shard, the row count of each rollup."""
     table: str = DATA_TABLE
     """The table in the shard files that `columns` and the row counts describe.
 
@@ -86,7 +86,7 @@ class DatasetRoute:
     merges_between: tuple[EpochNumber, ...] = ()
     served_from: int = 0
     served_until: int = 0
-    """See `Epoch.served_until`. It is 0 unless the epoch is RETAINED."""
+    """For a RETAINED epoch, the revision at which it stopped serving. Otherwise 0."""
 
     def has_rows_of(self, epoch: int) -> bool:
         """Return whether this route has exactly the same rows as `epoch`."""
@@ -109,7 +109,9 @@ class FallbackRoute:
     columns: tuple[Column, ...]
     row_filter: str | None
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()
-    """See `SourceSnapshot.names_in_snapshot`."""
+    """The columns that were renamed or added after the snapshot was written. See
+    `SourceSnapshot.names_in_snapshot`.
+    """
 
 
 _DEFAULT_QUOTA: Final = Quota()  # shared, because every query looks up a quota several times
@@ -157,7 +159,9 @@ class RoutingTable:
         self.quotas = quotas
         self.users = users
         self.ticket_key = ticket_key
-        """The cluster's key, or empty until one exists. See `tenant_key`."""
+        """The cluster's secret key, from which `tenant_key` derives the keys that sign tickets.
+        Empty until the key has been created.
+        """
         self.declared = ByDataset[bool]().changed(dict.fromkeys(declared, True))
         """All declared datasets, including those without a READY epoch."""
         self.failures = ByDataset[str]().changed(failures or {})
@@ -181,7 +185,8 @@ class RoutingTable:
         table.declared = self.declared.changed({key: e.is_declared or None for key, e in new})
         table.failures = self.failures.changed({key: e.failure for key, e in new})
         table.fallbacks = self.fallbacks.changed({key: e.fallback for key, e in new})
-        # Changes to declared datasets without fallbacks do not affect the summaries.
+        # `_summarize` needs to run only if a dataset was added, was removed or is not declared, or
+        # if a fallback route changed.
         is_same = table.declared is self.declared and table.fallbacks is self.fallbacks
         if not is_same or not all(entry.is_declared for entry in entries.values()):
             table._summarize({key.tenant for key in entries})  # noqa: SLF001 - the copy is under construction
@@ -207,7 +212,10 @@ class RoutingTable:
         )
 
     def at(self, epochs: Mapping[DatasetId, EpochNumber]) -> RoutingTable:
-        """Return a table in which those of `epochs` that are in `retiring` are still served."""
+        """Return a routing table that routes each dataset in `epochs` to the given older epoch.
+
+        A dataset keeps its current route if the given epoch is not in `retiring`.
+        """
         older = {pin[0]: self.retiring[pin] for pin in epochs.items() if pin in self.retiring}
         if not older:
             return self
@@ -230,7 +238,10 @@ class RoutingTable:
         )
 
     def set_of(self, dataset: DatasetId) -> tuple[DatasetId, ...]:
-        """Return the served datasets in the same epoch set, or nothing if there is no set."""
+        """Return the served datasets in the epoch set of `dataset`.
+
+        The result is empty if `dataset` belongs to no set.
+        """
         route = self.datasets.get(dataset)
         if route is None or not route.epoch_set:
             return ()
@@ -370,7 +381,7 @@ def _fallback(view: ClusterView, dataset: Dataset) -> FallbackRoute | None:
 
 
 def _sort_by(dataset: Dataset | None, epoch: Epoch) -> tuple[str, ...]:
-    """Return the dataset's declared sort order, or nothing if the epoch lacks its columns."""
+    """Return the dataset's declared sort columns, or an empty tuple if `epoch` lacks one."""
     names = {column.name for column in epoch.columns}
     wanted = dataset.sort_by if dataset is not None else ()
     return wanted if set(wanted) <= names else ()

@@ -9,7 +9,10 @@ from accel_dask.model.ids import DatasetId
 
 
 def members_of(view: ClusterView, dataset: DatasetId) -> tuple[Dataset, ...]:
-    """Return the datasets in the same set as `dataset` by name, or only itself if it is in none."""
+    """Return the datasets in the epoch set of `dataset`, ordered by name.
+
+    If `dataset` belongs to no set, the result contains only that dataset.
+    """
     declared = view.dataset(dataset)
     if declared is None or not declared.epoch_set:
         return (declared,) if declared else ()

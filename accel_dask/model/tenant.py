@@ -66,9 +66,9 @@ class Quota:
     measured in Arrow buffers.
     """
     max_joins: int = 16
-    """Joins in one statement, including those in its subqueries and CTEs."""
+    """The maximum number of joins in one statement, including its subqueries and CTEs."""
     max_set_operations: int = 64
-    """UNION, INTERSECT and EXCEPT operators in one statement."""
+    """The maximum number of UNION, INTERSECT and EXCEPT operators in one statement."""
     fallback_concurrency: int = 2
     """The maximum number of concurrent queries that each gateway sends to fallback engines."""
     fallback_deadline_ms: int = 30_000

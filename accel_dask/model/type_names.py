@@ -61,7 +61,8 @@ def enum_refusal(labels: Sequence[str]) -> str:
     if len(set(labels)) < len(labels):
         return "has a duplicate label"
     for label in labels:
-        if any(part in label for part in ("\0", "{0}", "{loss}")):  # see `Conversion`
+        # Braces would be mistaken for the placeholders in the SQL of a `Conversion`.
+        if any(part in label for part in ("\0", "{0}", "{loss}")):
             return f"has the label {label!r}, which is not supported"
     return ""
 

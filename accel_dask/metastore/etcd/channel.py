@@ -58,9 +58,11 @@ class Deadlines:
     read: float = 6.0
     write_attempt: float = 4.0
     write: float = 9.0
-    """The total time for a write that is idempotent or has not been sent yet."""
+    """The total time for a write, including retries. A write is retried only if it is idempotent or
+    has not been sent yet.
+    """
     bar: float = 1.0
-    """How long a member that has failed is tried last."""
+    """After a call to a member fails, the other members are preferred for this long."""
 
 
 class Member:
@@ -69,8 +71,8 @@ class Member:
     def __init__(self, address: str, credentials: Any) -> None:
         self.address = address
         self.verified = False
-        """Whether the member has shown that it is up to date and in the right cluster, and has not
-        failed since.
+        """Whether this member is known to be up to date and to belong to the right cluster. A
+        failed call resets it to False.
         """
         self.penalized_until = 0.0
         self.channel = (
@@ -130,7 +132,10 @@ class EtcdChannel:
     def write(
         self, method: str, request: Any, *, idempotent: bool, seconds: float | None = None
     ) -> tuple[Any, bool]:
-        """Perform a write. Return the response and whether an earlier attempt may have applied.
+        """Send a write to etcd.
+
+        Return the response, and a flag that is True if an earlier attempt at the same write may
+        already have been applied.
 
         Raises:
             StoreUnavailable: If no member accepted the write. Nothing was changed.
@@ -223,7 +228,11 @@ class EtcdChannel:
         seconds: float,
         once: Callable[[Member, str, Any], Any],
     ) -> Any:
-        """Call `once` on each member in turn until one responds or the time is up."""
+        """Try each member in turn for up to `seconds`, and return the first response.
+
+        Args:
+            once: The function that makes a single attempt on one member.
+        """
         deadline = time.monotonic() + seconds
         rounds = 0
         while True:
@@ -271,7 +280,11 @@ class EtcdChannel:
         )
 
     def _in_order(self) -> list[Member]:
-        """Return the members in the order to try: the last to respond first, failed ones last."""
+        """Return the members in the order in which to try them.
+
+        The member that responded most recently comes first, and members that have just failed come
+        last.
+        """
         first = self._preferred
         ring = self.members[first:] + self.members[:first]
         now = time.monotonic()

@@ -21,8 +21,8 @@ HOST: Final = "127.0.0.1"
 FILE_NAME: Final = "cluster.json"
 
 _PORTS: Final = range(12_000, 32_000)
-"""These are below the kernel's ephemeral range, so an outgoing connection cannot take a member's
-fixed port while the member is down.
+"""The range from which members' ports are chosen. It is below the kernel's range of ephemeral
+ports, so that an outgoing connection cannot take a member's port while the member is down.
 """
 
 

@@ -11,7 +11,7 @@ from accel_dask.errors import StoreMismatch
 
 @dataclass(frozen=True, slots=True)
 class Floor:
-    """The minimum revision and Raft term of the response to a request sent now."""
+    """The highest revision and Raft term seen so far. A response with lower values is outdated."""
 
     revision: int = 0
     raft_term: int = 0
@@ -31,8 +31,9 @@ class HeaderGuard:
         return self._cluster_id
 
     def floor(self) -> Floor:
-        """Return the current floor. Call this before sending a request.
+        """Return the highest revision and Raft term seen so far.
 
+        Call this before sending a request, and pass the result to `check` with the response.
         Responses may overtake each other, but a linearizable response is never older than what was
         known when its request was sent.
         """

@@ -32,7 +32,11 @@ class EtcdLease:
         on_lost: Callable[[], None] | None = None,
         process: LeaseProcess | None = None,
     ) -> None:
-        """Grant the lease. If `process` is given, it renews the lease even while we are busy."""
+        """Obtain a lease from etcd and start renewing it.
+
+        If the helper `process` is given, it sends the renewals, so that they are on time even while
+        this process is busy.
+        """
         self._channel = channel
         self._renewals = Renewals(channel)
         self._ttl = ttl_seconds
@@ -65,7 +69,7 @@ class EtcdLease:
     def is_lost(self) -> bool:
         delegated = (
             self._delegated
-        )  # Read it once, here and below, because `stop_renewing` may clear it.
+        )  # Copy the attribute, because `stop_renewing` may clear it on another thread.
         return self._lost or (delegated is not None and delegated.is_lost())
 
     def is_unanswered(self) -> bool:
@@ -90,9 +94,10 @@ class EtcdLease:
             delegated.end()
 
     def revoke(self, *, send: bool = True) -> bool:
-        """Revoke the lease if it is still alive or, without `send`, leave it to expire.
+        """Revoke the lease if it is still alive.
 
-        Return False if the metastore could not be reached or was not contacted.
+        If `send` is False, no request is sent to etcd and the lease is left to expire. Return False
+        if the metastore could not be reached or was not contacted.
         """
         if self._lost:
             return send
@@ -158,7 +163,7 @@ class EtcdLease:
 
     def _report_loss(self) -> None:
         self._lost = True
-        self._end_delegation()  # Not every holder closes a lost lease.
+        self._end_delegation()  # Do this here, because the lease's owner may never call `close`.
         logger.warning("Lease %x was lost.", self._id)
         if not self._closing.is_set():
             notify_listener(self._on_lost)

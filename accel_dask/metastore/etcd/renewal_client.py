@@ -19,9 +19,9 @@ logger = logging.getLogger(__name__)
 
 _MODULE: Final = "accel_dask.metastore.etcd.renewal_process"
 _HEARTBEAT_TIMEOUT_SECONDS: Final = 30.0
-"""A holder that sends no heartbeat for this long is considered hung. The limit is generous, because
-a low-priority process on a busy machine may not run for ten seconds. A holder that was stopped by a
-signal is detected immediately.
+"""The renewal process considers its parent hung if the parent sends no heartbeat for this long. The
+limit is generous, because a low-priority process on a busy machine may not run for ten seconds. A
+parent that was stopped by a signal is detected immediately.
 """
 _RESTART_SECONDS: Final = 5.0
 _EXIT_SECONDS: Final = 2.0
@@ -51,12 +51,12 @@ class DelegatedLease:
         return self._slot.is_lost(self._lease_id)
 
     def heartbeat(self) -> bool:
-        """Report that the holder is healthy, and return whether the helper process is running."""
+        """Report that this process is healthy, and return whether the helper is running."""
         self._slot.heartbeat(time.monotonic() + _HEARTBEAT_TIMEOUT_SECONDS)
         return self._process.is_running()
 
     def report_unhealthy(self) -> None:
-        """Report that the holder is not making progress, which stops the renewals."""
+        """Report that this process is stuck, so that the helper stops renewing the lease."""
         self._slot.heartbeat(0.0)
 
     def end(self) -> None:
@@ -85,7 +85,7 @@ class LeaseProcess:
         return self._process.pid if self._process else 0
 
     def keep(self, lease_id: int, ttl_seconds: float) -> DelegatedLease | None:
-        """Delegate the renewal of a lease, or return None if all slots are in use."""
+        """Hand a lease to the helper process for renewal, or return None if the helper is full."""
         with self._lock:
             index = self._free.take()
         if index is None:

@@ -1,6 +1,7 @@
-"""Lease state in memory that a holder shares with its renewal process.
+"""Lease state in memory that two processes share: the lease holder and its renewal process.
 
-Each value is eight bytes long and is written by only one side, so no locking is needed.
+The memory has one slot per lease. Each value is eight bytes long and is written by only one of the
+processes, so no locking is needed.
 """
 
 from __future__ import annotations
@@ -19,7 +20,9 @@ _REUSE_SECONDS: Final = 60.0
 """A freed slot is reused after this delay, when no renewal of its last lease can be in flight."""
 
 _ID, _TTL, _HEALTHY_UNTIL, _RENEWED, _UNANSWERED, _LOST = range(6)
-"""The holder writes the first three fields, and the renewal process writes the others."""
+"""The positions of a slot's fields. The process that holds the lease writes the first three, and
+the renewal process writes the others.
+"""
 
 
 class LeaseSlots:

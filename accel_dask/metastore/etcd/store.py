@@ -32,7 +32,9 @@ from accel_dask.metastore.transactions import check_transaction
 logger = logging.getLogger(__name__)
 
 _PAGE_KEYS: Final = (500, 5000)
-"""The page sizes of the first attempts at a listing."""
+"""The number of keys per page in the first and second attempt to list a prefix. A listing starts
+again if etcd compacts its revision between two pages.
+"""
 _UNPAGED: Final = 0
 
 
@@ -63,7 +65,7 @@ class EtcdStore:
                 logger.info(
                     "Listing %r again because its revision was compacted between pages.", prefix
                 )
-        # A single request reads the current revision, which no compaction can remove.
+        # As a last resort, read all keys in one request, which a compaction cannot interrupt.
         return self._read_pages(prefix, keys_only, _UNPAGED)
 
     def get(self, key: str) -> KeyValue | None:

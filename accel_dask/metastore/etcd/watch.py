@@ -31,7 +31,9 @@ logger = logging.getLogger(__name__)
 _SILENCE_SECONDS: Final = 1.0
 """A member that has been silent for this long is pinged."""
 _PING_TIMEOUT_SECONDS: Final = 1.5
-"""The timeout for a ping. It doubles each time that a new stream is also silent."""
+"""The time to wait for the response to a ping. The timeout doubles each time that a reopened stream
+does not respond either.
+"""
 _MAX_PING_TIMEOUT_SECONDS: Final = 12.0
 _BACKOFF: Final = Backoff(0.05, 1.0)
 _QUEUED_BATCHES: Final = 256

@@ -30,7 +30,9 @@ class _Type(IntEnum):
 
 
 Kinds = tuple[tuple[str, "Kinds"], ...]
-"""For each child of a nested column, its `arrow_kinds` value and the kinds of its own children."""
+"""The Arrow type information of a nested column's children. Each child is a pair: a value as in
+`arrow_kinds`, and the `Kinds` of that child's own children.
+"""
 
 _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
     {"pandas.period": "PERIOD", "arrow.bool8": "BOOL8"}
@@ -64,7 +66,7 @@ def arrow_kinds(value: bytes) -> Mapping[str, str]:
 
 @lru_cache(maxsize=256)
 def arrow_parts(value: bytes) -> Mapping[str, Kinds]:
-    """Return, by nested top-level column, the kinds of its fields, element, or key and value.
+    """Map each top-level struct, list or map column to the Arrow type information of its children.
 
     `value` is the same as for `arrow_kinds`.
     """
@@ -83,9 +85,11 @@ def arrow_zones(value: bytes) -> Mapping[str, str]:
 
 @lru_cache(maxsize=256)
 def arrow_extensions(value: bytes) -> Mapping[str, str]:
-    """Return, by top-level column, the first extension type whose meaning would be lost.
+    """Map each top-level column that uses an unsupported Arrow extension type to that type's name.
 
-    `value` is the same as for `arrow_kinds`.
+    An extension type is unsupported if its values lose their meaning when they are read as the
+    plain storage type. If a column contains several, the first is returned. `value` is the same as
+    for `arrow_kinds`.
     """
     return MappingProxyType({name: kind for name, kind in _read(value, _extension) if kind})
 

@@ -51,7 +51,9 @@ class Calendar:
     """How a column's stored numbers differ from Parquet's definition."""
 
     is_certain: bool = True
-    """Whether old values are known to be Julian. If not, they are rejected."""
+    """Whether the file is known to store old dates in the Julian calendar. If it is not known,
+    reading such a date fails.
+    """
     zone: str = ""
     """The writer's time zone. Empty if it is UTC or unknown, or if the column contains dates."""
     is_local: bool = False
@@ -82,7 +84,10 @@ class Calendar:
 
 
 def _shift(day: str) -> str:
-    """Return SQL for the days to add to a Julian `day`: one less per omitted leap day."""
+    """Return SQL for the number of days to add to `day` to convert it from the Julian calendar.
+
+    The number decreases by one for each leap day that the Gregorian calendar omits.
+    """
     since = f"({day} + {_JULIAN_MARCH})"
     return f"(2 - floor({since} / 36525) + floor({since} / 146100))::INTEGER"
 
@@ -125,7 +130,10 @@ def _zone(value: bytes | None) -> str:
 
 
 def without_julian_bounds(kind: str, stats: ColumnStats) -> ColumnStats:
-    """Return a file's statistics without the old bounds that `Calendar` could change."""
+    """Return `stats` without any date or timestamp bound that is old enough to need correction.
+
+    `Calendar` may change such values when they are read, so the stored bound would be wrong.
+    """
     if kind != "DATE" and not kind.startswith("TIMESTAMP"):
         return stats
     limit = "1582-10-15" if kind == "DATE" else "1900-01-01"

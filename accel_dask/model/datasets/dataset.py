@@ -175,7 +175,11 @@ class Dataset:
 
     @property
     def merges_shards(self) -> bool:
-        """Whether shards are merged. Shards that may be cold are not, as each is evicted whole."""
+        """Whether this dataset's small shards are merged into larger ones.
+
+        A dataset that allows cold reads is never merged, because a shard can only be evicted as a
+        whole.
+        """
         return self.merged_shard_bytes > 0 and self.cold is ColdPolicy.REFUSE
 
     @property
@@ -201,15 +205,20 @@ class PublishRequest:
     snapshot: str | None = None
     """The snapshot's ID at the source, or None for the latest snapshot."""
     turn: int = 0
-    """The number of requests completed since the dataset last had no pending request."""
+    """This request's position in an unbroken sequence of requests for the dataset. It is 0 if no
+    other request was pending, and one higher for each request that was queued behind another.
+    """
     next: PublishRequest | None = None
-    """The request to run next. It may have arrived after the source was already checked."""
+    """A request that arrived while this one was pending, and that runs afterward. It must run
+    separately, because this request may have read the source before the newer data was written.
+    """
 
     def joined_by(self, notice: PublishRequest) -> PublishRequest:
-        """Return the pending request after `notice` has arrived.
+        """Return the request to store when `notice` arrives while this request is pending.
 
-        A request for the same snapshot, or another one for the latest, is queued without
-        interrupting this one. A request for a different snapshot replaces this one.
+        If both name the same snapshot, or both want the latest one, `notice` is queued behind this
+        request, unless another request is already queued there. Otherwise `notice` replaces this
+        request.
         """
         if notice.snapshot != self.snapshot:
             return replace(notice, turn=self.turn)
@@ -229,7 +238,10 @@ class PublishRequest:
 
 
 def snapshot_to_publish(dataset: Dataset, request: PublishRequest) -> str | None:
-    """Return the requested snapshot ID, or else the held one, or None for the latest snapshot."""
+    """Return the ID of the snapshot to publish, or None to publish the latest snapshot.
+
+    A snapshot that the request names takes precedence over the snapshot of the dataset's hold.
+    """
     return request.snapshot or (dataset.hold.snapshot if dataset.hold else None)
 
 

@@ -71,7 +71,7 @@ class ShardSummary:
     stats: tuple[ColumnStats, ...] = ()
     """Statistics for pruning. If they are too large, only the most selective columns are kept."""
     age: int = 0
-    """See `LoadTask.age`."""
+    """The number of refreshes that have left the shard's rows unchanged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,7 +80,7 @@ class ServedSnapshot:
 
     snapshot_id: SnapshotId
     sequence: int
-    """See `Epoch.sequence`."""
+    """The snapshot's position in the source's history. See `SourceSnapshot.sequence`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,9 +105,9 @@ class Epoch:
     rollup_rows: tuple[tuple[int, ...], ...] = ()
     """For each shard, the row count of each rollup. Empty until the epoch is READY."""
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()
-    """See the field of the same name in `SourceSnapshot`."""
+    """The columns that were renamed or added after the snapshot. See `SourceSnapshot`."""
     declaration: str = ""
-    """A digest of the dataset settings that determined what this epoch loads, and how."""
+    """A hash of the dataset settings that determined this epoch's contents and placement."""
     row_filter: str | None = None
     """The dataset's row filter when the epoch was opened."""
     source_query: str = ""
@@ -115,24 +115,33 @@ class Epoch:
     plan_digest: str = ""
     """The SHA-256 hash of the stored load plan."""
     cold: ColdPolicy = ColdPolicy.REFUSE
-    """The dataset's `cold` setting when the epoch was opened. The same applies to `hot_shards`."""
+    """The dataset's `cold` setting when the epoch was opened. `hot_shards` is copied from the
+    dataset at the same time.
+    """
     hot_shards: int | None = None
     notices: tuple[str, ...] = ()
-    """The first few of `SourceSnapshot.notices`, from the latest check of the source."""
+    """The first few messages for the dataset's owner from the latest check of the source. See
+    `SourceSnapshot.notices`.
+    """
     contradictions: tuple[Contradiction, ...] = ()
     """Columns whose source statistics are known to be wrong, and are not used."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE
-    """See the field of the same name in `SourceSnapshot`."""
+    """Whether delete files that seem to match no rows were skipped or applied."""
     watermark: Watermark | None = None
-    """The dataset's watermark as measured before the switch; None if it had none."""
+    """The maximum value of the dataset's watermark column, measured before this epoch began
+    serving. None if the dataset had no watermark column.
+    """
     incomplete: str = ""
-    """`SourceSnapshot.incomplete`, from the latest check of the source."""
+    """A warning about source files that should contain data but do not, from the latest check of
+    the source. Empty if there are no such files.
+    """
     source_version: str = ""
     """The source version that the preceding poll returned. Empty if the source was not polled."""
     committed_ns: int = 0
-    """See the field of the same name in `SourceSnapshot`."""
+    """The Unix time at which the source committed the snapshot, or 0 if unknown."""
     noticed_ns: int = 0
-    """When the new data was first noticed, including by failed epochs. 0 if there is no new data.
+    """The time at which this epoch's new data was first noticed, or 0 if it has no new data. If
+    earlier attempts to publish the data failed, this is the time of the first attempt.
     """
     served_before: tuple[ServedSnapshot, ...] = ()
     """Other snapshots of the same table that were served earlier, most recent first."""
@@ -141,7 +150,9 @@ class Epoch:
     same_rows_as: EpochNumber | None = None
     """For an epoch created by a merge, the published epoch with the same rows. Otherwise None."""
     merges_between: tuple[EpochNumber, ...] = ()
-    """The epochs that earlier merges created since `same_rows_as`. They have the same rows too."""
+    """The epochs that other merges created between `same_rows_as` and this epoch. They also have
+    the same rows.
+    """
     busy_hosts: tuple[WorkerId, ...] = ()
     """While LOADING, the hosts whose Dask worker is too busy with other tasks to start the loads.
     """
@@ -149,9 +160,13 @@ class Epoch:
     """For a FAILED epoch, whether a later publish found that the right snapshot is already served.
     """
     served_from: int = 0
-    """The revision at which the switch to this epoch was decided. It is shared by an epoch set."""
+    """The metastore revision at which the master decided to start serving this epoch. Epochs of an
+    epoch set that switch together have the same value.
+    """
     served_until: int = 0
-    """While RETAINED, the `served_from` of the epoch that replaced this one."""
+    """For a RETAINED epoch, the revision at which it stopped serving. This equals `served_from` of
+    the epoch that replaced it.
+    """
     story: tuple[EpochEvent, ...] = ()
 
     @property
@@ -164,8 +179,10 @@ class Epoch:
 
     @property
     def earlier(self) -> tuple[ServedSnapshot, ...]:
-        """The rollback targets. Newer snapshots are excluded, so repeated rollbacks keep going
-        back.
+        """The previously served snapshots to which the dataset can be rolled back.
+
+        Only snapshots older than this epoch's are included, so that each further rollback goes
+        further back.
         """
         return tuple(one for one in self.served_before if one.sequence < self.sequence)
 

@@ -14,11 +14,11 @@ class FallbackPolicy(StrEnum):
     ON_MISS = "on_miss"
     """The fallback engine is used when the dataset has no epoch in memory."""
     ON_BREACH = "on_breach"
-    """It is also used when a query exceeds a tenant limit (rows, bytes, CPU, memory or time), or
-    would wait too long for a slot.
+    """The fallback engine is also used when a query exceeds a tenant limit (rows, bytes, CPU,
+    memory or time), or would wait too long for a slot.
     """
     ON_ERROR = "on_error"
-    """It is also used when no executor responds."""
+    """The fallback engine is also used when no executor responds."""
     ALWAYS = "always"
     """Every query is sent to the fallback engine."""
 

@@ -20,7 +20,9 @@ def file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnSta
             by_name[name] = ColumnStats(
                 name=name, null_count=0, lower=value, upper=value, exact=True
             )
-    for column in all_columns:  # stored bounds are invalid for values that are corrected on read
+    # Drop the file's bounds for values that are changed when they are read, such as padded strings
+    # and Julian dates.
+    for column in all_columns:
         stats = by_name.get(column.name)
         if stats is not None and column.is_padded:
             by_name[column.name] = ColumnStats(name=column.name, null_count=stats.null_count)

@@ -42,13 +42,16 @@ class LoadTask:
     stats: tuple[ColumnStats, ...] = ()
     """The merged statistics of the files. The loader reports rows that contradict them."""
     made_of: tuple[ShardId, ...] = ()
-    """Existing shards that contain the rows of `files`. A host that has them skips the source."""
+    """Existing shards that contain the rows of `files`. A host that has these shards builds the new
+    shard from them instead of reading the source.
+    """
     without: tuple[ValueRange, ...] = ()
-    """If `made_of` has one shard, the ranges of its rows to delete because they are from other
-    files.
+    """When the shard is built by copying the single shard in `made_of`, the value ranges to delete
+    from the copy. Rows in these ranges came from files that are not in `files`.
     """
     trimmed_bytes: int = 0
-    """The source bytes of all rows deleted by `without`. They may still occupy space in the file.
+    """The total size of the source files whose rows were deleted through `without`, now or in
+    earlier refreshes. Deleted rows may still occupy space in the shard file.
     """
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""

@@ -1,4 +1,4 @@
-"""Statistics measured from a source's rows, and their contradictions with its own statistics."""
+"""Statistics measured from actual rows, and checks of the source's statistics against them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _MAX_COLUMNS: Final = 64
 LONG_STRINGS: Final = (
     f"it contains strings longer than {MEASURED_CHARACTERS} characters; use another column"
 )
-"""The `problem` of a watermark whose maximum value is too long to record."""
+"""The message in `Watermark.problem` when the column's maximum value is too long to record."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +49,8 @@ class InspectionResult:
     dataset: str
     epoch: EpochNumber
     shard_count: int
-    """The number of shards that were cold at the time. It can only grow until the epoch is served.
+    """The number of the epoch's shards that were cold when it was inspected. More shards can become
+    cold before the epoch is served, but never fewer.
     """
     contradictions: tuple[Contradiction, ...] = ()
     watermark: Watermark | None = None
@@ -62,9 +63,10 @@ def find_contradictions(
     measured: Iterable[ColumnStats],
     measured_rows: int,
 ) -> Iterator[Contradiction]:
-    """Yield the columns in which pruning by the `claimed` statistics could lose a measured row.
+    """Yield a contradiction for each column whose `claimed` statistics exclude a measured value.
 
-    The measured rows may be a subset of those that the claims describe, as after deletes.
+    Pruning with such statistics could skip rows that match a query. The measured rows may be a
+    subset of the rows that `claimed` describes, for example after deletes.
     """
     claims: Mapping[str, ColumnStats] = {stats.name: stats for stats in claimed}
     facts = {stats.name: stats for stats in measured}
@@ -102,7 +104,10 @@ def _key(column_type: str, text: str) -> Any:
 
 
 def one_per_column(contradictions: Iterable[Contradiction]) -> tuple[Contradiction, ...]:
-    """Return the first contradiction of each column, or one of `ALL_COLUMNS` if there are many."""
+    """Return the first contradiction of each column.
+
+    If too many columns are affected, return a single contradiction for `ALL_COLUMNS` instead.
+    """
     first: dict[str, Contradiction] = {}
     for contradiction in contradictions:
         first.setdefault(contradiction.column, contradiction)

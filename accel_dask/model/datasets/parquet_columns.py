@@ -140,7 +140,9 @@ def _columns(
     root: _Node, schema: bytes, nullable: frozenset[str] | None, ordered: frozenset[str]
 ) -> tuple[FileColumn, ...]:
     kinds, parts, zones = arrow_kinds(schema), arrow_parts(schema), arrow_zones(schema)
-    if schema:  # the pandas metadata survives a cast to plain strings
+    # Prefer the Arrow schema, because the pandas metadata still calls a column an ordered
+    # categorical after it has been cast to plain strings.
+    if schema:
         ordered = arrow_ordered(schema) | {
             node.name for node in root.children if node.name in ordered and node.kind != "VARCHAR"
         }

@@ -232,7 +232,9 @@ _TIME_IS_EXACT: Final = "{0}.time::TIME::TIME_NS = {0}.time"
 
 
 Find = Callable[[Sequence[FileColumn], Column], FileColumn | None]
-"""Finds a struct field among a file's fields, or returns None if the file lacks it."""
+"""The type of a function that finds a dataset's struct field among the fields in a file. It returns
+None if the file lacks the field.
+"""
 
 
 def part_by_name(existing: Sequence[FileColumn], wanted: Column) -> FileColumn | None:
@@ -359,7 +361,7 @@ def _rebuild_sql(shape: str, parts: Sequence[Column], values: Sequence[str]) -> 
 
 
 def digits_lost(bound: str) -> str:
-    """Return why a checked conversion would change `bound`, or an empty string if it would not.
+    """Return why converting `bound` would lose digits, or an empty string if it would not.
 
     Args:
         bound: A time or an integer from a file's statistics, as a string.

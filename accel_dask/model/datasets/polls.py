@@ -30,7 +30,7 @@ class Poll:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reading:
-    """The progress of a publish request that is taking a while to plan."""
+    """The progress of a publish request whose source the master is still reading."""
 
     tenant: TenantId
     dataset: str

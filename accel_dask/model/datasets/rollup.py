@@ -42,7 +42,9 @@ _MEASURE_PREFIX: Final = "rollup:"
 
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),(\d+)\)")
 _MAX_SUMMED_DIGITS: Final = 26
-"""The sum of a trillion decimals with this many digits cannot overflow."""
+"""The maximum precision of a decimal column that a rollup can sum. At this precision, even the sum
+of a trillion values cannot overflow.
+"""
 _SCALARS: Final = INTEGERS | frozenset(
     [
         "BOOLEAN", "DATE", "HUGEINT", "TIME", "TIMESTAMP", "TIMESTAMP WITH TIME ZONE",

@@ -13,9 +13,10 @@ MAX_SET_MEMBERS: Final = 32
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetSwitch:
-    """A publish of an epoch set in progress, which handles one request for each member.
+    """A publish in progress of all datasets (members) of an epoch set.
 
-    The record is stored under the first member, whose reconciliation completes it.
+    It covers one publish request of each member. The record is stored under the first member's
+    name, and the master completes the publish when it reconciles that member.
     """
 
     KIND: ClassVar[str] = "set_switch"

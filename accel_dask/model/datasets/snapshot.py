@@ -88,7 +88,7 @@ def field_name(column: str, way: Iterable[str]) -> str:
 
 
 class IdleDeletes(StrEnum):
-    """How a plan treated delete files that, according to the statistics, match no rows."""
+    """The treatment of delete files that, according to the statistics, match no rows."""
 
     NONE = "none"
     SKIPPED = "skipped"
@@ -136,10 +136,10 @@ class EqualityScope:
     sequence: int
     partition: str
     columns: tuple[Column, ...] = ()
-    """Key columns of the equality deletes that the dataset does not load.
+    """Columns that the equality deletes compare, but that the dataset itself does not load.
 
-    Their names differ from those of the dataset's columns. The data file's `names` and `constants`
-    also cover them.
+    They have names that no column of the dataset uses. The data file's `names` and `constants` have
+    entries for these columns too.
     """
 
 
@@ -179,12 +179,14 @@ class DataFile:
     """The file's partition, as a string that sorts in partition order."""
     matching: Matching = Matching.NAME
     names: tuple[tuple[str, str], ...] | None = None
-    """With `Matching.NAME`, the dataset columns in this file, each with its name in the file.
+    """Pairs of a dataset column's name and that column's name in this file, for the columns that
+    the file has. It is used with `Matching.NAME`.
 
     None means that the file has all columns, under their `source_name` or `name`.
     """
     part_names: tuple[tuple[int, str], ...] | None = None
-    """With `names`, the field ID and stored name of each nested field in this file.
+    """Pairs of a nested field's ID and that field's name in this file. It is used together with
+    `names`.
 
     None means that the file has all nested fields, under their usual names.
     """
@@ -224,13 +226,15 @@ class SourceSnapshot:
     sort_by: tuple[str, ...] = ()
     """The source's sort order or partition columns, as names from `columns`."""
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()
-    """Columns that were renamed or added since the snapshot, with their name in it or None.
+    """The columns that were renamed or added after this snapshot was written.
 
-    A time travel query on the source table sees these names.
+    Each pair has the column's current name and its name in the snapshot, which is None for an added
+    column. A time travel query on the source table sees the snapshot's names.
     """
     notices: tuple[str, ...] = ()
     """Messages for the dataset's owner, such as which columns were omitted and why."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE
     incomplete: str = ""
-    """The notice about files that should contain data but do not, as after a writer crash, if any.
+    """A warning about files that should contain data but do not, for example after a writer
+    crashed. Empty if there are no such files.
     """

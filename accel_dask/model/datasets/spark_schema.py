@@ -24,7 +24,9 @@ class Annotation:
     """The annotations of a top-level column."""
 
     caveat: str = ""
-    """The meaning that is lost if the column is served as stored. It completes "The column ..."."""
+    """Why serving the column's stored values would lose part of their meaning, or empty if it would
+    not. The text continues a sentence that begins with "The column".
+    """
     is_padded: bool = False
     """Whether the column has the type `char(n)`, in which trailing spaces are not significant."""
 

@@ -37,7 +37,8 @@ class Truncation(NamedTuple):
     close: int
     """The position of the closing parenthesis."""
     column: str
-    """The unqualified, lower-case column name. Empty for an expression, or if any type is affected.
+    """The unqualified, lower-case name of the truncated column. It is empty if the argument is an
+    expression, or if the unit gives wrong results whatever the column's type.
     """
 
     @property

@@ -12,7 +12,9 @@ from typing import Final
 RECENT_MINUTES: Final = 5
 """How long a slow or failed query is reported. It can remain for up to one more minute."""
 FAILURE_SECONDS: Final = 60.0
-"""A failure that has not recurred for this long is resolved, unless it is known to persist."""
+"""A query failure counts as resolved once it has not recurred for this long, unless its cause is
+known to persist.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

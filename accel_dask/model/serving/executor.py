@@ -101,7 +101,9 @@ class Executor:
     resident_bytes: int = 0
     reason: str = ""
     inspected: tuple[InspectionResult, ...] = ()
-    """For a cold executor, its inspection of the epochs that were validating when it started."""
+    """For a cold executor, the results of checking the cold shards of the epochs that were
+    VALIDATING when the executor started.
+    """
     unread: tuple[tuple[str, str], ...] = ()
     """For a cold executor, each `dataset@epoch` whose files it cannot read, with the error."""
 

@@ -16,7 +16,7 @@ class MeasuredPart:
     rows: int
     bytes: int
     ms: float
-    """The time from the request to the first peer until the last row arrived."""
+    """The time from sending the first request for this part until its last row arrived."""
     cpu_ms: float
     scanned_rows: int | None = None
     alternatives: int = 0

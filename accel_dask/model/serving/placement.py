@@ -49,7 +49,9 @@ class Placement:
     cold_because: str = ""
     """A message that explains why some shards are cold."""
     warming: tuple[ShardId, ...] = ()
-    """Shards that were placed while the epoch was serving. They are read cold until attached."""
+    """Cold shards that are being loaded into memory while the epoch is serving. Queries read them
+    from the source until executors have attached them.
+    """
     failed_admission: FailedAdmission | None = None
     """The latest failed admission, if any."""
 

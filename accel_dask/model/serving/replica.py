@@ -50,19 +50,21 @@ class Replica:
     worker: WorkerId
     shard_id: ShardId
     worker_incarnation: Revision
-    """The host incarnation that reported the replica. It is invalid under any other incarnation."""
+    """The incarnation (registration revision) of the host when it reported this replica. If the
+    host has registered again since, the replica does not count as ready.
+    """
     state: ReplicaState
     attempt: int = 1
     rows: int = 0
     file_bytes: int = 0
     row_checksum: str = ""
     rollup_rows: tuple[int, ...] = ()
-    """See `ShardManifest.rollup_rows`."""
+    """The row count of each rollup, copied from the `ShardManifest`."""
     stats: tuple[ColumnStats, ...] = ()
-    """See `ShardManifest.stats`."""
+    """The exact statistics of the shard's columns, copied from the `ShardManifest`."""
     contradictions: tuple[Contradiction, ...] = ()
     fields: tuple[ColumnStats, ...] = ()
-    """See `ShardManifest.fields`."""
+    """The exact statistics of the first few struct fields, copied from the `ShardManifest`."""
     error_code: str = ""
     retryable: bool = False
     reason: str = ""

@@ -39,7 +39,7 @@ _INPUT_NAME = re.compile(r"input_[0-9]{1,6}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EpochToken:
-    """An epoch and those of its shards that a query fragment reads."""
+    """The shards of one epoch that a ticket's SQL reads."""
 
     dataset: str
     epoch: EpochNumber
@@ -48,7 +48,7 @@ class EpochToken:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """A peer executor and the signed ticket for the part to request from it."""
+    """Another executor's address, and the signed ticket that requests a partial result from it."""
 
     address: str
     ticket: bytes
@@ -56,7 +56,7 @@ class Source:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Piece:
-    """The part of an input that one peer provides."""
+    """The share of an input's rows that is fetched from one other executor."""
 
     alternatives: tuple[Source, ...]
     """The executors that can provide this piece. They are tried in order until one returns a batch.
@@ -78,7 +78,9 @@ class Input:
     max_bytes: int
     """The limit on the total Arrow bytes of all the ticket's inputs while this input is fetched."""
     enough_rows: int | None = None
-    """If set, fetching may stop once complete pieces total this many rows."""
+    """If set, the executor may skip the remaining pieces once the fully fetched pieces contain this
+    many rows.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,7 +116,8 @@ class Ticket:
     inputs: tuple[Input, ...] = ()
     """The inputs that the executor fetches from its peers before it runs the SQL."""
     is_part: bool = False
-    """Whether the result is another executor's input. Parts use separate slots and have no inputs.
+    """Whether this ticket computes a partial result for another executor. Such a ticket has no
+    inputs of its own, and does not count against the slots of ordinary queries.
     """
     store_unreachable: bool = False
     """Whether the gateway has lost its connection to the metastore.

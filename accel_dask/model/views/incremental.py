@@ -1,4 +1,7 @@
-"""Evaluates one decision for many subjects, and recomputes only the stale results."""
+"""Caches a function's result for each of many subjects, such as datasets, as the view changes.
+
+The function is called a decision. It is run again only for the subjects whose inputs have changed.
+"""
 
 from __future__ import annotations
 
@@ -31,11 +34,14 @@ class Incremental(Generic[V]):
         self.decided = 0
         """The number of decisions computed so far."""
         self._roots: dict[object, Any] = {}
-        """The root node, in the previous view, of each record kind and index that was read."""
+        """For each record kind and index that a decision has read, its root node in the previous
+        view.
+        """
         self._own = set(self._sources)
-        """The kinds and indexes that subjects read under their own names.
+        """The record kinds and indexes in which decisions read the path of their own subject.
 
-        Most reads are of this sort, and need no entry in `_readers`.
+        A change at such a path identifies the affected subject directly, so these reads, which are
+        the majority, need no entry in `_readers`.
         """
         self._read: dict[Path, tuple[Address, ...]] = {}
         self._readers: dict[Address, set[Path]] = {}
@@ -47,9 +53,10 @@ class Incremental(Generic[V]):
     def update(
         self, view: W, decide: Callable[..., V | None], now: float = 0.0
     ) -> dict[Path, V | None]:
-        """Call `decide(view, *subject)` for each stale subject in order, and return what changed.
+        """Recompute the stale results, and return those that changed, keyed by subject.
 
-        If `decide` raises, all of these subjects remain stale.
+        `decide(view, *subject)` is called for each stale subject in sorted order. If it raises an
+        exception, all of these subjects remain stale.
         """
         if not self.follow(view, now):
             return {}

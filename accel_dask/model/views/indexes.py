@@ -37,7 +37,7 @@ PLACEMENTS_BY_HOST: Final = Index(
 """Placements by host, then by tenant."""
 MERGES_BY_HOST: Final = Index(Merge, lambda m: {(w, m.tenant, m.dataset): m for w in m.workers})
 PLANS_BY_TENANT: Final = Index(ExecutorPlan, lambda plan: {_by_tenant(plan): plan})
-"""Executor plans by tenant, host and generation. The next two indexes use the same keys."""
+"""Executor plans by tenant, host and generation. The executor indexes below use the same keys."""
 COLD_PLANS_BY_TENANT: Final = Index(
     ExecutorPlan, lambda plan: {_by_tenant(plan): plan} if plan.kind is ExecutorKind.COLD else {}
 )

@@ -17,8 +17,9 @@ _MAX_TOUCHED: Final = 32
 
 
 class Node:
-    """A node whose children are values or non-empty nodes. No value's path is a prefix of
-    another's.
+    """An inner node of the tree. Each child is either a value or another non-empty node.
+
+    Values are stored only at the leaves, so the path of one value is never a prefix of another's.
     """
 
     __slots__ = ("_base", "_names", "_touched", "_values", "children", "stamp")
@@ -85,7 +86,11 @@ EMPTY: Final = Node({})
 
 
 def values_of(node: Any) -> tuple[Any, ...]:
-    """Return the values below a node in path order, a value as a 1-tuple, or nothing for None."""
+    """Return all values below `node`, in path order.
+
+    If `node` is itself a value, the result contains only that value. If it is None, the result is
+    empty.
+    """
     if type(node) is Node:
         return node.values
     return () if node is None else (node,)

@@ -60,11 +60,13 @@ class Index(Generic[R, V]):
 
 @dataclass(slots=True)
 class Reads:
-    """The dependencies of one result."""
+    """The parts of a view that were read to compute one result, and the time when it expires."""
 
     seen: dict[Address, object] = field(default_factory=dict)
     until: float = math.inf
-    """The monotonic time, in seconds, from which the result may differ."""
+    """The monotonic time, in seconds, at which the result must be recomputed even if no record has
+    changed.
+    """
 
 
 @dataclass(slots=True)
@@ -72,7 +74,9 @@ class _Derived:
     value: object
     reads: Reads
     checked: object
-    """The stamp of a root for which all of `reads` are known to be unchanged."""
+    """The `stamp` of a view's root node. Everything in `reads` is known to be unchanged in that
+    view, so it need not be checked again there.
+    """
 
 
 @dataclass(slots=True)
@@ -125,7 +129,10 @@ class View:
         return self._reads
 
     def expire(self, at: float = -math.inf) -> None:
-        """Record that the current decision may differ from the time `at`, or at any time."""
+        """Make the result that is being computed expire at the monotonic time `at`.
+
+        By default it expires immediately, and so is computed again the next time it is needed.
+        """
         if self._reads is not None:
             self._reads.until = min(self._reads.until, at)
 
@@ -190,8 +197,9 @@ class View:
     def changes_since(
         self, old: View, record_type: type[R]
     ) -> Iterator[tuple[Path, Versioned[R] | None, Versioned[R] | None]]:
-        """Yield the path, old entry and new entry of each record of a type that changed since
-        `old`.
+        """Yield the path, old entry and new entry of each record that changed since `old`.
+
+        Only records of the given type are compared.
         """
         kind = (kind_of(record_type),)
         return differences(old.read(kind), self.read(kind), kind)
@@ -245,5 +253,5 @@ def kind_of(record_type: Any) -> str:
 
 
 def head_of(source: type | Index[Any, Any]) -> object:
-    """Return the first element of the addresses in a record type or an index."""
+    """Return the value that identifies a record type or an index at the start of an `Address`."""
     return source if isinstance(source, Index) else kind_of(source)
