@@ -17,15 +17,18 @@ from accel_dask.model.serving.replica import Replica
 from accel_dask.model.views.tree import differences
 
 BUSY_HOSTS: Final = ("busy hosts",)
-"""The dependency key of `Ages.busy_hosts`, for `Incremental.touch`."""
+"""The address that a decision depends on when it reads `Ages.busy_hosts`. Pass it to
+`Incremental.touch` when the busy hosts change.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Ages:
-    """The ages of records and hosts, valid until the next `ChangeTimes.observe`.
+    """How long each record and host has been unchanged. Valid until the next `ChangeTimes.observe`.
 
-    A decision that calls `exceeds` is not repeated until that deadline. A decision that reads the
-    clock in any other way is repeated in every round.
+    Prefer `exceeds` for timeouts: the result of a decision that calls it stays cached until the
+    timeout is reached. A decision that reads the clock in any other way is recomputed in every
+    round.
     """
 
     _view: ClusterView
@@ -35,7 +38,7 @@ class Ages:
     _busy_hosts: frozenset[WorkerId]
 
     def on(self, view: ClusterView) -> Ages:
-        """Return the same ages, with reads recorded as dependencies of `view`."""
+        """Return a copy that reports its use to `view`, so that cached decisions expire on time."""
         return Ages(view, self._now, self._first_observed, self._since, self._busy_hosts)
 
     @property
@@ -64,7 +67,10 @@ class Ages:
         return self.now - self._seen(path) if self._view.get(path) else 0.0
 
     def of_host(self, worker: WorkerId) -> float:
-        """Return the seconds since the host joined, wrote a replica or ran other Dask tasks."""
+        """Return the seconds since the host was last active.
+
+        A host is active when it joins, writes a replica record or runs other Dask tasks.
+        """
         return self.now - max(self._seen(_replicas_of(worker)), self._seen((Worker.KIND, worker)))
 
     def _seen(self, path: Path) -> float:

@@ -109,7 +109,9 @@ class Controller:
         self._min_revision = 0
         self._is_uncertain = False
         self._term: FencingToken | None = None
-        """The most recent term. It is suspended while its lease may have expired."""
+        """The fencing token of this master's most recent term as leader. The term is suspended
+        while the leader's lease may have expired.
+        """
         self._is_suspended = True
         self._plans: dict[str, LoadPlan] = {}
         self._digests: frozenset[str] = frozenset()
@@ -170,7 +172,11 @@ class Controller:
         self._mirror.close()
 
     def _is_progressing(self) -> bool:
-        """Check the loop's health for the lease, so that a stuck master loses its leadership."""
+        """Return whether the control loop has made progress recently.
+
+        The leader's lease is renewed only while this is True, so a stuck master loses its
+        leadership.
+        """
         timeout = max(_STUCK_SECONDS, 3 * self._settings.master.tick_seconds)
         return time.monotonic() - self._progress < timeout
 
@@ -189,7 +195,11 @@ class Controller:
             self._wake.wait(self._settings.master.tick_seconds)
 
     def _lead(self, token: FencingToken | None, view: ClusterView) -> bool:
-        """Begin, suspend or resume the term of `token`; return whether to decide on `view`."""
+        """Update the leadership state, and return whether this master may act on `view`.
+
+        A new `token` begins a term as leader, None suspends the current term, and the same token as
+        before resumes it. The result is also False while `view` lacks this master's latest writes.
+        """
         if token is None:
             self._suspend()
             return False
@@ -261,7 +271,8 @@ class Controller:
     def _suspend(self) -> None:
         """Stop all work of the current term and discard the results of its jobs.
 
-        If the lease turns out to have survived, the same term resumes, without a second sweep.
+        If the lease turns out to have survived, the same term resumes, and the cleanup that runs at
+        the start of a term is not repeated.
         """
         if self._is_suspended:
             return
@@ -277,7 +288,10 @@ class Controller:
         self._loads.want(())
 
     def _apply(self, commit: Commit) -> bool:
-        """Try to apply `commit`, and return whether the view is now out of date."""
+        """Try to apply `commit`. Return True if it was, or may have been, applied.
+
+        In that case the caller's view is out of date.
+        """
         try:
             self._min_revision = max(self._min_revision, commit_records(self._store, commit))
         except CommitConflict as error:
@@ -299,7 +313,7 @@ class Controller:
         return True
 
     def _resolve_unknown_outcome(self) -> None:
-        """After a write with an unknown outcome, require a view that includes all writes so far."""
+        """If a write's outcome is unknown, postpone decisions until the view has caught up."""
         if self._is_uncertain:
             self._min_revision = max(
                 self._min_revision, self._store.read(key_of(META_PATH)).revision

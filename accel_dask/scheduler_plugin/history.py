@@ -16,7 +16,8 @@ from accel_dask.scheduler_plugin.round import Round
 
 CHECK_SECONDS: Final = 300.0
 MAX_HOURS: Final = 3
-"""The age of history that causes a warning. With a one-hour retention, etcd keeps up to two hours.
+"""The master warns if etcd still has revisions that are this many hours old. An etcd that is set to
+retain one hour of history can keep up to two hours.
 """
 
 
@@ -51,5 +52,9 @@ class HistoryCheck:
         return round_.commit(because, (), Put(LongHistory(hours=MAX_HOURS)))
 
     def _has_history_before(self, revision: int) -> bool:
-        """Check the preceding revision, because an idle etcd never compacts its newest one."""
+        """Return whether etcd still has the revision just before `revision`.
+
+        Checking `revision` itself would not work, because an idle etcd never compacts its newest
+        revision.
+        """
         return self._store.has_revision(revision - 1)

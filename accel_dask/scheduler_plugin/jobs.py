@@ -64,9 +64,10 @@ class Jobs:
         *,
         is_extra: bool = False,
     ) -> bool:
-        """Start `run` in the background, or return False if the key or all threads are busy.
+        """Start `run` on a background thread, and return whether it was started.
 
-        With `is_extra`, the job gets a thread even if the limit has been reached.
+        It is not started if `key` already has a job, or if the limit on threads has been reached.
+        With `is_extra`, the limit on threads is ignored.
         """
         if key in self._running or (self.is_full() and not is_extra):
             return False

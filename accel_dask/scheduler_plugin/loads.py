@@ -26,7 +26,8 @@ from accel_dask.system.retry import Backoff
 logger = logging.getLogger(__name__)
 
 TASK_PREFIX: Final = "accel-load"
-"""All loads share one prefix, because Dask never forgets a prefix. It appears in the task stream.
+"""The prefix of the Dask task key of every load, which appears in Dask's task stream. All loads
+share one prefix, because Dask keeps each prefix in memory forever.
 """
 
 _RUNS_PER_HOST: Final = 4
@@ -57,7 +58,7 @@ class _Run:
     address: str
     future: Any
     first_since: float | None = None
-    """The time since which this has been its host's oldest submitted load."""
+    """The time at which this load became the oldest of its host's submitted loads, or None."""
     unwanted_since: float | None = None
 
 

@@ -135,8 +135,9 @@ class Reconciler:
         busy = {tenant for tenant, _ in self._datasets.results}
 
         def is_busy(view: ClusterView, tenant: TenantId) -> bool:
-            """Return whether the tenant's datasets change in this round, which defers its
-            executors.
+            """Return whether this round has commits for any of the tenant's datasets.
+
+            If so, decisions about the tenant's executors wait for a later round.
             """
             if tenant in busy:
                 view.expire()
@@ -166,7 +167,10 @@ class _NextRound(Exception):
 
 
 class _Planned:
-    """The view with this round's commits so far applied, so that no memory is allocated twice."""
+    """The cluster view as it will be once the commits decided so far in this round are applied.
+
+    Shards are placed on this view, so that two decisions cannot allocate the same memory.
+    """
 
     def __init__(self, view: ClusterView) -> None:
         self._first = self._view = self._deciding = view
@@ -178,13 +182,17 @@ class _Planned:
         if self._view is self._first:
             self._deciding.read(_PLANNED)
             return self._deciding
-        self._deciding.expire()  # The earlier commits may still fail.
+        # Do not cache a decision that depends on earlier commits, because they may still fail.
+        self._deciding.expire()
         return self._view
 
     def decide(
         self, round_: Round, view: ClusterView, tenant: TenantId, name: str
     ) -> _Commits | None:
-        """Return the commits for one dataset, decided on the tracked `view`."""
+        """Return the commits for one dataset, or None if it needs none.
+
+        `view` records what the decision reads, so that the result can be cached.
+        """
         self._deciding = view
         dataset, taken = DatasetId(tenant, name), list[Commit]()
         try:
@@ -328,7 +336,10 @@ def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
 
 
 def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Commit]:
-    """Retire retained epochs after a shard outgrew its memory, so the next publish has more."""
+    """If a load failed for lack of memory, yield commits that retire the tenant's RETAINED epochs.
+
+    This gives the next publish more memory.
+    """
     if failed.error_code == QuotaExceeded.code:
         for retained in retained_of(round_.view, epoch.tenant):
             yield retire_retained(round_, retained, f"{epoch} ran out of memory")
@@ -347,7 +358,7 @@ def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Ite
 
 
 def _idle_host(round_: Round, epoch: Epoch, placement: Placement) -> WorkerId | None:
-    """Return a live host that is idle for too long despite the epoch's pending loads, or None."""
+    """Return a live host that has not started its loads for `epoch` within the timeout, or None."""
     view, timeout = round_.view, round_.settings.idle_host_seconds
     if not round_.ages.exceeds(epoch.path, timeout):
         return None
@@ -490,7 +501,10 @@ def _executor_failure(
 def _cold_failure(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, str] | None:
-    """Return the last of the epoch's cold executors and its reason, if all of them failed."""
+    """Return a cold executor's plan and its error if all cold executors for `epoch` have failed.
+
+    Return None if one of them may still start.
+    """
     needed = attachments_of(epoch, placement.cold_shards)
     failure = None
     for plan in cold_plans_of(view, epoch.tenant):
@@ -513,7 +527,11 @@ def _is_shared(view: ClusterView, plan: ExecutorPlan, epoch: Epoch) -> bool:
 
 
 def _serve(round_: Round, epoch: Epoch) -> Iterator[Commit]:
-    """Yield the switch once all epochs of the set are ready. The first member commits it."""
+    """Yield the commit that makes `epoch` serve, or fails it if it must not be served.
+
+    The epochs of an epoch set switch in one commit, which is yielded for the set's first epoch once
+    all of them are ready.
+    """
     before = round_.view.serving(epoch.dataset_id)
     together = switching_with(round_.view, epoch)
     skipping = (one for one in together if one.idle_deletes is IdleDeletes.SKIPPED)

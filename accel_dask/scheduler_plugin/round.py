@@ -41,8 +41,8 @@ ShardsByEpoch = dict[tuple[str, EpochNumber], frozenset[ShardId]]
 """A compact form of a set of attachments: the shard IDs by dataset and epoch."""
 
 _MAX_REPLICA_REQUIREMENTS: Final = 64
-"""Above this many replicas, a commit uses one range comparison per host, because a transaction
-allows a limited number of comparisons.
+"""The maximum number of replicas that a commit checks individually. With more, it checks each
+host's replicas as one key range, because a transaction allows only a limited number of comparisons.
 """
 _MAX_REQUIREMENTS: Final = 256
 """A transaction allows 512 comparisons, and each requirement needs one or two."""
@@ -51,9 +51,10 @@ _HOST_KINDS: Final = frozenset({Worker.KIND, Replica.KIND, Executor.KIND, Execut
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """A view, the current time, and the token that fences every commit.
+    """The inputs of one iteration of the master's control loop.
 
-    Use `now_ns` only for timestamps in records. Use `ages` for timeouts.
+    These are the cluster view, the current time, and the leader's fencing token, which every commit
+    requires. Use `now_ns` only for timestamps in records. Use `ages` for timeouts.
     """
 
     view: ClusterView
@@ -68,13 +69,22 @@ class Round:
         return self._now_ns
 
     def on(self, view: ClusterView) -> Round:
-        """Return this round on a tracked `view`, which also records reads of the clocks."""
+        """Return a copy of this round that uses `view`, a view that records what is read.
+
+        Reads of the copy's clocks are recorded in `view` too.
+        """
         return Round(view, self._now_ns, self.settings, self.token, self.ages.on(view))
 
     def commit(
         self, because: str, requires: Iterable[Requirement | Path], *changes: Change
     ) -> Commit:
-        """Return a fenced commit. Each path in `requires` must be unchanged since the view."""
+        """Return a commit of `changes` that succeeds only while this master is the leader.
+
+        Args:
+            because: The reason for the commit, for operators.
+            requires: Further requirements. A path requires that its record is unchanged since this
+                round's view.
+        """
         self.view.expire()  # Repeat the decision until the commit has been applied.
         required = dict.fromkeys(fence_by(self.view, self.token))
         for item in requires:
@@ -125,7 +135,7 @@ def is_declared(view: ClusterView, dataset: DatasetId) -> bool:
 
 
 def host_is_same(view: ClusterView, worker: WorkerId) -> Incarnation:
-    """Return the requirement that the host is still the incarnation that the view shows."""
+    """Return a requirement that the host has neither left nor registered again since `view`."""
     host = view.workers.get(worker)
     return Incarnation(worker_path(worker), host.create_revision if host else Revision(0))
 
@@ -245,7 +255,7 @@ def has_restricted_data(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
 
 
 def executor_of(view: ClusterView, plan: ExecutorPlan) -> Executor | None:
-    """Return the executor of `plan` on the host's current incarnation, or None."""
+    """Return the executor of `plan`, or None if there is none since its host last registered."""
     path = executor_path(plan.worker, plan.tenant, plan.generation)
     executor = view.find(Executor, path)
     host = view.workers.get(plan.worker)
@@ -266,7 +276,10 @@ def is_up(view: ClusterView, plan: ExecutorPlan) -> bool:
 def plan_serving(
     view: ClusterView, epoch: Epoch, placement: Placement, worker: WorkerId
 ) -> ExecutorPlan | None:
-    """Return the newest READY generation on `worker` with all of the epoch's shards there."""
+    """Return the plan of the newest READY executor on `worker` that can serve `epoch`, or None.
+
+    The executor must have attached all of the epoch's shards that are placed on that host.
+    """
     needed = attachments_of(epoch, shards_on(placement, worker))
     for plan in reversed(view.plans_on(worker, epoch.tenant)):
         if needed <= plan.attached and is_up(view, plan):
@@ -277,9 +290,9 @@ def plan_serving(
 def serving_plans(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, ...] | None:
-    """Return one READY generation for each live host of the placement.
+    """Return the plan of a READY executor that serves `epoch` on each live host of `placement`.
 
-    Return None if a live host has none, or if a hot shard has no live host.
+    Return None if a live host has no such executor, or if a hot shard has no live host.
     """
     plans = []
     workers = sorted({worker for worker, _ in live_pairs(view, placement)})
@@ -318,7 +331,10 @@ def cold_serving_plans(
 
 
 def executors_of(view: ClusterView, epoch: Epoch) -> tuple[ExecutorPlan, ...] | None:
-    """Return READY generations that together cover a VALIDATING epoch, or None if they do not."""
+    """Return the plans of READY executors that together have all shards of a VALIDATING epoch.
+
+    Return None if some shards have no such executor yet, or if the epoch is not VALIDATING.
+    """
     placement = view.placement(epoch.dataset_id, epoch.number)
     if placement is None or epoch.state is not EpochState.VALIDATING:
         return None

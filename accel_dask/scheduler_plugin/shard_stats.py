@@ -40,7 +40,9 @@ which is limited to 1,500,000 bytes.
 MAX_STATS_BYTES: Final = 300_000
 """The maximum size of the column statistics of all shards of an epoch."""
 MAX_FIELDS_BYTES: Final = 100_000
-"""The same limit for struct fields, whose statistics are known only after loading."""
+"""The maximum size of the struct field statistics of all shards of an epoch. These statistics are
+known only after loading.
+"""
 _SHARD_BYTES: Final = 200
 """The size of one shard in the epoch and its placement, excluding statistics."""
 ROLLUP_BYTES: Final = 12
@@ -51,7 +53,10 @@ _FIXED_BYTES: Final = 75
 
 
 def summary_stats(tasks: Sequence[LoadTask]) -> tuple[tuple[ColumnStats, ...], ...]:
-    """Return the statistics to store for each of `tasks`, with the same columns for all."""
+    """Return the column statistics to store in the epoch's record for each of `tasks`.
+
+    If they do not all fit, the same columns are omitted for every task.
+    """
     left = min(MAX_STATS_BYTES, MAX_EPOCH_BYTES - fixed_bytes(tasks))
     return _fitting([task.stats for task in tasks], left, tasks[0].sort_by if tasks else ())
 
@@ -63,7 +68,8 @@ def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> 
     any shard contradicted the source.
     """
     measured = [_measured(shard, view.ready_replicas(shard.shard_id)) for shard in epoch.shards]
-    # Rows that are cold, or that were deleted, may still contradict the source.
+    # Keep the earlier contradictions unless every row has been measured. Rows that are cold, or
+    # that were deleted, may still contradict the source's statistics.
     has_seen_all = all(measured) and epoch.idle_deletes is not IdleDeletes.APPLIED
     inherited = () if has_seen_all else epoch.contradictions
     contradictions = one_per_column((*found_contradictions(view, epoch), *inherited))
@@ -108,7 +114,8 @@ def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary 
     replica = next((one for one in replicas if one.stats), None)
     if replica is None:
         return None
-    # An unknown count also marks a shard that cannot be trimmed, which limits merges.
+    # Leave an unknown row count unknown, because it marks a shard that cannot be trimmed, and such
+    # shards have a lower size limit for merges.
     rows = None if shard.rows is None and replica.rows else replica.rows
     return replace(shard, rows=rows, stats=(*replica.stats, *replica.fields))
 
@@ -130,7 +137,10 @@ def _fitting(
     sort_by: Sequence[str] = (),
     preferred: Container[str] = (),
 ) -> tuple[tuple[ColumnStats, ...], ...]:
-    """Return each shard's statistics that fit in `left` bytes, with the same columns for all."""
+    """Return each shard's statistics, reduced to the columns that fit in `left` bytes in total.
+
+    The same columns are kept for every shard.
+    """
     by_task = [
         {one.name: shortened(one, MAX_BOUND_CHARACTERS) for one in stats if _is_informative(one)}
         for stats in by_shard
@@ -163,7 +173,11 @@ def _rank(
     preferred: Container[str],
     by_task: Sequence[dict[str, ColumnStats]],
 ) -> tuple[int, bool, int]:
-    """Rank sort columns first, then preferred ones, then by the number of distinct lower bounds."""
+    """Return a sort key that puts the columns whose statistics are most useful first.
+
+    Sort columns come first, then `preferred` columns, then the columns with the most distinct lower
+    bounds.
+    """
     place = sort_by.index(name) if name in sort_by else len(sort_by)
     lowers = {stats[name].lower for stats in by_task if name in stats}
     return place, name not in preferred, -len(lowers)

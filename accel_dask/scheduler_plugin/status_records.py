@@ -182,7 +182,9 @@ class ResidencyRow(DatasetScoped):
     hit_ratio: float | None
     saved_seconds_per_hour: float
     more_shards: int
-    """The number of cold shards that additional memory would admit."""
+    """The number of cold shards that would be loaded if the tenant had the additional memory that
+    the report assumes.
+    """
     more_bytes: int
     more_seconds_per_hour: float
     pinned: int
@@ -215,7 +217,9 @@ class ShardRow(DatasetScoped):
     """A description of the shard's last admission or eviction, or empty."""
     since_seconds: float
     fits_in_more: bool = False
-    """Whether additional memory would admit the shard."""
+    """Whether the shard would be loaded if the tenant had the additional memory that the report
+    assumes.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

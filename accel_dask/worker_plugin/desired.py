@@ -89,7 +89,7 @@ class RegisterReplica:
 
 @dataclass(frozen=True, slots=True)
 class FailReplica:
-    """Mark a replica as failed because its file, or its load, does not exist on this host."""
+    """Mark a replica as failed because this host has neither its file nor a running load for it."""
 
     shard_id: ShardId
     error: LoadError
@@ -154,7 +154,10 @@ def _plans(view: ClusterView, worker: WorkerId) -> Iterator[ExecutorPlan]:
 
 
 def _start(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
-    """Yield executors to start, even from a stale view, so that restarts need no metastore."""
+    """Yield an instruction to start each planned executor whose shard files are ready.
+
+    The view may be out of date, so that executors can start while the metastore is unreachable.
+    """
     verified = {shard for shard, state in facts.files if state is ShardFileState.VERIFIED}
     known = {(e.tenant, e.generation) for e in facts.executors}
     for plan in _plans(view, worker):

@@ -69,7 +69,10 @@ class ShardFiles:
     # Verification and removal
 
     def begin_check(self, shard_id: ShardId) -> bool:
-        """Claim a file. Return False if it is unknown, already claimed or being loaded."""
+        """Claim a shard's file for verification or removal, and return whether that succeeded.
+
+        It fails if the file is unknown, already claimed or being loaded.
+        """
         with self._lock:
             known = self._files.get(shard_id)
             if known is None or known.state is ShardFileState.CHECKING or shard_id in self._loads:
@@ -96,7 +99,10 @@ class ShardFiles:
         return manifest
 
     def remove_claimed(self, shard_id: ShardId) -> bool:
-        """Delete a claimed file and return True, unless a load of it has started since."""
+        """Delete a file that `begin_check` has claimed, and return whether it was deleted.
+
+        The file is not deleted if a load of the shard has started since it was claimed.
+        """
         with self._lock:
             if shard_id in self._loads:
                 self._files[shard_id] = _File(ShardFileState.UNCHECKED)

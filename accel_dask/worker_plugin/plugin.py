@@ -94,7 +94,9 @@ class _Host:
         self.agent.start()
         thread = self._executors.starting_thread
         if self._lowers_priority and thread is not None:
-            run_at_low_priority((thread,), weigh_agent)  # Executors inherit its nice value.
+            # Lower the priority of the thread that starts executors, so that they inherit its nice
+            # value.
+            run_at_low_priority((thread,), weigh_agent)
 
     def stop(self) -> None:
         try:
@@ -312,7 +314,10 @@ async def _keep_worker(nanny: HostNanny) -> None:
 
 
 async def _wait_for_scheduler(nanny: HostNanny) -> None:
-    """Wait indefinitely for the scheduler while the host serves. The nanny would time out."""
+    """Wait until the Dask scheduler responds, however long that takes.
+
+    The nanny's own wait would time out and exit. The host keeps serving queries in the meantime.
+    """
     has_warned = False
     while True:
         try:

@@ -1,4 +1,7 @@
-"""One tenant's ledgers and its shard moves in progress. This module uses no I/O and no clock."""
+"""Tracks one tenant's shard statistics (ledgers) and its shard loads and evictions (moves).
+
+This module does no I/O and reads no clock.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ _BATCH_TIMEOUT_SECONDS: Final = 120.0
 
 @dataclass(slots=True)
 class Batch:
-    """The moves that result from one decision."""
+    """The shard loads and evictions that were decided together, and are now being carried out."""
 
     started: float
     is_for_publish: bool
@@ -46,7 +49,7 @@ def _without_time(ledger: DatasetLedger | None) -> DatasetLedger | None:
 
 
 class Account:
-    """The residency state of one tenant.
+    """The state from which the master decides which of one tenant's shards stay in memory.
 
     Call `follow`, and then `decide` or `make_room`. If that starts a `batch`, call `checked` once
     and then `step` until the batch ends.
@@ -59,8 +62,8 @@ class Account:
         self._reports: dict[DatasetId, list[HeatReport]] = {}
         self._reasons: dict[DatasetId, dict[ShardId, str]] = {}
         self._source_failures: dict[DatasetId, tuple[str, float, str]] = {}
-        """For each dataset whose source check failed: the load plan's digest, the time and the
-        reason.
+        """The datasets whose files could not be verified at the source. Each value has the digest
+        of the load plan that was checked, the time of the failure and its reason.
         """
         self._turnover = Turnover()
 
@@ -97,7 +100,7 @@ class Account:
         return changed
 
     def decide(self, round_: Round) -> None:
-        """Start the moves that are worthwhile, if there are any."""
+        """Decide which shards are worth loading or evicting, and start a batch if any are."""
         chosen, self._turnover = policy.decide(
             survey.shards_of(round_.view, self.tenant, self.ledgers.values()),
             survey.room_of(round_.view, self.tenant),
@@ -110,14 +113,20 @@ class Account:
             self._begin(round_, chosen, None)
 
     def make_room(self, round_: Round, dataset: Dataset, needed: Sequence[ShardSummary]) -> None:
-        """Start the evictions that a publish needs to load `needed`, if they can make it fit."""
+        """Start evicting shards to make room for `needed`, the shards of a publish of `dataset`.
+
+        Nothing is evicted if `needed` already fits, or would not fit even after evictions.
+        """
         if move := self.evictions(round_.view, dataset, needed):
             self._begin(round_, [move], dataset.dataset_id)
 
     def evictions(
         self, view: ClusterView, dataset: Dataset, needed: Sequence[ShardSummary]
     ) -> Move | None:
-        """Return the evictions that `make_room` would start, or None if none are needed or help."""
+        """Return the evictions that would make room for the shards in `needed`.
+
+        Return None if the shards already fit, or would not fit even after evictions.
+        """
         needed_ids = {shard.shard_id for shard in needed}
         room = survey.room_of(view, self.tenant)
         shards = [
@@ -161,7 +170,11 @@ class Account:
         return None
 
     def _as_decided(self, round_: Round, batch: Batch) -> dict[DatasetId, Served] | None:
-        """Return the current state of the batch's datasets, or None if the decision is outdated."""
+        """Return the current state of each dataset in `batch`, or None to abandon the batch.
+
+        The batch is abandoned if it has timed out, or if one of its datasets has changed or been
+        paused since the batch was decided.
+        """
         datasets = {}
         for name, previous in batch.decided_on.items():
             now = served(round_.view, name)
@@ -176,7 +189,7 @@ class Account:
         return datasets if round_.ages.now - batch.started < _BATCH_TIMEOUT_SECONDS else None
 
     def _loads_may_grow(self, round_: Round) -> bool:
-        """Return whether any running load could fail if the free memory were given away."""
+        """Return whether the tenant has running loads that may still need its free memory."""
         view = round_.view
         return any(placement.warming for placement in view.records(Placement, self.tenant)) or any(
             epoch.state is EpochState.LOADING and epoch.cold is ColdPolicy.REFUSE

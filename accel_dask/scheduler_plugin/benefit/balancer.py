@@ -52,7 +52,7 @@ _BYTES_PER_SECOND: Final = 64 * 1024
 
 
 class Balancer:
-    """Balances the residency of all tenants during one term of a master."""
+    """Decides which shards of each tenant stay in memory, for as long as this master leads."""
 
     def __init__(self, store: StateStore, jobs: Jobs, check: CheckSource = check_source) -> None:
         self._store = store
@@ -81,7 +81,10 @@ class Balancer:
         )
 
     def commits(self, round_: Round) -> Iterator[Commit]:
-        """Yield candidate commits for shard moves. Once one is applied, the others are outdated."""
+        """Yield commits that load or evict shards.
+
+        The caller should apply at most one of them, because applying one makes the others outdated.
+        """
         if round_.settings.residency_seconds <= 0:
             return
         self._track_changes(round_)
@@ -128,9 +131,10 @@ class Balancer:
     def could_make_room(
         self, view: ClusterView, dataset: Dataset, shards: tuple[ShardSummary, ...]
     ) -> bool:
-        """Return whether evictions would make room in `view`, which has more free memory.
+        """Return whether evictions would make room for `shards` in the hypothetical `view`.
 
-        Call this only after `makes_room` has returned False for the actual view.
+        `view` has more free memory than the actual view. Call this only after `makes_room` has
+        returned False for the actual view.
         """
         account = self._accounts.get(dataset.tenant)
         if account is None or dataset.cold is ColdPolicy.ALLOW:

@@ -85,7 +85,10 @@ def explain(
 
 
 def _mark_fitting(ranked: Iterable[ShardRow], free_bytes: int) -> Iterator[ShardRow]:
-    """Set `fits_in_more` on the cold shards that would be admitted into `free_bytes`."""
+    """Yield the rows, with `fits_in_more` set on the cold shards that `free_bytes` would hold.
+
+    The memory is given to pinned or recently read shards in the order of `ranked`.
+    """
     for row in ranked:
         is_wanted = row.is_pinned or row.reads_per_hour >= policy.MIN_READS_PER_HOUR
         if not row.is_hot and is_wanted and row.bytes <= free_bytes:
@@ -136,7 +139,11 @@ def _shard_rows(ledgers: Sequence[DatasetLedger], now_ns: int) -> list[ShardRow]
 
 
 def _with_guarantee(ledger: DatasetLedger) -> Iterator[tuple[LedgerEntry, Worth, bool]]:
-    """Yield the shards, best first, each with whether the dataset's guarantee needs it."""
+    """Yield each shard's entry and worth, pinned shards first and then by descending benefit.
+
+    The third value is True until the hot shards yielded so far fill the memory that is guaranteed
+    to the dataset.
+    """
     hot_total = 0
     shards = zip(ledger.entries, worths(ledger), strict=True)
     for entry, worth in sorted(shards, key=lambda one: (not one[0].is_pinned, -one[1].benefit)):

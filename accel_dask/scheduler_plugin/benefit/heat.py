@@ -22,7 +22,9 @@ NO_HEAT: Final[Heat] = (0.0,) * (len(WINDOW_HOURS) + 1)
 _DEVIATIONS: Final = 3.0
 """A difference of up to this many standard deviations is treated as noise."""
 _DEVIATIONS_AFTER_CHANGE: Final = 1.5
-"""A lower threshold for faster counts, since the count that shows a change includes older reads."""
+"""The lower noise threshold that applies once one count has shown that the read rate changed. That
+count still includes reads from before the change, so faster counts are likely more accurate.
+"""
 _DEVIATION: Final = math.sqrt(1 / 8)
 """The standard deviation of the square root of a decaying count of random arrivals."""
 _MIN_HOURS: Final = 0.25

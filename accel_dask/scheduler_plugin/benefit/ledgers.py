@@ -28,7 +28,7 @@ _UNDERESTIMATED: Final = 1.5
 
 
 class Served(NamedTuple):
-    """A serving dataset whose shards are admitted and evicted by benefit."""
+    """A served dataset for which the master chooses the shards in memory by their benefit."""
 
     dataset: Dataset
     epoch: Epoch
@@ -36,7 +36,10 @@ class Served(NamedTuple):
 
 
 def served(view: ClusterView, name: DatasetId) -> Served | None:
-    """Return the dataset's state, or None if it is not serving or its residency is fixed."""
+    """Return the dataset with its serving epoch and placement, if its shards move by benefit.
+
+    Return None if the dataset is not being served, does not allow cold reads, or sets `hot_shards`.
+    """
     dataset, epoch = view.dataset(name), view.serving_epoch(name)
     if dataset is None or epoch is None or not is_declared(view, name):
         return None
@@ -70,7 +73,11 @@ def followed(
     reasons: Mapping[ShardId, str],
     now_ns: int,
 ) -> DatasetLedger:
-    """Update `ledger` to the serving shards and their placement. `reasons` explains any moves."""
+    """Return `ledger` updated to match the dataset's current shards and their placement.
+
+    Args:
+        reasons: For each shard that was just loaded or evicted, the reason to record.
+    """
     dataset, epoch, placement = current
     created = view.entries[dataset.path].create_revision
     if ledger is None or ledger.created != created:
@@ -103,7 +110,10 @@ def followed(
 
 
 def inherited(ledger: DatasetLedger, epoch: Epoch, now_ns: int) -> DatasetLedger:
-    """Map `ledger` to the shards of `epoch`. A new shard gets its hottest predecessor's heat."""
+    """Return `ledger` with one entry for each shard of `epoch`.
+
+    A new shard inherits the read counts of the most frequently read shard among those it replaces.
+    """
     positions = {entry.shard_id: index for index, entry in enumerate(ledger.entries)}
     staying = {shard.shard_id for shard in epoch.shards}
     old_key = next((column for column in epoch.columns if column.name == ledger.key_column), None)

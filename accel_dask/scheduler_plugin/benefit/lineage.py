@@ -28,7 +28,10 @@ def bounds_of(shard: ShardSummary, column: Column | None) -> Bounds:
 
 
 def key_column(columns: Iterable[Column], shards: Sequence[ShardSummary]) -> Column | None:
-    """Return the column that separates the most shards from all shards before them."""
+    """Return the column whose value ranges overlap least between shards, or None if none has any.
+
+    A column scores one point for each range that begins at or after the end of all earlier ranges.
+    """
     bounds: dict[str, set[Bounds]] = {}
     for shard in shards:
         for stats in shard.stats:

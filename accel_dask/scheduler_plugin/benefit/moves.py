@@ -1,8 +1,8 @@
-"""The commits that admit and evict shards of a serving epoch.
+"""Builds the commits that load (admit) and evict shards of a serving epoch.
 
 Only the epoch's placement changes. Cold executors can read every shard of the epoch, so all shards
-stay queryable throughout. Victims are evicted first, and new shards are admitted only after the
-victims' files are gone, so no budget is ever exceeded.
+stay queryable throughout. Evictions come first, and new shards are admitted only after the evicted
+shards' files are gone, so no budget is ever exceeded.
 
 The functions in this module have no side effects.
 """
@@ -89,10 +89,13 @@ def admit(round_: Round, current: Served, shards: Sequence[Shard]) -> Commit | N
 def end_warming(
     round_: Round, complete: Epoch, placement: Versioned[Placement]
 ) -> Iterator[Commit]:
-    """Yield the commit that ends an admission, if it has succeeded or failed.
+    """Yield a commit that records the outcome of loading cold shards into memory, once it is known.
 
-    An admission succeeds when executors have attached the shards. A shard that cannot be loaded
-    becomes cold again. `complete` is the serving epoch with the row counts of its replicas.
+    Loading has succeeded when executors have attached the shards. A shard that cannot be loaded
+    becomes cold again.
+
+    Args:
+        complete: The serving epoch, with the row counts that its replicas have reported.
     """
     view, record = round_.view, placement.record
     warming = frozenset(record.warming)

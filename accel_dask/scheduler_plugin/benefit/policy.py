@@ -25,7 +25,9 @@ PAYBACK_HOURS: Final = 2.0
 MIN_READS_PER_HOUR: Final = 0.01
 """A shard with a lower read rate counts as unread."""
 _MAX_SEARCHES: Final = 50
-"""The maximum number of failed searches for victims per decision. Each may scan all shards."""
+"""The maximum number of unsuccessful searches for shards to evict in one decision. The number is
+limited because each search may scan all shards.
+"""
 
 
 class Shard(NamedTuple):
@@ -36,7 +38,8 @@ class Shard(NamedTuple):
     worth: Worth
     is_hot: bool
     hosts: tuple[WorkerId, ...]
-    """The shard's hosts or, if it is cold, its candidate hosts. Empty if it cannot move at present.
+    """The hosts that store the shard or, for a cold shard, the hosts that could load it. Empty if
+    the shard can be neither loaded nor evicted at present.
     """
     replicas: int = 1
     reserved_bytes: int = 0
@@ -71,7 +74,10 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class Turnover:
-    """A token bucket that limits evictions by benefit, so that no workload can cause thrashing."""
+    """A rate limit (token bucket) on the bytes evicted in favor of more beneficial shards.
+
+    It prevents any workload from making shards move in and out of memory constantly.
+    """
 
     spent_bytes: float = 0.0
     at: float = 0.0
@@ -87,7 +93,7 @@ def decide(
     per_hour: float,
     now: float,
 ) -> tuple[list[Move], Turnover]:
-    """Return the worthwhile moves and the updated turnover.
+    """Return the loads and evictions that are worthwhile, and the updated eviction rate limit.
 
     `per_hour` is the fraction of the loaded bytes that may be displaced per hour, and also the
     largest fraction that may be displaced at once.
@@ -118,7 +124,10 @@ def decide(
 def make_room(
     shards: Sequence[Shard], room: Room, guarantees: Mapping[str, int], incoming: Iterable[Shard]
 ) -> Move | None:
-    """Return the evictions (possibly none) that make `incoming` fit, or None if it cannot fit."""
+    """Return the evictions that make room for `incoming`, or None if no evictions are enough.
+
+    If the shards already fit, the returned move evicts nothing.
+    """
     memory = _Memory(shards, room, guarantees)
     evicted: list[Shard] = []
     for shard in incoming:
@@ -169,10 +178,10 @@ class _Memory:
         return [Move(Cause.QUOTA, tuple(evicted))] if evicted else []
 
     def victims(self, cold: Shard, cause: Cause, max_bytes: float = 0) -> list[Shard] | None:
-        """Return the least beneficial shards to evict so that `cold` fits, or None to leave it
-        cold.
+        """Return the least beneficial shards whose eviction makes room for the shard `cold`.
 
-        If the cause is benefit, the victims may not exceed `max_bytes` in total.
+        Return an empty list if `cold` already fits, or None if it should stay out of memory. If
+        `cause` is BENEFIT, the evicted shards may not exceed `max_bytes` in total.
         """
         if self._fits(cold):
             return []
@@ -206,8 +215,8 @@ class _Memory:
                 taken.append(shard)
                 if self._fits(cold):
                     break
-        # Spare the victims that were not needed: those on other hosts, and small ones before a
-        # large one.
+        # Put back the shards whose eviction turned out to be unnecessary: shards on other hosts,
+        # and small shards that were chosen before a large one that frees enough by itself.
         has_room, needed = self._fits(cold), []
         for shard in reversed(taken):
             self._count(shard, 1)

@@ -116,10 +116,10 @@ def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
 def incoming_shards(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]
 ) -> Iterator[list[Shard]]:
-    """Yield the shards that a publish must add to memory, with decreasing size estimates.
+    """Yield the list of shards that a publish must add to memory, once for each size estimate.
 
-    The first estimate includes a margin, because a shard file's size is unknown until it is built.
-    The last is the minimum with which the publish can start.
+    The estimates get smaller. The first includes a safety margin, because a shard file's size is
+    unknown until it is built. The last is the minimum with which the publish can start.
     """
     loaded = {
         shard_id

@@ -20,8 +20,8 @@ _GUESSED_COLD_FACTOR: Final = 3.0
 _GUESSED_COLD_MS_PER_BYTE: Final = 2.0 / MIB
 _GUESSED_LOAD_MS_PER_BYTE: Final = 30.0 / MIB
 _MIN_SAVED_FRACTION: Final = 0.25
-"""The minimum fraction of a cold read's time that memory is assumed to save. It applies when the
-timings in memory come from heavier queries.
+"""Keeping a shard in memory is assumed to save at least this fraction of a cold read's time.
+Measurements can suggest less if the queries that read from memory happened to be heavier.
 """
 _OLDER_WEIGHT: Final = 0.9
 """The weight of earlier timings when new ones arrive."""
@@ -64,7 +64,11 @@ def with_reports(
 
 
 def _blended(older: Scanned, newer: Scanned) -> Scanned:
-    """Combine timings. They do not decay with time, as a hot shard gets no new cold timings."""
+    """Combine older timings with newer ones, giving the older ones less weight.
+
+    Timings do not decay merely because time passes. A shard in memory is never read cold, so its
+    old cold timings would not be replaced.
+    """
     if not newer.source_bytes:
         return older
     return Scanned(older.ms * _OLDER_WEIGHT, older.source_bytes * _OLDER_WEIGHT) + newer
@@ -79,7 +83,7 @@ def growth_of(ledger: DatasetLedger) -> float:
 
 
 def worths(ledger: DatasetLedger) -> list[Worth]:
-    """Return the worth of each of the ledger's entries."""
+    """Return the costs and benefits of keeping each of the ledger's shards in memory."""
     hot = ledger.hot.ms_per_byte
     cold = ledger.cold.ms_per_byte or max(_GUESSED_COLD_FACTOR * hot, _GUESSED_COLD_MS_PER_BYTE)
     saved = max(cold - hot, _MIN_SAVED_FRACTION * cold)

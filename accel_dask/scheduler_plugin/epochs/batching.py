@@ -17,7 +17,8 @@ from accel_dask.model.views.indexes import PLANS_BY_TENANT
 from accel_dask.scheduler_plugin.round import Round, is_loaded
 
 _MIN_BATCH: Final = 4
-"""With fewer pending datasets there is no batching, so a small refresh never waits for a large one.
+"""The number of a tenant's other datasets that must be pending before an epoch waits for them. With
+fewer there is no batching, so that a small refresh does not wait for a single large one.
 """
 _SECONDS_EACH: Final = 1.0
 _MAX_BATCH: Final = 30
@@ -27,8 +28,9 @@ _SHARE_OF_STALENESS: Final = 0.1
 def waits_for_batch(round_: Round, epoch: Epoch) -> bool:
     """Return whether the loaded `epoch` should wait for its tenant's other pending datasets.
 
-    It waits until the tenant's newest generation is one second old per pending dataset, but never
-    longer than its own `max_staleness` allows.
+    Waiting lets several datasets share one new executor generation. The wait ends when the age of
+    the tenant's newest generation reaches one second for each pending dataset. It never lasts
+    longer than the dataset's `max_staleness` allows.
     """
     view, tenant = round_.view, epoch.tenant
     dataset = view.dataset(epoch.dataset_id)

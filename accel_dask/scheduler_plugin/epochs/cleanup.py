@@ -21,7 +21,9 @@ from accel_dask.model.views.view import Index, derived
 
 _SWEEP_SECONDS: Final = 24 * 3600.0
 _SWEEPS_AT_ONCE: Final = 32
-"""The maximum number of sweeps per round. Thousands may be due when a term begins."""
+"""The maximum number of datasets whose pins are renewed and listed (swept) in one round. Thousands
+may be due when a master becomes the leader.
+"""
 _NEEDS_SOURCE: Final = frozenset(
     {EpochState.LOADING, EpochState.VALIDATING, EpochState.READY, EpochState.RETAINED}
 )
@@ -115,9 +117,10 @@ class Pins:
     ) -> Iterator[Dataset]:
         """Yield the datasets whose pins are due for a sweep at the monotonic time `now`.
 
-        Pins are swept once a day, because they expire. They are also swept when a term begins,
-        because an earlier master may have died between pinning a snapshot and opening its epoch. A
-        dataset without epochs has no pins.
+        A sweep renews the pins that are needed and lists all pins, so that the others can be
+        released. Pins are swept once a day, because they expire. They are also swept when a master
+        becomes the leader, because an earlier master may have died between pinning a snapshot and
+        opening its epoch. A dataset without epochs has no pins.
         """
         self._follow(view)
         due = takewhile(lambda key: self._sweep_at[key] <= now, self._sweep_at)

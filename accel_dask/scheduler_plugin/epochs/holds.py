@@ -35,10 +35,10 @@ def without_failed_hold(
 
 
 def describe_lost_hold(view: ClusterView, dataset: DatasetId, gone: str | None) -> str:
-    """Return a note for a dataset that is held at a served snapshot that its source has lost.
+    """Return advice for operators if a dataset is held at a snapshot that its source has lost.
 
-    This is noticed when changed settings require the snapshot to be reloaded. The note is empty if
-    the dataset is not held at the snapshot `gone`.
+    The loss is noticed when changed settings require the snapshot to be reloaded. Return an empty
+    string unless the dataset both serves and is held at the missing snapshot `gone`.
     """
     declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None

@@ -66,7 +66,9 @@ from accel_dask.scheduler_plugin.shard_stats import (
 )
 
 CouldEvict = Callable[[ClusterView, Dataset, tuple[ShardSummary, ...]], bool]
-"""Returns whether evictions would make room for a dataset's shards in a view."""
+"""The type of a function that returns whether evicting other shards would make room for the given
+shards of a dataset.
+"""
 
 _MAX_NOTICES: Final = 5
 """The maximum number of source notices stored in an epoch."""
@@ -79,7 +81,9 @@ _HASHED_FIELDS: Final = (
 _Declaration: Final = make_dataclass(
     "_Declaration", (*_HASHED_FIELDS, "poll_seconds", "fallback", "hold")
 )
-"""The fields that `Dataset` had when declarations were first hashed, which keeps hashes stable."""
+"""The fields from which a dataset's settings are hashed. They are the fields that `Dataset` had
+when the hash was introduced, so that adding a field does not change existing hashes.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -329,7 +333,8 @@ def refuse(
         replicas=epoch.replicas,
         source_version=epoch.source_version,
         noticed_ns=_noticed_ns(round_, request),
-        columns=epoch.columns,  # The dataset's fallback engine may still serve queries.
+        # Keep the columns, so that the dataset's fallback engine can still serve queries.
+        columns=epoch.columns,
         names_in_snapshot=epoch.names_in_snapshot,
         row_filter=epoch.row_filter,
         publish_nonce=request.nonce,
@@ -393,7 +398,11 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
 def _inherited(
     view: ClusterView, dataset: DatasetId, snapshot: SourceSnapshot
 ) -> tuple[Contradiction, ...]:
-    """Return the table's known contradictions, since the rows that showed them may now be cold."""
+    """Return the errors that earlier epochs found in the statistics of this snapshot's table.
+
+    The new epoch inherits them, because the rows that revealed them may be cold and not be read
+    again.
+    """
     table = snapshot.snapshot_id.table_uuid
     return one_per_column(
         contradiction
@@ -420,7 +429,7 @@ def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[Ser
         one
         for one in (served, *serving.served_before)
         if one.snapshot_id.table_uuid == now.table_uuid
-        # The same snapshot may have a different schema by now.
+        # Compare only the snapshot part of the ID, because its schema may have changed.
         and one.snapshot_id.snapshot != now.snapshot
     )
     return tuple(others)[:_MAX_SERVED_BEFORE]
@@ -464,7 +473,10 @@ def _is_same(serving: Epoch, epoch: Epoch) -> bool:
 
 
 def _can_stay(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:
-    """Return whether a new epoch of the served snapshot would gain nothing."""
+    """Return whether `serving` can remain, because republishing its snapshot would change nothing.
+
+    Republishing helps if more shards would fit in memory now, or if a watermark must be measured.
+    """
     return not _would_load_more(view, serving, dataset) and not lacks_watermark(
         view, dataset, serving
     )

@@ -26,10 +26,14 @@ every process decodes.
 """
 _ERROR_LENGTH: Final = 300
 _WAITS_SECONDS: Final = 2.0
-"""The shorter interval that applies when the reason that a publish is waiting has changed."""
+"""The shorter minimum interval between reports, which applies when a pending publish has started
+waiting for something else.
+"""
 _MIN_RETRY_SECONDS: Final = 2.0
 _MAX_RETRY_SECONDS: Final = 60.0
-"""The maximum delay before a failed publish is retried, unless ten poll intervals are longer."""
+"""The maximum delay before a failed publish is retried. If ten of the dataset's poll intervals are
+longer than this, they are the maximum instead.
+"""
 
 
 @dataclass(slots=True)
@@ -54,7 +58,10 @@ class Poller:
         self._now_ns = 0
 
     def due(self, view: ClusterView, now_ns: int) -> Iterator[Dataset]:
-        """Return the datasets due for a poll and not being published, most overdue first."""
+        """Return the datasets that are due for a poll, most overdue first.
+
+        Datasets that are being published are skipped.
+        """
         if now_ns < self._now_ns:  # Polling must continue if the clock is set back.
             self._due = Incremental((Dataset,), depth=2)
         for _, previous, declared in view.changes_since(self._view, Dataset):
@@ -96,9 +103,12 @@ class Poller:
         if version != known:
             return True
         failed = view.last_failure(dataset.dataset_id)
-        if failed is None:  # The known version may belong to a deleted dataset of the same name.
+        # Publish anyway if nothing is served: the dataset may have been deleted and created again
+        # since this version was seen.
+        if failed is None:
             return view.serving(dataset.dataset_id) is None
-        # Wait as long as the publish has been failing, so that a brief failure is retried soon.
+        # The retry delay equals the time for which publishing has been failing, so that a brief
+        # failure is retried soon.
         failing = max(_MIN_RETRY_SECONDS, (failed.since_ns - failed.noticed_ns) / 1e9)
         delay = min(failing, max(_MAX_RETRY_SECONDS, 10 * dataset.poll_seconds))
         return abs(now_ns - failed.since_ns) > delay * 1e9
@@ -154,11 +164,11 @@ def _waits(readings: tuple[Reading, ...]) -> set[tuple[str, str, str]]:
 
 
 def _published(view: ClusterView, dataset: Dataset) -> str | None:
-    """Return the source version at which the newest epoch was planned.
+    """Return the version that the source had when the dataset's newest epoch was planned, or None.
 
-    An operator who published an older snapshot knew about that version, so a new leader must not
-    publish it again. However, a version that a rollback or a hold dropped counts as new once the
-    hold is released.
+    A new leader uses this to avoid publishing that version again, which would overrule an operator
+    who deliberately published an older snapshot. Epochs that a rollback or a hold discarded are
+    ignored, so that their version counts as new once the hold is released.
     """
     versions = (
         epoch.source_version

@@ -23,7 +23,9 @@ from accel_dask.scheduler_plugin.epochs.trim import trim
 
 _TINY_BYTES: Final = MIB // 2
 _TINY_FILES: Final = 16
-"""A shard below both limits reloads in less time than a loader takes to start."""
+"""A shard with fewer bytes and files than these two limits is tiny: reloading it takes less time
+than starting a loader.
+"""
 MAX_SMALL_SHARDS: Final = 32
 """More small shards than this mean that merging is not keeping up, for lack of CPU or memory."""
 
@@ -33,8 +35,9 @@ def cut_refresh(
 ) -> tuple[LoadTask, ...]:
     """Return the load tasks of `snapshot`, reusing as many shards of `served` as possible.
 
-    Every file is in exactly one task. `merged` replaces its parts if they are all reused and
-    something else has changed.
+    Every file is in exactly one task. `merged` is the result of a finished merge. It replaces the
+    shards that it was built from, provided that they are all reused and the snapshot's files have
+    changed.
 
     Raises:
         SchemaUnsupported: In the same cases as `cut_shards`.
@@ -66,7 +69,10 @@ def cut_refresh(
 
 
 def merged_task(served: LoadPlan, parts: Sequence[ShardId]) -> LoadTask:
-    """Return the shard with all files of `parts`. Its ID does not depend on how it is built."""
+    """Return the load task that merges the shards `parts` of `served` into one shard.
+
+    The shard has the same ID as if it had been loaded from the same files at the source.
+    """
     files = (file for shard in served.tasks if shard.shard_id in parts for file in shard.files)
     return replace(with_files(served.tasks[0], files), made_of=tuple(parts), age=1)
 
@@ -75,7 +81,8 @@ def with_merged(shards: Sequence[LoadTask], merged: LoadTask) -> tuple[LoadTask,
     """Return `shards` with `merged` in place of its parts, or unchanged if a part is missing."""
     others = [shard for shard in shards if shard.shard_id not in merged.made_of]
     parts = [shard for shard in shards if shard.shard_id in merged.made_of]
-    # Shard IDs omit metadata about files and columns, which may have changed.
+    # Matching shard IDs are not enough: they do not cover metadata about files and columns, which
+    # may have changed since the merge began.
     is_same = {file for part in parts for file in part.files} == set(merged.files) and all(
         part.columns == merged.columns for part in parts
     )
@@ -108,7 +115,11 @@ def _apart_from_new_files(
 
 
 def _shards_to_reload(shards: Sequence[LoadTask], dataset: Dataset) -> list[LoadTask]:
-    """Return the small shards to reload together with the new files, up to the target size."""
+    """Return the small shards that should be reloaded with the new files instead of being reused.
+
+    This limits the number of small shards. Together, the returned shards do not exceed the
+    dataset's target shard size.
+    """
     left = dataset.shard_target_bytes
     small = sorted((s for s in shards if s.source_bytes < left // 4), key=lambda s: s.source_bytes)
     if len(small) <= MAX_SMALL_SHARDS:

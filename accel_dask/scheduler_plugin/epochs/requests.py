@@ -178,7 +178,9 @@ class Publishing:
         ):
             return
         if _extracts(dataset) and job.kind != _POLL:
-            return  # The job deletes unpinned files, which a concurrent plan might need again.
+            # Let the job finish: it deletes unpinned extract files, which planning might need again
+            # if it ran concurrently.
+            return
         self._jobs.abandon(key, None)
         self._jobs.forget(key)
 
@@ -231,7 +233,7 @@ class Publishing:
         )
         assert self._view is not None
         snapshot = plan_source(self._view, source, dataset, taken.request)
-        # Stop before creating a pin.
+        # If the request was withdrawn meanwhile, stop now, before a pin is created.
         if not _extracts(dataset) and not self._is_wanted(taken):
             raise LoadError(f"The plan of {dataset.dataset_id} is no longer needed.")
         cut = partial(cut_reusing_served, self._store, self._view, dataset, snapshot)
@@ -241,7 +243,8 @@ class Publishing:
         if self._uses_pins(dataset):
             label = pin_label(cluster, dataset.dataset_id, snapshot.snapshot_id.snapshot)
             for job in abandoned:
-                # That job would remove the new pin.
+                # Wait for any abandoned job that is removing this same pin, or it would remove the
+                # new pin.
                 if job.subject == Pin(dataset.dataset_id, label):
                     job.returned.wait(_TIMEOUT_SECONDS[_UNPIN])
             try:
@@ -343,7 +346,10 @@ class Publishing:
             put_record(self._store, report)
 
     def _readings(self, round_: Round) -> Iterator[Reading]:
-        """Yield the reasons for waiting requests that only this master knows."""
+        """Yield the progress of each delayed publish request, with the reason for the delay.
+
+        These reasons are known only inside this master, and cannot be derived from the records.
+        """
         for request in round_.view.records(PublishRequest):
             key, job = request.dataset_id, self._jobs.get(request.dataset_id)
             if job is None:
@@ -424,13 +430,19 @@ class Publishing:
         self._stored[planned.plan_digest] = (key, planned.plan.epoch)
 
     def unused_plans(self, view: ClusterView) -> frozenset[str]:
-        """Return the stored load plans whose epoch number has passed or whose dataset is gone."""
+        """Return the digests of load plans that this master stored but that no epoch will use.
+
+        A plan can no longer gain an epoch once its epoch number has been taken or its dataset has
+        been deleted.
+        """
         needed = needed_digests(view)
         passed = set()
         for digest, (dataset, number) in tuple(self._stored.items()):
             epochs = view.epochs_of(dataset)
             if (epochs and epochs[-1].number >= number) or not is_declared(view, dataset):
-                del self._stored[digest]  # If an epoch uses the plan, it is in `needed`.
+                # Stop tracking the plan. If an epoch does use it, it is in `needed` and is not
+                # returned.
+                del self._stored[digest]
                 passed.add(digest)
         return frozenset(passed - needed)
 

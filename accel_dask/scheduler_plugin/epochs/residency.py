@@ -77,10 +77,11 @@ def residency(
 def _best_last(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary], columns: tuple[Column, ...]
 ) -> Sequence[ShardSummary]:
-    """Sort the shards by ascending priority, so that a refresh preserves the choices made by heat.
+    """Sort the shards so that those that most deserve to be in memory come last.
 
-    Shards that are already in memory rank highest, then pinned shards, then the successors of
-    shards in memory, then the last shards in sort order.
+    Shards that are already in memory rank highest, then pinned shards, then shards that replace a
+    shard in memory, then the last shards in sort order. A refresh thus keeps frequently read data
+    in memory.
     """
     if dataset.hot_shards is not None:
         return shards
@@ -104,7 +105,10 @@ def _best_last(
 def _place_most_that_fit(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary], too_many: int
 ) -> Hosts:
-    """Place as many of the last shards as fit, using binary search."""
+    """Place as many shards as fit in memory, taken from the end of `shards`.
+
+    The number is found by binary search below `too_many`, a count that is known not to fit.
+    """
     best = _place_last(view, dataset, shards, 0)
     fits = 0
     while too_many - fits > 1:

@@ -28,7 +28,9 @@ from accel_dask.scheduler_plugin.round import (
 )
 
 _MAX_PLAN_BYTES: Final = 1_000_000
-"""The limit on a generation's attachments, which are one record in a 1,500,000-byte transaction."""
+"""The maximum encoded size of the shard list in one executor plan. The plan is a single record,
+which must fit in a transaction of 1,500,000 bytes.
+"""
 _ATTACHMENT_BYTES: Final = 16
 """The size of one attachment, excluding the names of its dataset and shard."""
 
@@ -69,10 +71,11 @@ def retained_of(view: ClusterView, tenant: TenantId) -> list[Epoch]:
 def retire_for_memory(
     round_: Round, tenant: TenantId, beneficiary: str, place: Callable[[ClusterView], object]
 ) -> Commit | None:
-    """Return a commit that retires the tenant's oldest RETAINED epoch, if that helps `place`.
+    """Return a commit that retires the tenant's oldest RETAINED epoch to free memory, or None.
 
-    `place` currently raises `QuotaExceeded`. Retiring helps if `place` would still fail without the
-    RETIRING epochs, but would succeed without the RETAINED ones as well.
+    `place` tries to place some shards in a given view, and currently raises `QuotaExceeded`. An
+    epoch is retired only if that is both necessary and useful: waiting for the RETIRING epochs to
+    go would not free enough memory, but dropping the RETAINED epochs as well would.
     """
     view = round_.view
     retained = retained_of(view, tenant)
@@ -95,10 +98,11 @@ def retire_for_memory(
 
 
 def shrink_generation(round_: Round, tenant: TenantId) -> Commit | None:
-    """Retire the oldest RETAINED epoch on a host where the next generation would be too large.
+    """Return a commit that retires a RETAINED epoch if an executor plan would get too large.
 
-    If a generation's record exceeded the metastore's limit, none of the tenant's datasets could
-    switch again.
+    An executor plan lists every shard of the tenant's epochs on its host. If that record exceeded
+    the metastore's size limit, none of the tenant's datasets could switch epochs again. The oldest
+    RETAINED epoch on an affected host is retired first.
     """
     view = round_.view
     retained = retained_of(view, tenant)

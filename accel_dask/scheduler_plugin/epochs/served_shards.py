@@ -26,7 +26,9 @@ logger = logging.getLogger(__name__)
 
 _SHARDS_IN_MEMORY: Final = 8
 _MAX_SHARDS: Final = 256
-"""Shards are not shrunk past roughly this count, because each shard adds to a query's cost."""
+"""The shard size is not reduced so far that a dataset gets more than about this many shards,
+because each shard adds to a query's cost.
+"""
 
 
 def cut_reusing_served(
@@ -56,9 +58,10 @@ def cut_reusing_served(
 
 
 def with_shards_that_fit(view: ClusterView, dataset: Dataset, snapshot: SourceSnapshot) -> Dataset:
-    """Return `dataset` with a smaller shard size if few default-sized shards fit in its quota.
+    """Return `dataset` with its target shard size reduced so that several shards fit in its quota.
 
-    This applies only to datasets whose shards are admitted and evicted by benefit.
+    This applies only to datasets that allow cold reads and set neither a shard size nor
+    `hot_shards`.
     """
     tenant = view.tenant(dataset.tenant)
     is_chosen = dataset.shard_target_bytes != SHARD_TARGET_BYTES or dataset.hot_shards is not None

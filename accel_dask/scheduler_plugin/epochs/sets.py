@@ -97,7 +97,11 @@ def placed_before(view: ClusterView, dataset: Dataset) -> list[str]:
 def record_in_set(
     view: ClusterView, dataset: DatasetId, made: Epoch | None, commit: Commit
 ) -> Commit:
-    """Extend the commit that resolves a request, so that it records `made` in the set's switch."""
+    """Return `commit` extended to record in the `SetSwitch` that the dataset's request is resolved.
+
+    `made` is the epoch that the request created, if any. If the dataset's epoch set is not being
+    published, `commit` is returned unchanged.
+    """
     switch = switch_of(view, dataset)
     if switch is None:
         return commit
@@ -148,7 +152,7 @@ def _obstacle(view: ClusterView, switch: SetSwitch, members: tuple[Dataset, ...]
         return "its members have changed during the publish; publish again"
     failed = [epoch for epoch in pending.values() if epoch.state not in OPEN_STATES]
     if failed:
-        # The other reasons quote the original failure.
+        # The shortest reason is the original failure, because the other members' reasons quote it.
         first = min(failed, key=lambda epoch: len(epoch.reason))
         return f"{first} failed: {first.reason}"
     held = [member.dataset_id for member in members if member.hold]
@@ -174,5 +178,8 @@ def _epochs(view: ClusterView, switch: SetSwitch) -> tuple[Epoch, ...]:
 
 
 def _requested_members(view: ClusterView, switch: SetSwitch) -> tuple[str, ...]:
-    """Return the unresolved members that still have a request, which a deleted one does not."""
+    """Return the members of the set whose publish requests have yet to be resolved.
+
+    A member that was deleted has no request, and is omitted.
+    """
     return tuple(n for n in switch.unanswered if view.publish_request(DatasetId(switch.tenant, n)))

@@ -39,15 +39,16 @@ class _Unit:
 
     @property
     def cut_rank(self) -> bytes:
-        """The hash that determines split points. A piece is split before its lowest-ranked unit."""
+        """The hash of the label. A run of units is split before the unit with the lowest hash."""
         return hashlib.sha256(self.label.encode()).digest()
 
 
 @dataclass(frozen=True, slots=True)
 class _LoadedColumn:
-    """The properties of a column that determine how it is loaded.
+    """The properties of a column that affect loading, and so are hashed into shard IDs.
 
-    To keep shard IDs stable, these are the fields that `Column` originally had, in the same order.
+    These are the fields that `Column` originally had, in the same order, so that adding a field to
+    `Column` does not change existing IDs.
     """
 
     name: str
@@ -60,7 +61,11 @@ class _LoadedColumn:
 
 @dataclass(frozen=True, slots=True)
 class _PositionDeletes:
-    """The original fields of a position delete file, which keep shard IDs stable."""
+    """The properties of a position delete file that are hashed into shard IDs.
+
+    These are the fields that `DeleteFile` originally had, so that newer fields do not change
+    existing IDs.
+    """
 
     path: str
     size_bytes: int
@@ -91,7 +96,10 @@ def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ..
 def effective_sort(
     dataset: Dataset, columns: Sequence[Column], source_sort: Sequence[str] = ()
 ) -> tuple[str, ...]:
-    """Return the declared sort columns or, if there are none, the source's that are loaded.
+    """Return the columns by which shards are sorted.
+
+    These are the dataset's `sort_by` columns. If it declares none, they are the columns of
+    `source_sort` that the dataset loads.
 
     Raises:
         SchemaUnsupported: If a declared sort column is not loaded.
@@ -150,7 +158,11 @@ def shard_id_of(
 
 
 def _deletes(file: DataFile) -> tuple[object, ...]:
-    """Return the file's deletes to hash. Newer fields appear only if set, to keep IDs stable."""
+    """Return the description of the file's deleted rows that is hashed into the shard ID.
+
+    Fields that were added to `DataFile` later are included only if they are set, so that existing
+    shard IDs do not change.
+    """
     deletes = tuple(
         _PositionDeletes(delete.path, delete.size_bytes, delete.record_count)
         if delete.equality is None
@@ -164,7 +176,8 @@ def _deletes(file: DataFile) -> tuple[object, ...]:
 def with_files(like: LoadTask, files: Iterable[DataFile]) -> LoadTask:
     """Return a task that loads `files` with the same settings as `like`."""
     included = tuple(sorted(files, key=_file_order(like.columns, like.sort_by)))
-    # Even a known number of deleted rows is not enough, because statistics include their NULLs.
+    # Any delete makes the totals inexact, even if the number of deleted rows is known, because the
+    # files' NULL counts still include those rows.
     is_exact = like.row_filter is None and all(file.is_whole for file in included)
     return LoadTask(
         shard_id=shard_id_of(
@@ -194,7 +207,10 @@ def in_order(tasks: Sequence[LoadTask]) -> tuple[LoadTask, ...]:
 
 
 def cut_digest(dataset: Dataset, task: LoadTask) -> str:
-    """Hash everything except the files that determines the contents of shards like `task`."""
+    """Return a hash of the settings with which shards like `task` are split and loaded.
+
+    It covers everything that determines the shards' contents, except for the files.
+    """
     sizes = (dataset.shard_target_bytes, dataset.merged_shard_bytes)
     return digest((with_files(task, ()), sizes, dataset.spread, dataset.cold))
 
@@ -256,11 +272,12 @@ def _file_order(
 
 
 def _cut(units: Sequence[_Unit], target_bytes: int) -> list[list[_Unit]]:
-    """Split `units` into pieces that are at most twice the target size or a single unit.
+    """Split `units` into pieces, each of which is at most twice the target size or a single unit.
 
-    The splits form a tree that depends only on the units' labels, and sizes only determine how deep
-    it is followed. A piece far below the target joins its nearest neighbor within the same node, so
-    that this also depends on nothing outside the node. A unit above twice the target stays alone.
+    The possible splits form a binary tree that depends only on the units' labels. Sizes only
+    determine how far down the tree the splitting goes. A piece below a quarter of the target is
+    then joined to the adjacent piece on its sibling's side, so that changes elsewhere in the tree
+    do not affect the result. A unit above twice the target is never joined to another piece.
     """
     if not units:
         return []

@@ -34,7 +34,9 @@ from accel_dask.scheduler_plugin.shard_stats import with_measurements
 
 _MAX_BYTES: Final = 1_400_000
 _MAX_REQUIREMENTS: Final = 500
-"""These are slightly below the metastore's limits for one transaction."""
+"""The limits on the size and the requirements of a commit that switches epochs. Both are slightly
+below the metastore's limits for one transaction.
+"""
 
 
 def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:

@@ -22,7 +22,9 @@ from accel_dask.scheduler_plugin.epochs.sharding import with_files
 
 _MAX_RANGES: Final = 64
 _MIN_LIVE_SHARE: Final = 0.75
-"""Deleted rows still occupy space in the file, so a shard with a smaller live share is reloaded."""
+"""A shard is trimmed only if at least this fraction of its data remains, and is otherwise reloaded,
+because deleted rows still occupy space in the file.
+"""
 
 
 @dataclass(slots=True)
@@ -35,9 +37,11 @@ class _Overlapping:
 
 
 def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
-    """Return `shard` reduced to the `unchanged` files that can be separated from the others.
+    """Return a task that copies `shard` and deletes the rows of files that are not in `unchanged`.
 
-    Return None if too little would remain, or if the result could not be verified.
+    Rows are deleted by value range, so an unchanged file whose range overlaps a removed file is
+    dropped too. Return None if no column separates the files, if too little would remain, or if the
+    shard's row count is unknown, so that the result could not be verified.
     """
     if shard.rows is None:
         return None
@@ -63,7 +67,11 @@ def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
 
 
 def _overlapping(column: Column, files: Sequence[DataFile]) -> list[_Overlapping]:
-    """Group `files` by overlap, or return no groups if a row may lie outside its file's bounds."""
+    """Group together the files whose value ranges in `column` overlap.
+
+    Return an empty list if a file's bounds are unknown or may not cover all its rows, as with
+    NULLs.
+    """
     if column.type in FLOATS:  # Bounds do not cover NaN.
         return []
     spans: list[tuple[Any, _Overlapping]] = []

@@ -1,4 +1,7 @@
-"""The watermarks of an epoch set, measured from rows and never from statistics.
+"""Determines and compares the watermarks of the datasets in an epoch set.
+
+A watermark is the maximum value of a chosen column. It is measured from the rows, and never taken
+from the source's statistics.
 
 The functions in this module have no side effects.
 """
@@ -21,7 +24,7 @@ from accel_dask.scheduler_plugin.round import executors_of, inspection_results, 
 def watermark_of(view: ClusterView, epoch: Epoch, name: str) -> Watermark | None:
     """Return the greatest value of the column `name`, or None if not all shards are measured."""
     recorded = epoch.watermark
-    # A recorded problem may be temporary.
+    # Reuse the recorded watermark, unless it records a problem, which may have been temporary.
     if recorded and recorded.column == name and not recorded.problem:
         return recorded
     column, placement = _column(epoch, name), view.placement(epoch.dataset_id, epoch.number)
@@ -61,9 +64,12 @@ def lacks_watermark(view: ClusterView, dataset: Dataset, serving: Epoch) -> bool
 
 
 def why_watermarks_differ(view: ClusterView, members: Sequence[tuple[str, Epoch]]) -> str:
-    """Return why epochs, each given with its watermark column, must not switch together.
+    """Return why the watermarks of these epochs prevent them from switching together.
 
-    The result is empty if the watermarks are equal, and while one is still to be measured.
+    Return an empty string if all watermarks measured so far are equal.
+
+    Args:
+        members: Pairs of a watermark column's name and the epoch that has the column.
     """
     found: list[tuple[Epoch, Column, str]] = []
     for name, epoch in members:
@@ -96,7 +102,7 @@ def _column(epoch: Epoch, name: str) -> Column | None:
 
 
 def _comparable(column: Column, value: str) -> BoundKey | None:
-    """Return a key that is equal for one number, or one instant, in different types."""
+    """Return a key for `value` that is equal for the same number or time in any column type."""
     key = Decimal(value) if column.type in FLOATS else bound_key(column.type, value)
     is_timestamp = column.type.startswith("TIMESTAMP")
     return str(key).removesuffix(" 00:00:00") if is_timestamp else key

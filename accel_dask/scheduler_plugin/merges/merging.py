@@ -43,7 +43,10 @@ class _Stored:
 
 @dataclass(frozen=True, slots=True)
 class _Attempt:
-    """The last attempt at a step. A repeated step has failed or lacked memory, so it backs off."""
+    """The latest attempt at a merge step, and the earliest time for the next attempt.
+
+    A step is repeated only if it failed or lacked memory, so repeated attempts are delayed.
+    """
 
     step: Step
     count: int
@@ -89,7 +92,10 @@ class Merging:
                 return
 
     def take_digests(self) -> frozenset[str]:
-        """Return the load plans stored since the last call, so that unused ones can be deleted."""
+        """Return the digests of the load plans stored since the last call.
+
+        The caller deletes the plans that turn out to be unused.
+        """
         digests, self._digests = frozenset(self._digests), set()
         return digests
 

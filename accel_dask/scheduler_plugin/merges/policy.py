@@ -23,8 +23,9 @@ _LARGEST_SHARE: Final = 0.8
 _CHEAP_BYTES: Final = 8 * MIB
 """A merge up to this size is done regardless of the relative sizes of its parts."""
 _SHARDS_PER_LIMIT: Final = 8
-"""No merged shard may exceed a tenant's limits divided by this number. A refresh needs memory for a
-second copy of each changed shard, and scan limits count whole shards.
+"""A merged shard may be at most the tenant's memory and scan limits divided by this number. Shards
+must stay well below those limits, because a refresh needs memory for a second copy of each changed
+shard, and scan limits count whole shards.
 """
 _SHARDS_PER_HOST: Final = 4
 """The number of shards per host that keeps a spread dataset balanced."""

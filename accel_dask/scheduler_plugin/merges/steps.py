@@ -37,7 +37,8 @@ from accel_dask.scheduler_plugin.round import (
 
 _UNNAMED: Final = ShardId("merged")
 _MARGIN: Final = 2
-"""Merges need this multiple of their memory to be free, because loads may exceed their estimates.
+"""A merge requires free memory of this many times its own size, which leaves room for other loads
+that exceed their size estimates.
 """
 
 
@@ -85,7 +86,7 @@ def next_step(round_: Round, key: DatasetId) -> Step | None:
 
 def _is_at_rest(round_: Round, serving: Epoch) -> bool:
     view, key = round_.view, serving.dataset_id
-    # A new epoch after a FAILED one would hide that failure.
+    # Do not merge after a failed publish, because the merge's newer epoch would hide the failure.
     if _is_requested(view, key) or view.open_epoch(key) or view.last_failure(key):
         return False
     newest = view.epochs_of(key)[-1]
@@ -107,7 +108,10 @@ def _is_fully_replicated(view: ClusterView, epoch: Epoch) -> bool:
 
 
 def propose(view: ClusterView, step: Begin) -> Merge | None:
-    """Return the step's merge, without a shard ID or load plan, or None if it does not fit."""
+    """Return the `Merge` record for `step`, or None if the merge cannot run now or would not fit.
+
+    The record's shard ID and load plan digest are placeholders that the caller must fill in.
+    """
     dataset = step.dataset
     serving = view.serving_epoch(dataset.dataset_id)
     if serving is None or not _is_fully_replicated(view, serving):
@@ -130,8 +134,8 @@ def propose(view: ClusterView, step: Begin) -> Merge | None:
         max_file_bytes=size + size // 4 + 2 * MIB,
         plan_digest="",
     )
-    # Shards may grow past their usual size only if a single refresh could still replace all such
-    # shards.
+    # Allow a shard above the usual size only if there is enough memory for one refresh to replace
+    # all such large shards at once.
     usual = 2 * dataset.shard_target_bytes
     large = [
         shard.shard_id

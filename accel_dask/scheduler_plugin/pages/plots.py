@@ -30,7 +30,10 @@ TITLES: Final = {
 
 
 def tenant_colors(samples: Sequence[Sample], among: Collection[str] | None) -> dict[str, str]:
-    """Assign the available colors to the busiest tenants, limited to `among` unless it is None."""
+    """Return a color for each of the ten busiest tenants.
+
+    If `among` is not None, only the tenants in it are considered.
+    """
     totals: Counter[str] = Counter()
     for _, statistics in samples:
         totals.update(statistics[RATE])

@@ -99,7 +99,12 @@ class Ledger:
         *,
         wants_cold: bool = False,
     ) -> None:
-        """Initialize for a new epoch with `shards`, which needs cold executors if `wants_cold`."""
+        """Start from the memory use in `view`.
+
+        Args:
+            shards: The shards of a new epoch that is about to be placed.
+            wants_cold: Whether that epoch needs cold executors, for which memory is then reserved.
+        """
         found = view.tenant(tenant)
         self.tenant = tenant
         self.quota = found.quota if found else Quota()
@@ -180,8 +185,9 @@ class Ledger:
         return self._host(host).memory_bytes - self._promised(host).memory_bytes
 
     def room(self, host: WorkerId) -> int:
-        """Return the shard bytes that the tenant may add on `host`, negative if it exceeds its
-        quota.
+        """Return how many more bytes of shards the tenant may place on `host`.
+
+        The result is negative if the tenant already exceeds its quota there.
         """
         offered = self.host_free_bytes(host) if self._has_cpu(host, self.tenant, self.quota) else 0
         if (self.tenant, ExecutorKind.HOT) not in self._promised(host).executors:
@@ -190,8 +196,9 @@ class Ledger:
 
     @property
     def room_in_all(self) -> int:
-        """The shard bytes that the tenant may add across all hosts, negative if it exceeds its
-        quota.
+        """How many more bytes of shards the tenant may place on all hosts together.
+
+        The value is negative if the tenant already exceeds its quota.
         """
         return self.quota.memory_bytes_on_all_hosts - self._total_bytes
 

@@ -30,7 +30,7 @@ def cold_hosts(view: ClusterView, tenant: TenantId, /) -> tuple[WorkerId, ...]:
         return ()
     planned = {plan.worker for plan in cold_plans_of(view, tenant)}
     if len(planned) >= COLD_HOSTS or len(planned) == len(view.workers):
-        # The free memory of other hosts is irrelevant here.
+        # Enough hosts are already planned, so there is no need to look at free memory.
         return tuple(ranked(tenant, planned)[:COLD_HOSTS])
     return Ledger(view, tenant).cold_hosts
 

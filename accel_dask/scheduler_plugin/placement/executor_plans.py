@@ -51,15 +51,22 @@ from accel_dask.scheduler_plugin.round import (
 
 _PURPOSE: Final = {ExecutorKind.HOT: "attach", ExecutorKind.COLD: "read cold"}
 _EXECUTOR_LIMITS: Final = ("max_result_rows", "max_result_bytes", "max_cpu_ms", "queue_length")
-"""Gateway limits that an executor also enforces, with the values that they had when it started."""
+"""The quota fields that both gateways and executors enforce. An executor keeps using the values
+that it was started with.
+"""
 _MAX_INDIVIDUAL_EPOCHS: Final = 32
-"""Above this many epochs, a commit requires the tenant's records to be unchanged as a range rather
-than individually, because a transaction allows a limited number of comparisons.
+"""The maximum number of epochs for which a commit checks each record individually. With more, it
+checks that all of the tenant's records are unchanged, because a transaction allows only a limited
+number of comparisons.
 """
 
 
 def executor_commit(round_: Round, worker: WorkerId, tenant: TenantId) -> Commit | None:
-    """Return a commit that aligns a tenant's executor plans on a host with its epochs, or None."""
+    """Return a commit that adds or removes the tenant's executor plans on `worker`.
+
+    The plans are changed to match the epochs that the host should serve. Return None if no change
+    is needed now.
+    """
     for kind in ExecutorKind:
         if worker in round_.view.workers:
             wants_cold = kind is ExecutorKind.COLD and worker in cold_hosts(round_.view, tenant)
@@ -167,7 +174,10 @@ def _on_live_host(
 def _matching_plan(
     view: ClusterView, plans: tuple[ExecutorPlan, ...], desired: ShardsByEpoch, quota: Quota
 ) -> ExecutorPlan | None:
-    """Return the plan that matches `desired`, preferring the newest running one, or None."""
+    """Return a plan that attaches exactly the `desired` shards and suits `quota`, or None.
+
+    If there are several, a running one is preferred, and then the newest.
+    """
     matching = [
         plan
         for plan in plans
@@ -189,7 +199,11 @@ def _fixed_limits(quota: Quota, kind: ExecutorKind) -> tuple[int, ...]:
 
 
 def _has_outdated_limits(plan: ExecutorPlan, quota: Quota) -> bool:
-    """Return whether the executor would reject what `quota` allows. Gateways apply lower limits."""
+    """Return whether `quota` has raised a limit above the value that the executor enforces.
+
+    The executor must then be replaced. A lowered limit needs no new executor, because gateways
+    enforce it.
+    """
     if plan.kind is ExecutorKind.COLD and quota.deadline_ms > plan.quota.deadline_ms:
         return True  # The deadline is also the executor's timeout for object stores.
     return any(getattr(quota, name) > getattr(plan.quota, name) for name in _EXECUTOR_LIMITS)
@@ -301,7 +315,7 @@ def _requirements(
     desired: set[Attachment],
     kind: ExecutorKind,
 ) -> Iterator[Requirement | Path]:
-    """Yield the decision's requirements.
+    """Yield the records that must be unchanged for a commit that changes these executor plans.
 
     These are the epochs and serving pointers of all affected datasets, the executors on this host,
     and the replicas to attach.

@@ -96,11 +96,12 @@ def _together(
 def _together_candidates(
     view: ClusterView, ledger: Ledger, dataset: Dataset
 ) -> Iterator[tuple[WorkerId, bool]]:
-    """Yield the live hosts, best first, each with whether another dataset forces that choice.
+    """Yield the live hosts in order of preference for a TOGETHER dataset.
 
-    The order is the same for every dataset of the group, so that they end up together: hosts with
-    the most datasets of the group, then with the most of its bytes, then the emptiest host of a
-    sample.
+    Each host comes with a flag that is True if another of the tenant's TOGETHER datasets is already
+    on it. The order is the same for all of those datasets, so that they end up on the same hosts:
+    first the hosts with the most such datasets, then those with the most bytes of them, then the
+    emptiest hosts of each sample (see `_samples`).
     """
     datasets: dict[WorkerId, set[DatasetId]] = {}
     members: dict[WorkerId, set[ShardId]] = {}
@@ -166,7 +167,11 @@ def _spread(
     shards: Sequence[ShardSummary],
     before: dict[ShardId, tuple[WorkerId, ...]],
 ) -> dict[ShardId, tuple[WorkerId, ...]]:
-    """Place the shards individually, largest first, on the hosts with the least of this epoch."""
+    """Choose hosts for each shard separately, so that the epoch is balanced across hosts.
+
+    The largest shards are placed first, each on the hosts that have the fewest bytes of this epoch
+    so far.
+    """
     wanted = min(dataset.wanted_replicas, len(ledger.hosts))
     placed_bytes = dict.fromkeys(ledger.hosts, 0)
     order = sorted(shards, key=lambda s: (-ledger.sizes[s.shard_id], s.shard_id))
@@ -178,8 +183,8 @@ def _spread(
         for worker in chosen[shard.shard_id]:
             placed_bytes[worker] += ledger.sizes[shard.shard_id]
     _add_replicas(ledger, dataset, chosen, wanted, placed_bytes)
-    # A lost host stays in the placement, except with EVERYWHERE, which places shards on it again
-    # when it returns.
+    # Keep lost hosts in the placement. An EVERYWHERE dataset does not need this, because its shards
+    # are placed on a host again when the host returns.
     at_most = 0 if dataset.spread is Spread.EVERYWHERE else dataset.replicas
     return {
         shard_id: _with_absent(assigned, before.get(shard_id, ()), at_most)
@@ -194,7 +199,7 @@ def _add_replicas(
     wanted: int,
     placed_bytes: dict[WorkerId, int],
 ) -> None:
-    """Add hosts to `chosen` until each shard has `wanted`."""
+    """Add hosts to each shard's list in `chosen` until the list has `wanted` hosts."""
     sample_of = {w: number for number, sample in enumerate(_samples(ledger)) for w in sample}
 
     def rank(worker: WorkerId) -> tuple[int, int, float, WorkerId]:
@@ -246,7 +251,11 @@ def _existing_hosts(
 def _with_absent(
     chosen: Sequence[WorkerId], named: Sequence[WorkerId], replicas: int
 ) -> tuple[WorkerId, ...]:
-    """Return `chosen`, padded up to `replicas` with the previously assigned hosts that are lost."""
+    """Return `chosen`, filled up to `replicas` hosts with hosts from the previous placement.
+
+    `named` lists the shard's previous hosts. Those that were not chosen again have been lost, and
+    stay in the placement in case they return.
+    """
     absent = [worker for worker in named if worker not in chosen]
     return (*chosen, *absent[: max(0, replicas - len(chosen))])
 

@@ -16,7 +16,9 @@ from accel_dask.model.serving.shard_ref import ShardRef
 
 _MAX_DEPTH: Final = 8
 _MAX_ITEMS: Final = 1000
-"""The number of items searched per list or dict. A task that reads a shard refers to it early."""
+"""The maximum number of items of each list or dict in a task that are searched for a `ShardRef`. A
+task that reads a shard has the reference among its first arguments.
+"""
 
 
 class ShardPlaces:

@@ -233,7 +233,10 @@ def _check_dataset(
 
 
 def _check_staleness(view: ClusterView, dataset: Dataset, now_ns: int) -> Iterator[Problem]:
-    """Report a publish in progress that is late. Failed publishes and polls are separate."""
+    """Yield a warning if a running publish has exceeded the dataset's `max_staleness`.
+
+    Failed publishes and failed polls are reported by other checks.
+    """
     key = dataset.dataset_id
     stale = stale_seconds(view, key, now_ns)
     if stale > dataset.max_staleness_seconds and (publishing := describe_publish(view, key)):

@@ -154,7 +154,10 @@ def _dataset(
 
 
 def _data_seconds(epoch: Epoch, now_ns: int) -> float | None:
-    """Return the time since the snapshot was committed or, if that is unknown, was published."""
+    """Return the age of the epoch's data in seconds, or None if it is unknown.
+
+    The age counts from when the source committed the snapshot or, failing that, from its publish.
+    """
     since_ns = epoch.committed_ns or (epoch.story[0].at_ns if epoch.story else 0)
     return _age(since_ns, now_ns) if since_ns else None
 

@@ -66,7 +66,9 @@ class Column(NamedTuple, Generic[R_contra]):
     cell: Callable[[R_contra], Cell | str]
     kind: str = ""
     is_extra: bool = False
-    """Whether the column is omitted in terminals and, unless it is `LONG`, in narrow windows."""
+    """Whether this is a secondary column. The CLI omits such columns. The web page hides them in
+    narrow windows, unless their kind is `LONG`.
+    """
 
 
 class StatusTable(NamedTuple, Generic[R]):
@@ -403,7 +405,9 @@ RESIDENCY: Final = StatusTable(
 )
 MOVES: Final = StatusTable("Recent shard moves", lambda s: s.moves, _MOVES, is_detail=True)
 SHARDS: Final = StatusTable("Shards", lambda _: (), _SHARDS)
-"""Used only by `accel-dask residency`, which supplies the rows. The summary has no shard rows."""
+"""The table of individual shards. Only `accel-dask residency` prints it, and supplies the rows
+itself, because the summary has no shard rows.
+"""
 TABLES: Final[tuple[StatusTable[Any], ...]] = (
     StatusTable("Running queries", lambda s: s.running, _RUNNING, "None.", is_detail=True),
     StatusTable(f"Failures {_RECENT}", lambda s: s.failures, _FAILURES, "None.", is_detail=True),

@@ -195,7 +195,10 @@ class HostAgent:
         }
 
     def _file_changed(self) -> None:
-        """Notify the keepers that a load has ended, as their executors may now be able to start."""
+        """Tell each executor's supervisor (keeper) that a load has ended.
+
+        An executor that lacked the shard's file may now be able to start.
+        """
         for keeper in self._all_keepers():
             keeper.file_arrived()
         self._wake.set()
@@ -282,7 +285,8 @@ class HostAgent:
         self._confined.follow(view)
         instructions = decide(view, self.worker, self._facts())
         for instruction in instructions:
-            if isinstance(instruction, StartExecutor | VerifyShard):  # No metastore needed.
+            # Run these instructions first, because they work without the metastore.
+            if isinstance(instruction, StartExecutor | VerifyShard):
                 self._execute(instruction, view)
         if self.is_metastore_reachable():
             self._stay_registered(view)
@@ -321,7 +325,8 @@ class HostAgent:
                     because = f"its shard file on {self.worker} matches its manifest"
                     self._replicas.register(manifest, because)
             case FailReplica(shard_id, error):
-                if shard_id not in self._files.scan().loads:  # Otherwise, it is being retried.
+                # If a load is running, the shard is being retried and has not failed.
+                if shard_id not in self._files.scan().loads:
                     self._replicas.fail(shard_id, self._files.failure(shard_id) or error)
             case RemoveShard(shard_id):
                 self._remove(shard_id, view)

@@ -170,7 +170,11 @@ class HostLoads:
         )
 
     def _merge_of(self, order: LoadOrder) -> Unchanged:
-        """Return the equivalent of `_placement_of` for a load that a merge requested."""
+        """Return a commit requirement that the merge that requested this load is unchanged.
+
+        Raises:
+            LoadError: If no merge needs the shard any longer.
+        """
         path = merge_path(DatasetId(order.tenant, order.dataset))
         found = get_record(self._store, path)
         merge = found.record if found else None
@@ -179,7 +183,7 @@ class HostLoads:
         return Unchanged(path, found.mod_revision)
 
     def _placement_of(self, order: LoadOrder) -> Unchanged:
-        """Return a commit requirement that the placement behind the load is unchanged.
+        """Return a commit requirement that the placement that requested this load is unchanged.
 
         Raises:
             LoadError: If no placement assigns the shard to this host.

@@ -45,7 +45,10 @@ Change = Callable[[Replica | None], Replica | None]
 
 
 def loading(new: Replica) -> Change:
-    """Return the change that counts a new load attempt, unless the replica is READY."""
+    """Return a change that marks the replica as LOADING and counts the attempt.
+
+    A replica that is already READY is left as it is.
+    """
 
     def change(current: Replica | None) -> Replica | None:
         if current is None:
@@ -87,7 +90,8 @@ def ready(new: Replica) -> Change:
             "retryable": False,
             "reason": "",
         }
-        if current.state is ReplicaState.READY:  # The current incarnation confirms the replica.
+        # The state stays READY, but the record gets the host's current incarnation.
+        if current.state is ReplicaState.READY:
             return replace(current, **facts)
         if current.state is ReplicaState.FAILED:  # The file arrived despite the failure.
             current = move(current, ReplicaState.LOADING)
@@ -111,7 +115,8 @@ def failed(new: Replica) -> Change:
         match current.state:
             case ReplicaState.FAILED:
                 return replace(current, **error_fields)
-            case ReplicaState.READY:  # It was loaded once, so reset the attempt count.
+            # An earlier load succeeded, so start counting attempts from zero again.
+            case ReplicaState.READY:
                 return move(current, ReplicaState.FAILED, attempt=0, **error_fields)
             case ReplicaState.LOADING | ReplicaState.VALIDATING:
                 return move(current, ReplicaState.FAILED, **error_fields)
@@ -141,7 +146,10 @@ def _fitting(stats: tuple[ColumnStats, ...]) -> tuple[ColumnStats, ...]:
 
 
 class ReplicaRecords:
-    """The writer of this host's `Replica` records. Commits require the current incarnation."""
+    """Writes this host's `Replica` records.
+
+    A write fails if the host's registration has been lost or replaced in the meantime.
+    """
 
     def __init__(
         self, store: StateStore, worker: WorkerId, incarnation: Callable[[], Revision]

@@ -1,8 +1,8 @@
 """The control groups for background work: the loaders and the Dask worker.
 
-As long as this work keeps its pace (see `pace.py`), its groups are in the kernel's idle class and
-any query preempts them immediately. A low weight is not enough, because the kernel lets a running
-task finish its time slice.
+As long as this work gets its minimum CPU rate (its pace, see `pace.py`), its groups are in the
+kernel's idle class and any query preempts them immediately. A low weight is not enough, because the
+kernel lets a running task finish its time slice.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from accel_dask.worker_plugin.enforcement.pace import DEFAULT_WEIGHT, Pace
 
 DASK_WORKER: Final = "dask-worker"
 LOADERS: Final = "loaders-of-all"
-"""All loaders share one group, so that together they weigh no more than one tenant."""
+"""The group that all loaders share, so that together they get no more CPU than one tenant."""
 
 
 class BackgroundGroups:
@@ -47,7 +47,7 @@ class BackgroundGroups:
         self.compete()
 
     def update_worker(self, seconds: float) -> None:
-        """Update the Dask worker's pace and weight after `seconds` have elapsed."""
+        """Record the Dask worker's CPU use in the last `seconds`, and adjust its CPU weight."""
         if self._worker is None:
             return
         before, self._cpu_seconds = self._cpu_seconds, self._cpu_seconds_now()

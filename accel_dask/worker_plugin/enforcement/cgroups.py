@@ -26,7 +26,8 @@ log = logging.getLogger(__name__)
 
 PROCS: Final = "cgroup.procs"
 GROUP_PREFIX: Final = "accel-"
-"""The prefix of every host agent's groups. It is followed by the agent's name, a dot and the path.
+"""The prefix of the names of all control groups that host agents create. A full name consists of
+this prefix, the agent's name, a dot and the group's path.
 """
 PROBE: Final = "probe-0"
 """The temporary group with which an agent tests its permissions."""

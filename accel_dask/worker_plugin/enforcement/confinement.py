@@ -78,7 +78,9 @@ class Confinement:
         """The files to which the process must write `0` before it does anything else."""
         self.pid = 0
         self.pace: Final = Pace()
-        """The pace that determines a loader's weight."""
+        """For a loader, how far it is ahead of or behind its minimum CPU rate. This determines its
+        CPU weight.
+        """
         self.is_closed = False
         self._tree = tree
         self._lock = threading.Lock()

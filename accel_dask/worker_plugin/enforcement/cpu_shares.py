@@ -19,11 +19,15 @@ ACTIVE_CORES: Final = 0.02
 AVERAGE_SECONDS: Final = 2.0
 """The approximate window of the moving average."""
 TOLERANCE: Final = 1.2
-"""A tenant accumulates no debt up to this multiple of its entitlement."""
+"""A tenant may use up to this multiple of its CPU entitlement without accumulating debt."""
 BURST_SECONDS: Final = 0.1
-"""The debt that is tolerated before demotion, in seconds of the tenant's entitlement."""
+"""A tenant is demoted once its debt exceeds the CPU time to which it is entitled in this many
+seconds.
+"""
 MAX_DEBT_SECONDS: Final = 2.0
-"""The maximum debt, in seconds of the entitlement. Being idle for this long repays any debt."""
+"""A tenant's debt is capped at the CPU time to which it is entitled in this many seconds. Being
+idle for this long therefore repays any debt.
+"""
 FULL_WEIGHT: Final = 200
 """The weight of the tenant with the largest entitlement. Other processes on the host have 100."""
 DEMOTION: Final = 16

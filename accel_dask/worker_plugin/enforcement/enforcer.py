@@ -131,7 +131,10 @@ class Enforcer:
         uses_nice: bool = True,
         why: str = "",
     ) -> None:
-        """Create the enforcer. If `tree` is None, `why` gives the reason."""
+        """Create the enforcer.
+
+        If control groups are not available, `tree` is None and `why` explains the reason.
+        """
         self._tree = tree
         self._cores = cores
         self._policy = policy
@@ -215,7 +218,10 @@ class Enforcer:
         return confinement
 
     def pace_load(self, loader: Confinement, pid: int, urgency: float | None) -> None:
-        """Update a loader's urgency (see `Pace`). It runs as `pid`, in its own session."""
+        """Set how urgent a loader's work is, which determines its CPU weight (see `Pace`).
+
+        `pid` is the loader's process, which must run in a session of its own.
+        """
         loader.pace.urgency = urgency
         if loader.pid != pid:
             loader.watch(pid)

@@ -135,12 +135,14 @@ def _version_2(name: str, parent: str, proc: Path) -> Tree | None:
     wanted = set(CONTROLLERS) & set((delegated / "cgroup.controllers").read_text().split())
     if not wanted >= {"cpu", "memory"}:
         raise OSError(f"{delegated} lacks the cgroup v2 CPU or memory controller")
-    is_top = not (delegated / "cgroup.type").exists()  # The root of the machine.
+    # Only the machine's root group lacks the file `cgroup.type`.
+    is_top = not (delegated / "cgroup.type").exists()
     moves = not is_top and not parent
     if moves:
         _move_to_leaf(delegated, proc)
     _enable_controllers(delegated, wanted)
-    if moves:  # The agent now competes with groups, so its nice value has no effect.
+    # The agent now has its own group, whose weight matters instead of the agent's nice value.
+    if moves:
         (delegated / _AGENT_LEAF / "cpu.weight").write_text(str(_AGENT_WEIGHT), encoding="ascii")
     return CgroupV2Tree(delegated, name)
 

@@ -50,7 +50,10 @@ def parse_cgroup_mounts(mountinfo: str) -> tuple[CgroupMount, ...]:
 
 
 def parse_own_groups(text: str) -> dict[str, str]:
-    """Parse `/proc/self/cgroup` into a group per controller. Version 2 has an empty name."""
+    """Parse `/proc/self/cgroup` into a mapping from each controller to the process's group.
+
+    The cgroup v2 group is stored under the empty string.
+    """
     groups = {}
     for line in text.splitlines():
         _, controllers, path = line.split(":", 2)

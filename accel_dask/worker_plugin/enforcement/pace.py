@@ -17,18 +17,22 @@ LOW_WEIGHT: Final = FULL_WEIGHT // 10
 DEFAULT_WEIGHT: Final = FULL_WEIGHT // 2
 """The weight of unrelated processes on the host."""
 MIN_CORES: Final = 0.1
-"""The pace of work that does not delay any data. It ensures that such work still progresses."""
+"""The minimum CPU rate, in cores, of work that no publish is waiting for. It ensures that such work
+still progresses.
+"""
 LOAD_CORES: Final = 0.5
-"""The pace of a load with an urgency of 0. It grows to one full core at an urgency of 1."""
+"""The minimum CPU rate, in cores, of a load with an urgency of 0. The rate grows to one full core
+at an urgency of 1.
+"""
 _MAX_LAG_SECONDS: Final = 1.0
-"""The cap on lag and lead. Without it, a loader that waited an hour for its source would compete
-with queries for an hour.
+"""The most that a process can count as behind or ahead of its minimum CPU rate. Without this cap, a
+loader that waited an hour for its source would then compete with queries for an hour.
 """
 
 
 @dataclass(slots=True)
 class Pace:
-    """The progress of one background process relative to its pace."""
+    """Tracks whether one background process is getting its minimum CPU rate (its pace)."""
 
     urgency: float | None = None
     """A value from 0 to 1, or None if the work does not delay any data."""

@@ -33,8 +33,9 @@ _IMMEDIATE_STARTS: Final = 10
 tenant has no other executor for these shards on this host.
 """
 _CRASH_LOOP_DELAY_SECONDS: Final = 0.2
-"""The restart delay after that limit. It is short because the crashes, typically from queries that
-exceed their memory, and the CPU cost of restarts affect only the executor's own tenant.
+"""The delay before each restart once the immediate restarts are used up. It can be short, because
+repeated crashes and restarts cost only the executor's own tenant. Such crashes typically come from
+queries that exceed their memory.
 """
 _BACKOFF: Final = Backoff(0.5, 15.0)
 _UNANSWERED_PINGS: Final = 2
@@ -45,7 +46,7 @@ _REPORT_BYTES: Final = 8 * 1024 * 1024
 
 
 class HostContext(Protocol):
-    """The services that a keeper needs from its host agent."""
+    """The services that an `ExecutorKeeper` needs from its host agent."""
 
     def incarnation(self) -> Revision:
         """Return the incarnation of the host's registration, or 0 if it is not registered."""

@@ -1,6 +1,7 @@
-"""Start executors through the zygote, monitor them and stop them. This runs in the Dask nanny.
+"""Starts, monitors and stops executor processes. This runs in the Dask nanny.
 
-A single thread monitors all executors, and detects an exit within milliseconds when the control
+Executors are forked from the zygote, a template process that has already imported their modules. A
+single thread monitors all executors, and detects an exit within milliseconds when the control
 socket closes. If this process dies for any reason, the kernel kills all executors (see
 `executor/confinement/life_line.py`).
 """

@@ -55,7 +55,10 @@ class ProcessRecords:
         self._file(pid).unlink(missing_ok=True)
 
     def kill_all(self, wait_seconds: float) -> int:
-        """Kill the recorded processes that still run, delete all records, return the kill count."""
+        """Kill the recorded processes that are still running, and return how many were killed.
+
+        All records are deleted.
+        """
         killed = 0
         for file in sorted(self._directory.glob("*.json")):
             try:

@@ -61,9 +61,9 @@ class RunningExecutor:
         self.in_flight = 0
         """The number of queries in flight at the last ping."""
         self.unread: tuple[tuple[str, str], ...] = ()
-        """See `Executor.unread`."""
+        """For a cold executor, each `dataset@epoch` whose files it cannot read, with the error."""
         self.inspected: tuple[InspectionResult, ...] = ()
-        """See `Executor.inspected`."""
+        """For a cold executor, the results of checking the cold shards of VALIDATING epochs."""
         self._pings = 0
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""The host's handle to the zygote process."""
+"""The host's handle to the zygote, the template process from which executors are forked."""
 
 from __future__ import annotations
 
@@ -37,7 +37,11 @@ class ZygoteProcess:
     """A running zygote. `is_warm` becomes true when it reports that it is ready."""
 
     def __init__(self, life_line: int) -> None:
-        """Start the zygote. It and its children die when the pipe that `life_line` reads closes."""
+        """Start the zygote.
+
+        `life_line` is the read end of a pipe. When the write end is closed, the zygote and all of
+        its children are killed.
+        """
         self.socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         environment = {
             k: os.environ[k] for k in _INHERITED_VARIABLES if k in os.environ

@@ -66,7 +66,9 @@ _STRING_BYTES: Final = 24
 _LIST_VALUES: Final = 8
 """The estimated number of elements in a list or map."""
 _SMALL_SOURCE_BYTES = 512 * 1024
-"""Shards with a smaller source use small blocks. With default blocks, one row takes half a MiB."""
+"""A shard whose source files are smaller than this uses a small DuckDB block size. With the default
+block size, even a file with one row takes half a MiB.
+"""
 
 
 class _Filled(NamedTuple):

@@ -24,7 +24,10 @@ from accel_dask.readers.source_rows import SourceRows
 def check_each_file(
     connection: duckdb.DuckDBPyConnection, source: SourceRows
 ) -> Iterator[Contradiction]:
-    """Read the columns whose bounds distinguish the files, and yield any contradictions."""
+    """Compare each source file's statistics with its rows, and yield any contradictions.
+
+    Only the columns in which at least two files have non-overlapping ranges are read.
+    """
     task = source.task
     files = {source.path_of(file.path): file for file in task.files}
     claims = {path: file_stats(task.columns, file) for path, file in files.items()}
@@ -33,7 +36,7 @@ def check_each_file(
     ]
     if not columns:
         return
-    # Longer than any column name.
+    # Name the extra column that holds the file's path so that it cannot collide with a real column.
     name = "_" * (1 + max(len(column.name) for column in task.columns))
     select = source.select({column.name for column in columns}, file_column=name)
     for rows, stats, (path,) in measure(connection, select, column_values(columns), [quoted(name)]):
@@ -42,7 +45,7 @@ def check_each_file(
 
 
 def _separates(column: Column, claims: Sequence[ColumnStats | None]) -> bool:
-    """Return whether the value ranges of some two files do not overlap."""
+    """Return whether at least two of the files have non-overlapping ranges in `column`."""
 
     def keys(bounds: Iterator[str | None]) -> list[Any]:
         found = (bound_key(column.type, bound) for bound in bounds if bound is not None)

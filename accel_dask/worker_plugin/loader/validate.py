@@ -107,5 +107,8 @@ def _check_schema(connection: duckdb.DuckDBPyConnection, task: LoadTask) -> None
 
 
 def is_not_null(column: Column) -> bool:
-    """Return whether `column` is NOT NULL in the shard. Floats never are, as NaN becomes NULL."""
+    """Return whether `column` is declared NOT NULL in the shard file.
+
+    A floating-point column is always nullable, because NaN is loaded as NULL.
+    """
     return not column.nullable and column.type not in {"FLOAT", "DOUBLE"}
