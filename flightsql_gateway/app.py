@@ -78,8 +78,8 @@ class GatewayApp:
         self._clients = ExecutorClients()
         self._registration: Registration | None = None
         self._view = ClusterView(0, {})
-        self._deleted: set[TenantId] = set()
-        """Deleted tenants whose state is retained until their running queries finish."""
+        self._deleted: dict[TenantId, float] = {}
+        """Deleted tenants that may still have running queries, and the Unix time of deletion."""
         self.routing: Final = RoutingCache(
             store,
             frozen_serving_seconds=settings.frozen_serving_seconds,
@@ -172,18 +172,22 @@ class GatewayApp:
         """Discard the state of deleted tenants, even if a new tenant already has the same name."""
         for _, was, now in view.changes_since(self._view, Tenant):
             if was is not None and (now is None or now.create_revision != was.create_revision):
-                self._deleted.add(was.record.tenant)
+                self._deleted[was.record.tenant] = time.time()
+                self._observations.flush()
+                self._tenants.discard(was.record.tenant)
         self._view = view
         for tenant in tuple(self._deleted):
-            if not self._admission.forget(tenant):
-                continue
-            self._observations.flush()
-            self._tenants.discard(tenant)
-            self._deleted.remove(tenant)
+            if self._admission.forget(tenant):
+                self._observations.flush()
+                del self._deleted[tenant]
+                if view.tenant(tenant) is None:  # Its last queries may have created state again.
+                    self._tenants.discard(tenant)
 
     def _observe(self, principal: Principal, receipt: Receipt) -> None:
-        if self._view.tenant(principal.tenant) is None:  # The tenant was deleted during the query.
-            return
+        deleted_at = self._deleted.get(principal.tenant)
+        is_of_predecessor = deleted_at is not None and receipt.started_at_ms <= deleted_at * 1000
+        if is_of_predecessor or self._view.tenant(principal.tenant) is None:
+            return  # The tenant was deleted during the query.
         self._receipts.add(principal.tenant, receipt)
         self._statistics.add(receipt)
         self._metrics.observe(principal, receipt)

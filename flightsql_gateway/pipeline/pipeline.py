@@ -103,6 +103,7 @@ class Pipeline:
             rows = evaluate_locally(query, running.quota, self.planner, running.raise_if_ended)
             if rows is not None:
                 return running.result(rows)
+            # A dataset's policy can send a query to its fallback engine without trying memory.
             if (fallback := self._fallback_for(running, None)) is None:
                 try:
                     plan = self.planner.plan_before_admission(running)
@@ -112,7 +113,7 @@ class Pipeline:
                     if (fallback := self._fallback_for(running, error)) is None:
                         raise
                 else:
-                    return running.result(stream)
+                    return running.result(stream)  # Closing it frees the slot and logs the query.
             return running.result(self._fall_back(running, fallback))
 
     def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
