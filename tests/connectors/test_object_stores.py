@@ -614,7 +614,7 @@ def test_expired_url_is_renewed_and_replaced_object_rejected(
             asked.append(location)
             engine.links.take(location, dict(links)[location])
 
-        engine.links.ask = renew
+        engine.links.request_renewal = renew
         assert query_engine(engine, sql, *tasks).to_pylist() == [{"n": 1000}]
         assert asked == ["s3://lake/links/a.parquet"]
         store.put("links/a.parquet", visits(1000, seed=5))

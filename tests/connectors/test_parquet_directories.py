@@ -263,7 +263,7 @@ def test_a_value_that_does_not_fit_is_never_rounded(
 
 def test_value_missed_by_statistics_is_not_rounded(root: Path, tmp_path: Path) -> None:
     write(root, {"c": nanoseconds(1_000, 2_001, 3_000, zone="UTC")})
-    with pytest.raises(SchemaUnsupported, match=r"'c' .*precision.*microseconds"):
+    with pytest.raises(SchemaUnsupported, match=r"'c' .*precision.*--schema"):
         load(dataset(root), tmp_path)
     write(root, {"c": nanoseconds(1, zone="UTC")})
     kept = dataset(root, row_filter="c > '2024-01-01'")

@@ -285,7 +285,7 @@ def test_a_file_without_field_ids_and_without_mapping_is_refused(lake: Lake) -> 
     table.add_files([plain_file(lake, "one", {"a": [3, 4], "b": ["p", "q"]})])
     with table.transaction() as transaction:
         transaction.remove_properties("schema.name-mapping.default")
-    with pytest.raises(NotAcceleratable, match=r"field ids.*name-mapping"):
+    with pytest.raises(NotAcceleratable, match=r"one\.parquet.*name-mapping"):
         lake.load(lake.plan())
 
 
@@ -801,7 +801,7 @@ def test_wrong_file_size_error_has_remedy(lake: Lake) -> None:
     simple_table(lake)
     planned = lake.plan()
     file = replace(planned.files[0], size_bytes=planned.files[0].size_bytes + 1)
-    with pytest.raises(SnapshotGone, match=r"metadata says.*compact it"):
+    with pytest.raises(SnapshotGone, match=r"\d+ bytes.*records \d+.*Compact"):
         lake.load(replace(planned, files=(file, *planned.files[1:])))
 
 

@@ -86,7 +86,7 @@ class BackgroundQuery:
     def _run(self) -> None:
         started = time.monotonic()
         try:
-            self.table = self._site.run_queries(self._sql)
+            self.table = self._site.ask(self._sql)
         except FLIGHT_FAILURES as error:
             self.error = from_flight(error)
         self.seconds = time.monotonic() - started
@@ -120,7 +120,7 @@ def check(site: SpreadSite, sql: str, background: BackgroundQuery) -> None:
 
 @pytest.mark.parametrize("sql", [WHOLE, SPREAD], ids=["whole", "spread"])
 def test_hung_executor_is_bypassed_in_any_role(site: SpreadSite, sql: str) -> None:
-    site.run_queries("select 1 as x from sales limit 1")
+    site.ask("select 1 as x from sales limit 1")
     with hung(site.executors["w2"]):
         for n in range(5):  # Each query prefers a different executor.
             text = sql.format(n=n)
@@ -157,7 +157,7 @@ def test_satisfied_limit_does_not_need_hung_executors(site: SpreadSite, workers:
     with ExitStack() as stack:
         for worker in workers:
             stack.enter_context(hung(site.executors[worker]))
-        ids = site.run_queries("select id from (from sales) limit 5")["id"].to_pylist()
+        ids = site.ask("select id from (from sales) limit 5")["id"].to_pylist()
         assert len(set(ids)) == 5
         assert all((one < 9000) == ("w1" not in workers) for one in ids)
         assert len(site.receipt()["parts"]) == 1
@@ -234,7 +234,7 @@ def test_distributed_query_reads_one_epoch_during_refreshes(site: SpreadSite) ->
     def run_queries() -> None:
         while not stop.is_set():
             try:
-                seen.append(tuple(next(iter(site.run_queries(sql).to_pylist())).values()))
+                seen.append(tuple(next(iter(site.ask(sql).to_pylist())).values()))
             except FLIGHT_FAILURES as error:
                 errors.append(from_flight(error))
 
