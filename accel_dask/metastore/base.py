@@ -142,7 +142,7 @@ class Lease(Protocol):
         """
 
     def is_lost(self) -> bool:
-        """Return whether the metastore has reported that the lease is gone for good."""
+        """Return whether the metastore has reported that the lease is gone permanently."""
 
     def is_unanswered(self) -> bool:
         """Return whether two consecutive renewals received no response.

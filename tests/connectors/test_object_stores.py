@@ -612,7 +612,7 @@ def test_expired_url_is_renewed_and_replaced_object_rejected(
 
         def renew(location: str) -> None:
             asked.append(location)
-            engine.links.take(location, dict(links)[location])
+            engine.links.update(location, dict(links)[location])
 
         engine.links.request_renewal = renew
         assert query_engine(engine, sql, *tasks).to_pylist() == [{"n": 1000}]

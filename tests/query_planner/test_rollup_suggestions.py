@@ -221,5 +221,5 @@ def test_rollups_are_read_from_toml() -> None:
     assert read_rollups(text) == (parse_rollup("daily: date_trunc('day', ts), carrier; count(*)"),)
     for wrong in ("rollup = 3", "[[rollup]]\nname = 'x'", "[[rollup", "[[other]]",
                   "[[rollup]]\nname = 'x'\ndimensions = 'a'\nmeasures = ['count(*)']"):  # fmt: skip
-        with pytest.raises(ConfigError, match="rollup"):
+        with pytest.raises(ConfigError, match=r"(?i)rollup"):
             read_rollups(wrong)

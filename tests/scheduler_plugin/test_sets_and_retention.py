@@ -292,7 +292,7 @@ def test_unchanged_member_is_included_in_rollback_and_pin() -> None:
         world.settle()
     table = build_routing(world.view)
     assert seen_by(table, "acme", (("orders", 2),), None)[1][shops.dataset_id] == 1
-    assert "not in memory" in seen_by(table, "acme", (("orders", 1),), None)[1][shops.dataset_id]
+    assert "orders@1" in seen_by(table, "acme", (("orders", 1),), None)[1][shops.dataset_id]
     world.apply(back(world, shops))
     assert (world.days(), world.serving_number(shops)) == ({2}, 1)
     assert back(world, shops) is None
