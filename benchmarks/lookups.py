@@ -18,6 +18,8 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
+import multiprocessing
+import socket
 import statistics
 import subprocess
 import sys
@@ -73,6 +75,37 @@ def cluster_of(tree: Path, source: Path) -> Iterator[dict[str, str]]:
     ) as process:
         assert process.stdout is not None
         yield json.loads(process.stdout.readline())
+
+
+def serve_bare(listening: socket.socket, target: Path | tuple[str, int]) -> None:
+    """Run each message on the DuckDB file `target`, or forward it to the address `target`."""
+    client, _ = listening.accept()
+    if isinstance(target, Path):
+        database = duckdb.connect(target, read_only=True)
+        while sql := client.recv(4096):
+            client.sendall(b"%d" % len(database.execute(sql.decode()).fetchall()))
+    else:
+        upstream = socket.create_connection(target)
+        while sql := client.recv(4096):
+            upstream.sendall(sql)
+            client.sendall(upstream.recv(4096))
+
+
+def bare_relay(database: Path, stack: ExitStack) -> Client:
+    """Return a client of two processes that only forward and run SQL: the floor for any gateway."""
+    target: Path | tuple[str, int] = database
+    for _ in range(2):
+        listening = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        spawn = multiprocessing.get_context("spawn")
+        spawn.Process(target=serve_bare, args=(listening, target), daemon=True).start()
+        target = listening.getsockname()
+    connection = stack.enter_context(socket.create_connection(target))
+
+    def run(sql: str) -> int:
+        connection.sendall(sql.encode())
+        return int(connection.recv(4096))
+
+    return run
 
 
 def row_count(cursor: Any) -> Client:
@@ -140,6 +173,7 @@ def main() -> int:
         local.table("sales").write_parquet(str(source := source / "sales.parquet"))
         rows = local.execute("SELECT id, name FROM sales ORDER BY hash(id)").fetchall()
         clients = {"DuckDB in process": row_count(stored), "DuckDB uncompressed": row_count(local)}
+        clients["bare relay"] = bare_relay(source.with_suffix(".duckdb"), stack)
         clients |= connect(stack.enter_context(cluster_of(HERE, source)), stack)
         if options.before:
             before = connect(stack.enter_context(cluster_of(options.before, source)), stack)
