@@ -65,7 +65,8 @@ def cut(
         bounds = x.agg(["min", "max"]).compute()
         if bounds.isna().any():
             raise refuse(
-                "cut with a number of bins on a column without values", "Pass the edges as a list."
+                "cut with an integer bins on an empty or all-null column",
+                "Pass the edges as a list.",
             )
         sample = [bounds["min"], bounds["max"]]
         pins = epochs_of(bounds)

@@ -60,7 +60,7 @@ class Values:
     ) -> None:
         self.scope = scope
         self.pins = pins
-        """The epoch of each dataset for which the SQL is valid, collected during lowering."""
+        """The epoch that the SQL requires of each dataset. Filled in as the SQL is generated."""
         self._subquery = subquery
 
     def of(self, expr: Expr) -> exp.Expr:

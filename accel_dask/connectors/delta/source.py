@@ -47,7 +47,7 @@ _CAUSE: Final = re.compile(r"\s*\x1b\[31m↳\x1b\[0m\s*")
 _CORRECTABLE: Final = re.compile(
     r"Unsupported Delta table type|_last_checkpoint|Invalid Checkpoint|Feature '"
 )
-"""Matches the library errors that a corrected copy of the log may avoid."""
+"""Matches deltalake errors after which a corrected copy of the transaction log is tried."""
 _CATALOG_MANAGED: Final = re.compile(
     r"catalog[-_ ]?(managed|owned)|max_catalog_version", re.IGNORECASE
 )

@@ -1,7 +1,7 @@
 """Inspect cold shards before their epoch is served.
 
 An inspection compares a sample of the files with their statistics. It also measures the
-*watermark*, the maximum of a column that shows how far the table has been written.
+*watermark*: the maximum value of a designated column, which indicates how up to date the table is.
 """
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals
@@ -124,10 +124,11 @@ def measure_watermark(
     relation_of: Callable[[LoadTask], str],
     skip_from: float,
 ) -> Watermark:
-    """Return the greatest value of `column` in `shards`, each paired with its upper bound.
+    """Return the maximum of `column`. `shards` contains pairs of a shard and its upper bound.
 
-    Shards are read in descending order of their upper bounds. After `ROWS_READ_REGARDLESS` rows, or
-    after the monotonic time `skip_from`, shards that cannot contain a greater value are skipped.
+    Shards are read in descending order of their upper bounds. Once `ROWS_READ_REGARDLESS` rows have
+    been read or the monotonic clock has passed `skip_from`, shards that cannot contain a greater
+    value are skipped.
     The result is always a value that was read, never a bound.
     """
 

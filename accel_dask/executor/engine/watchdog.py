@@ -20,7 +20,7 @@ FROZEN_SECONDS = 5
 
 
 STARVED_TIMES = 10
-"""The factor by which a stopped query gets more time to end if it receives little CPU time."""
+"""Multiplies the time that an interrupted query has to exit, if it receives little CPU time."""
 
 
 class StopReason(Enum):

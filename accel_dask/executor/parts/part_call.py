@@ -45,10 +45,10 @@ class PartCall:
     def __init__(
         self, connections: Connections, source: Source, tenant: TenantId, key: bytes
     ) -> None:
-        """Verify the source's ticket and prepare the call.
+        """Verify the ticket in `source`, which names a peer executor, and prepare to send it.
 
         Raises:
-            InvariantViolated: If the ticket is not for a part of a query of `tenant`.
+            InvariantViolated: If the ticket is not a part ticket, or belongs to another tenant.
         """
         self.source: Final = source
         self.part: Final = _verified_part(source, tenant, key)

@@ -1,4 +1,4 @@
-"""Decides when a merge starts, is abandoned, or gets its own epoch.
+"""Decides when to start a merge, abandon it, or publish its result as a separate epoch.
 
 The functions in this module have no side effects.
 """

@@ -157,13 +157,13 @@ class TranslationCache(Generic[_C, _R]):
         translate: Callable[[TemplateBuilder[_C]], tuple[str, _R]],
         length: int,
     ) -> None:
-        """Store a template of a query, if one reproduces its ordinary translation.
+        """Build a template of a query, and cache it if it yields the same SQL as `expected`.
 
         Args:
             key: The statement form, and any other input that `translate` does not record.
             values: The values of the literals and parameters.
             context: The context of the query.
-            expected: The ordinary translation.
+            expected: The result of translating the query without a template.
             translate: Translates the query again, reporting to the given builder.
             length: The length of the query in characters.
         """
