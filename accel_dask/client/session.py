@@ -187,7 +187,9 @@ class Session:
         """The number of results that came from a fallback engine."""
         self._scans: dict[str, Scan] = {}
         self._seen: dict[tuple[bool, str], tuple[object, tuple[Field, ...]]] = {}
-        """The last checked epochs and columns of each source, keyed by (is a dataset, name or SQL).
+        """The epochs and columns that each source had when it was last checked.
+
+        The key is `(True, name)` for a dataset and `(False, sql)` for a query.
         """
         self._snapshots = Snapshots()
         self._cache = ResultCache()
@@ -337,7 +339,9 @@ class Session:
         self._record(compiled, provenance)
 
     def _pins_of(self, compiled: Compiled) -> Pins | None:
-        """Return the epochs that the query is pinned to, by the snapshot or by its own bins.
+        """Return the epochs that the query must read.
+
+        Both an open snapshot and bins that were computed from the data, as by `qcut`, pin epochs.
 
         Raises:
             EpochRetired: If the snapshot and the bins require different epochs.
@@ -551,10 +555,10 @@ def _is_same(one: Scan, other: Scan) -> bool:
 
 
 def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:
-    """Check that SQL compiled for the columns of `source` is still valid for the columns `now`.
+    """Check that the SQL compiled for `source` is still valid for the current columns, `now`.
 
-    All columns are checked, not only those that the SQL reads, because a condition may have been
-    omitted on the basis of its column's type.
+    Even columns that the SQL does not read are checked, because a column's type may be the reason
+    why a condition on it was left out of the SQL.
 
     Raises:
         SchemaChanged: If a column was removed, changed its type or became nullable.

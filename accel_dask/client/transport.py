@@ -205,9 +205,7 @@ class FlightTransport:
         return flight.FlightCallOptions(headers=pairs, timeout=seconds)
 
     def _retried(self, call: Any) -> Any:
-        """Return the result of `call`, logging in again and retrying once if the bearer has
-        expired.
-        """
+        """Return the result of `call`. If the bearer token has expired, log in and retry once."""
         for is_last in (False, True):
             sent = self._headers.bearer
             try:
@@ -225,7 +223,7 @@ class FlightTransport:
         raise AssertionError("unreachable")
 
     def _renew(self, rejected: str) -> None:
-        """Log in again, unless another thread has done so since `rejected` was sent."""
+        """Log in again, unless another thread has already replaced the token `rejected`."""
         with self._renewing:
             if self._headers.bearer == rejected:
                 self._authenticate()

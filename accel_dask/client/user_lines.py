@@ -60,9 +60,11 @@ def warn(text: str, category: type[Warning] = UserWarning) -> None:
 
 
 def warn_if_chained(references: int) -> None:
-    """Warn about a chained assignment, as pandas does, if the object has no other `references`.
+    """Warn about a chained assignment, as pandas does.
 
-    Python 3.14 does not count references from local variables, so no warning is issued there.
+    `references` counts the user's references to the object being assigned to. If there are none,
+    the object is a temporary. Python 3.14 does not count references from local variables, so no
+    warning is issued there.
     """
     if references <= 0 and sys.version_info < (3, 14):
         from pandas.errors import ChainedAssignmentError
@@ -75,7 +77,7 @@ def warn_if_chained(references: int) -> None:
 
 
 def _user_frame() -> tuple[FrameType, int]:
-    """Return the innermost stack frame outside the client, and its level relative to the caller."""
+    """Return the innermost stack frame outside the client, and its `stacklevel` for a warning."""
     frame, level = sys._getframe(1), 1
     while frame.f_back is not None and _is_client_frame(frame):
         frame, level = frame.f_back, level + 1

@@ -56,14 +56,14 @@ class Copy:
     version: str
     """The version of the object that was copied."""
     filled_from: int
-    """The offset from which all bytes are present. It is 0 if the copy is complete."""
+    """The copy has every byte from this offset to the end. It is 0 for a complete copy."""
 
 
 class Copies:
     """Creates copies of one source's objects in a dedicated directory, which the caller removes."""
 
     def __init__(self, objects: Objects, directory: Path, *, only_footers: bool = False) -> None:
-        """Use `only_footers` if no rows will be read, so that none are prefetched or stored."""
+        """Pass `only_footers` if no rows will be read. Row data is then not fetched or stored."""
         self._objects = objects
         self._directory = directory
         self._only_footers = only_footers
@@ -98,7 +98,9 @@ class Copies:
         return {copy.wanted.location: copy.path for copy in copies}
 
     def fill(self, without: Mapping[str, Iterable[Part]], copies: Iterable[Copy]) -> None:
-        """Fetch everything that `copies` lack, except the ranges that `without` has by location.
+        """Download the missing bytes of `copies`.
+
+        `without` maps an object's location to the byte ranges that need not be downloaded.
 
         Raises:
             SnapshotGone, ConfigError, SourceUnavailable: See `footers`.

@@ -108,7 +108,7 @@ _BY_FAMILY: Final = MappingProxyType(
 
 
 def store_error(location: str, text: str) -> ConfigError | SourceUnavailable:
-    """Return the error for the message `text`, which the object store of `location` produced."""
+    """Translate the error message `text` from the object store that contains `location`."""
     root = "/".join(location.split("/", 3)[:3])
     details, address = _XML_ERROR.search(text), _ADDRESS.search(text)
     reason = f"{details[1]}: {unescape(details[2]).rstrip('.')}" if details else _first_line(text)

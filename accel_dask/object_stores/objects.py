@@ -38,10 +38,16 @@ _LINK_TIME: Final = timedelta(hours=12)
 _BACKOFF: Final = Backoff(0.1, 15.0)
 _STATUS: Final = re.compile(r"status code: (\d+[ \w]*)")
 _BODY_ATTEMPTS: Final = 4
-"""The attempts for a truncated response. The library retries requests, but not response bodies."""
+"""How many times a read is attempted if its response is truncated.
+
+obstore retries a failed request, but not a response that breaks off.
+"""
 
 ProgressCallback = Callable[[int, str], None]
-"""Receives the bytes read so far, and the reason for a delay or an empty string."""
+"""A progress callback. It receives the number of bytes read and the reason for any delay.
+
+The reason is an empty string if there is no delay.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +156,7 @@ class Objects:
             return content, response.meta["e_tag"] or ""
 
     def begin(self, location: str, size: int) -> tuple[memoryview, int]:
-        """Return up to the first `size` bytes of an object, and its total size. See `read`."""
+        """Return an object's first `size` bytes (or fewer) and its total size. See `read`."""
         root, key = split(location)
         with _translated_errors(location):
             response = self._store(root).get(key, options={"range": (0, size)})

@@ -77,12 +77,12 @@ _ENDPOINTS: Final = MappingProxyType(
         "adls": ("endpoint", ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT")),
     }
 )
-"""For each family, obstore's name for the endpoint and the environment variables that set it."""
+"""For each option prefix, the endpoint's name in obstore and its environment variables."""
 _PROFILE_VARIABLES: Final = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE")
 _PROFILE_SOURCES: Final = (
     "aws_access_key_id", "credential_process", "role_arn", "sso_session", "sso_start_url",
 )  # fmt: skip
-"""Settings with which a profile in AWS's configuration file provides credentials."""
+"""The settings that provide credentials in a profile of the AWS configuration file."""
 _KEY_VARIABLES: Final = (
     "AWS_ACCESS_KEY_ID",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
@@ -113,7 +113,7 @@ _EXPIRIES: Final = (
     "adls.sas-token-expires-at-ms",
     "gcs.oauth2.token-expires-at",
 )
-"""The prefixes of the options in which catalogs report when a credential expires."""
+"""The prefixes of the options that contain the expiration time of a catalog's credentials."""
 
 _SECRETS: Final = ("key-id", "key", "token", "secret", "file", "anonymous", "string")
 """The suffixes of options that configure credentials."""
@@ -136,7 +136,7 @@ def is_remote(location: str) -> bool:
 
 
 def storage_options(options: Iterable[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
-    """Return those of a source's options that configure access to its object store."""
+    """Return only the options that configure access to an object store."""
     plain = ((name.removeprefix("catalog."), value) for name, value in options)
     return tuple(sorted((n, value) for n, value in plain if n.startswith(OPTION_PREFIXES)))
 
@@ -157,9 +157,10 @@ class Connection:
     config: Mapping[str, Any]
     allows_http: bool
     credential: Mapping[str, Any] | None
-    """The credential from the options with its expiration time, in obstore's format, or None.
+    """The credential that the options provide, or None.
 
-    If it is set, credentials in the environment are ignored.
+    It is in obstore's format and includes the expiration time. If it is set, credentials in the
+    environment are ignored.
     """
     needs_profile: bool
     """Whether the credentials come from a profile in the AWS configuration files."""
@@ -196,7 +197,7 @@ def connection(
         config[name] = endpoint.rstrip("/")
     credential = _credential(family, options)
     if credential and "AWS_SESSION_TOKEN" in environ and family == "s3":
-        config.setdefault("session_token", "")  # the environment's token belongs to other keys
+        config.setdefault("session_token", "")  # Ignore the environment's session token.
     return Connection(
         config=config,
         allows_http=endpoint.startswith("http://"),

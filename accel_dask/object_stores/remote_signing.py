@@ -47,7 +47,7 @@ class SignedStore:
         signer: Signer,
         renew: Callable[[], Connection] | None,
     ) -> None:
-        """Create a client. `renew` returns a new signer when the current one's login expires."""
+        """Create a client. `renew` is called for a new signer when the catalog login expires."""
         self._root = root
         self._region = settings.config.get("region") or "us-east-1"
         server = settings.config.get("endpoint") or f"https://s3.{self._region}.amazonaws.com"

@@ -23,8 +23,8 @@ def collect_deletes(
 
     The relation is a temporary table if it has the default name, and a view otherwise.
 
-    A delete applies only to the data files that the snapshot associates it with. A delete file may
-    also mention files of other shards, and an older delete never applies to a newer file.
+    A delete file applies only to the data files that the snapshot associates with it. It may also
+    mention other files, such as newer files or files of other shards. Those entries are ignored.
     """
     pairs = [
         f"({quoted_text(path_of(delete.path))}, {quoted_text(path_of(file.path))}, "

@@ -22,7 +22,7 @@ from accel_dask.readers.source_files import VECTORS, PathOf, local_path
 _MAGIC: Final = 1681511377
 _WITH_RUNS, _WITHOUT_RUNS = 12347, 12346
 _OFFSET_TABLE_THRESHOLD: Final = 4
-"""A bitmap with run containers has an offset table only if it has at least this many containers."""
+"""A bitmap with run containers has an offset table only if it has this many containers or more."""
 _MAX_ARRAY_CARDINALITY: Final = 4096
 """The maximum cardinality of an array container. Larger containers are stored as bitsets."""
 _CONTAINER_BYTES: Final = 8192
@@ -167,7 +167,11 @@ def _containers(bitmap: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _header(bitmap: bytes, at: int) -> tuple[int, int, int]:
-    """Return the container count, the bit flags of the run containers, and the keys' offset."""
+    """Parse the header of the 32-bit bitmap at `at`.
+
+    Return the number of containers, a bit mask that marks the run containers, and the offset at
+    which the container keys begin.
+    """
     cookie, size = struct.unpack_from("<II", bitmap, at)
     if cookie == _WITHOUT_RUNS:
         return size, 0, at + 8
@@ -186,7 +190,7 @@ def _bits_from_positions(positions: Sequence[int]) -> bytes:
 
 
 def _bits_from_runs(runs: Sequence[int]) -> bytes:
-    """Return the bitset of a run container, given pairs of a start and a length minus one."""
+    """Return the bitset of a run container. Each run is given as (start, length - 1)."""
     bits = 0
     for start, more in zip(runs[::2], runs[1::2], strict=True):
         bits |= ((2 << more) - 1) << (65535 - start - more)

@@ -44,8 +44,10 @@ class _DeletedValues:
     is_global: bool
     """Whether the deletes apply to all partitions."""
     rows: str
-    """A SELECT of the deleted values (`k0`, `k1`, ...), the `partition` that they apply to, and the
-    `sequence` number of their latest delete.
+    """A SELECT of the deleted values.
+
+    Its columns are the values (`k0`, `k1`, ...), their `partition`, and the `sequence` number of
+    the latest delete of those values.
     """
 
     def join(self, name: str, values: Mapping[int, str]) -> str:
@@ -62,7 +64,9 @@ class _DeletedValues:
 def equality_delete_joins(
     connection: duckdb.DuckDBPyConnection, task: LoadTask, path_of: PathOf = local_path
 ) -> EqualityJoins | None:
-    """Return a function that builds the joins to exclude deleted rows, or None if none are needed.
+    """Return a function that builds the SQL joins for equality deletes.
+
+    The joins exclude the deleted rows. Return None if no joins are needed.
 
     Raises:
         SnapshotGone: If a delete file is missing or was replaced.

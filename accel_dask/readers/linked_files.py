@@ -25,7 +25,7 @@ from accel_dask.readers.source_files import NOT_RESPONDING, REPLACED
 from accel_dask.system.retry import Backoff, retry
 
 _BUSY_SECONDS: Final = 30.0
-"""The maximum time to retry an object store that responds that it is busy."""
+"""How long to keep retrying while an object store reports that it is busy."""
 _REFUSED_SECONDS: Final = 1.0
 """The time to retry refused connections, because the object store may be restarting."""
 _READ_TIMEOUT_SECONDS: Final = 4.0
@@ -48,7 +48,7 @@ class Links:
         self._urls = dict(urls)
         self._updated = threading.Condition()
         self.request_renewal: Callable[[str], None] = lambda _: None
-        """Requests a new URL for a location from the host, which responds by way of `update`."""
+        """Requests a new URL for a location. The host delivers the URL by calling `update`."""
 
     def __contains__(self, location: str) -> bool:
         return location in self._urls

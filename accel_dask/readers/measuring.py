@@ -33,12 +33,12 @@ def measure(
     values: Mapping[Column, str],
     extra: Sequence[str] = (),
 ) -> list[Measured]:
-    """Compute the statistics of the rows of the query `select` in one pass.
+    """Run the query `select` and compute the statistics of its rows in one pass.
 
     Args:
         values: The columns to measure, each with the SQL expression for its value.
-        extra: Additional expressions to select. The rows are grouped by any that are not
-            aggregates; if all are aggregates, the result has exactly one element.
+        extra: Additional expressions to select. Those that are not aggregates become grouping
+            keys. Without grouping keys, the result has exactly one element.
     """
     wanted = ["count(*)", *extra]
     for column, value in values.items():

@@ -50,7 +50,7 @@ PathOf = Callable[[str], str]
 
 NOT_RESPONDING = "is not responding at"
 REPLACED = "was replaced or removed after the snapshot was planned"
-"""Phrases by which a cold executor recognizes object store errors that pass through DuckDB."""
+"""Phrases that identify an object store error in DuckDB's messages. Cold executors use them."""
 
 DELETED_ROWS = "temp.main.gone_rows"
 """The table of rows removed by position deletes, as distinct (file, position) pairs."""
@@ -71,8 +71,9 @@ _CHUNKS_SQL = (
 """Selects the `rows` and `signed_bounds` of each file that has row groups."""
 
 EqualityJoins = Callable[[Mapping[int, str]], str]
-"""A function that returns the joins that exclude rows removed by equality deletes. It takes the SQL
-expression of each column in the data file scan, by field ID.
+"""A function that builds the SQL joins that apply equality deletes.
+
+Its argument maps each field ID to the SQL expression that reads that column from the data files.
 """
 
 
@@ -84,9 +85,10 @@ class Footer:
     """The sum of the row groups' counts. Some writers record a wrong total for the file."""
     columns: tuple[FileColumn, ...] = ()
     signed_bounds: frozenset[str] = frozenset()
-    """The paths of the string and decimal columns that have only Parquet's deprecated `min` and
-    `max` statistics. Those statistics use signed byte order, but DuckDB skips row groups as if they
-    were ordinary bounds.
+    """The paths of the string and decimal columns whose statistics are unsafe to use.
+
+    These columns have only Parquet's deprecated `min` and `max`, which compare bytes as signed
+    values. DuckDB treats them as ordinary bounds, and can therefore skip the wrong row groups.
     """
 
     def has_signed_bounds(self, name: str) -> bool:

@@ -1,4 +1,4 @@
-"""Access control for the web pages and metrics of schedulers and gateways, and for Dask's ports."""
+"""Access control for Dask's ports, and for scheduler and gateway web pages and metrics."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class WebRequest:
     authorization: str = ""
     """The request's Authorization header."""
     cookie: str = ""
-    """The session cookie, which `cookie_of` issues to a browser that has presented the token."""
+    """The session cookie. A browser receives it after presenting the token; see `cookie_of`."""
 
 
 def why_not_read(request: WebRequest, token: str) -> str:
@@ -51,7 +51,7 @@ def why_not_read(request: WebRequest, token: str) -> str:
 
 
 def warn_if_open(listen_address: str, log: logging.Logger) -> None:
-    """Warn if a Dask process, which runs any code that it is sent, is open to the network."""
+    """Warn if a Dask process is open to the network, because it runs any code that it receives."""
     parts = urlsplit(listen_address)
     if parts.scheme != "tls" and not _is_this_machine(parts.netloc):
         log.warning(
@@ -76,7 +76,7 @@ def cookie_of(token: str) -> str:
 
 
 def read_token(file: str) -> str:
-    """Return the token in `file`, or an empty string if `file` is empty.
+    """Return the token in `file`, or an empty string if no file name is given.
 
     Raises:
         ConfigError: If the file cannot be read or contains no token.

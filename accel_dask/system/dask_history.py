@@ -12,7 +12,7 @@ import dask.config
 from dask.utils import key_split
 
 _LENGTHS: Final = {
-    # About a dozen debug logs. Several retain each load's order, including its list of files.
+    # About a dozen debug logs. Several retain the request for each load, with its list of files.
     "distributed.admin.low-level-log-length": 100,
     # The dashboard's System page shows no more samples than this.
     "distributed.admin.system-monitor.log-length": 1000,
@@ -25,10 +25,10 @@ FORGET_MS: Final = 30_000
 
 
 def shorten_history() -> None:
-    """Lower Dask's default history lengths, except those set in its files or environment.
+    """Shorten Dask's histories, except where the user has configured a length.
 
-    Call this while a preload is being imported. Dask reads the lengths immediately afterwards, and
-    a nanny passes them on to its worker.
+    Call this while a preload module is being imported. Dask reads the lengths immediately
+    afterwards, and a nanny passes them on to its worker.
     """
     chosen = dask.config.collect()
     defaults: dict[str, Any] = {}

@@ -51,8 +51,8 @@ def start_helper(
 ) -> subprocess.Popen[bytes]:
     """Run a Python module that inherits `descriptors` and receives their numbers as arguments.
 
-    The helper has its own session, so it does not receive the terminal's Ctrl-C and has its own
-    CPU weight where the kernel schedules by session. The caller must reap it.
+    The helper runs in its own session, so it does not receive the terminal's Ctrl-C. If the kernel
+    schedules by session, the helper also has its own CPU weight. The caller must reap the helper.
     """
     return subprocess.Popen(
         (sys.executable, "-P", "-m", module, *map(str, descriptors)),
@@ -76,8 +76,8 @@ class Job:
     """A child process that reads one request from standard input and writes lines in response.
 
     Each line supersedes the previous one: progress reports come first and the result last. The
-    child has its own session, and receives its parent's process ID as its last argument, to pass
-    to `die_with`. Leaving the `with` block kills and reaps the child.
+    child runs in its own session. Its last argument is the parent's process ID, which it should
+    pass to `die_with`. Leaving the `with` block kills and reaps the child.
     """
 
     def __init__(self, command: Sequence[str]) -> None:

@@ -17,9 +17,10 @@ _NAMESPACE: Final = Path("/proc/self/ns/net")
 
 
 def liveness_scope() -> str:
-    """Return an ID shared by exactly the processes that can see each other's markers.
+    """Return the ID of the scope in which this process's liveness markers are visible.
 
-    The ID is empty if the system does not provide one.
+    Two processes have the same ID exactly when they can see each other's markers. The ID is empty
+    if the system does not provide one.
     """
     try:
         return f"{_BOOT_ID.read_text(encoding='ascii').strip()}/{_NAMESPACE.stat().st_ino}"
@@ -28,7 +29,7 @@ def liveness_scope() -> str:
 
 
 class LivenessMarker:
-    """A name that this process holds until it closes the marker or exits."""
+    """A socket name that shows that this process is alive, until it calls `close` or exits."""
 
     def __init__(self, name: str) -> None:
         """Bind `name`, which must not be secret, because every user of the machine can read it."""

@@ -8,7 +8,10 @@ from accel_dask.errors import without_signatures
 
 
 class _Record(logging.LogRecord):
-    """A record that redacts itself. A formatter would miss the handlers that libraries install."""
+    """A log record that removes URL signatures from its own text.
+
+    Doing this in a formatter would miss the handlers that libraries install.
+    """
 
     _traceback: str | None = None
 
@@ -31,7 +34,7 @@ def redact_logs() -> None:
 
 
 def configure_logging_in_dask() -> None:
-    """Give the `accel_dask` logger a handler if it has none. Dask configures only its own."""
+    """Add a handler to the `accel_dask` logger if needed. Dask configures only Dask's loggers."""
     redact_logs()
     logger = logging.getLogger("accel_dask")
     if logger.hasHandlers():

@@ -13,9 +13,9 @@ from accel_dask.errors import ConfigError
 def make_own_directory(directory: Path) -> None:
     """Create `directory` and any missing parents, accessible only to the current user.
 
-    An existing directory must belong to the current user. Parents below a world-writable directory,
-    such as `/tmp`, must belong to the current user or to root, because their owner could replace
-    them.
+    An existing directory must belong to the current user. Below a world-writable directory such as
+    `/tmp`, each parent must belong to the current user or to root, because a parent's owner could
+    replace it.
 
     Raises:
         ConfigError: If the directory belongs to another user, is a link or is world-writable.

@@ -27,13 +27,19 @@ Their work comes in bursts and no query waits for it. The idle scheduling class 
 a host that is saturated with queries must still make progress.
 """
 IRREVERSIBLE_NICE: Final = 3
-"""The milder nice value (half the normal weight) for threads that may not lower it again."""
+"""The nice value of background threads if the process cannot restore their priority later.
+
+It gives half the normal weight, which is milder than `BACKGROUND_NICE`.
+"""
 PROC: Final = Path("/proc")
 _STEP: Final = 1.25
 """The factor by which each step of the nice value reduces the weight."""
 _POLL_SECONDS: Final = 0.1
 _STARVED_SECONDS: Final = 0.03
-"""A thread that wakes up this late has waited through many time slices of other processes."""
+"""The process counts as starved of CPU time if a sleeping thread wakes up this late.
+
+Such a delay spans many time slices of other processes.
+"""
 _BOOST_SECONDS: Final = 5.0
 
 
@@ -56,7 +62,7 @@ def has_autogroups(proc: Path = PROC) -> bool:
 def may_lower() -> bool:
     """Return whether this process may lower a thread's nice value back to 0.
 
-    Even root often lacks this privilege in a container, so a temporary thread tries it.
+    Even root often lacks this privilege in a container, so it is tested on a temporary thread.
     """
     done = threading.Event()
 

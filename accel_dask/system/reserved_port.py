@@ -1,8 +1,8 @@
 """Reserves a port on 127.0.0.1 for a server that another process is about to start.
 
-A socket that is bound but not listening stops the kernel from assigning its port automatically, yet
-lets a server listen on it with SO_REUSEADDR (see socket(7)). A liveness marker stops other
-accel-dask processes from reserving the same port explicitly.
+The reservation is a socket that is bound but not listening. The kernel then never picks the port as
+a free one, but a server can still listen on it with SO_REUSEADDR (see socket(7)). A
+`LivenessMarker` stops other accel-dask processes from reserving the same port by number.
 """
 
 from __future__ import annotations

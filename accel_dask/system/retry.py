@@ -1,7 +1,7 @@
 """Exponential backoff and retries.
 
-`retry` repeats one call. Loops that must stay interruptible, and schedulers that only record when
-the next attempt is due, take their delays from `Backoff` and do their own waiting.
+`retry` repeats one call and sleeps between attempts. Code that must not sleep, such as a scheduler
+or an interruptible loop, gets the delays from `Backoff` and does its own waiting.
 """
 
 from __future__ import annotations

@@ -36,8 +36,8 @@ FLIGHT_FAILURES: Final = (flight.FlightError, ArrowException, OSError)
 UNIMPLEMENTED are raised as Arrow exceptions that do not derive from `FlightError`.
 """
 
-# The first matching class applies. Flight cannot send RESOURCE_EXHAUSTED. To send INVALID_ARGUMENT
-# or UNIMPLEMENTED, a handler raises the exception that Arrow maps to that status.
+# The first matching class applies. Flight cannot send RESOURCE_EXHAUSTED. A handler sends
+# INVALID_ARGUMENT or UNIMPLEMENTED by raising the corresponding Arrow exception.
 _FLIGHT_CLASSES: Final[tuple[tuple[type[AccelError], type[Exception]], ...]] = (
     (AuthError, flight.FlightUnauthenticatedError),
     (DeadlineExceeded, flight.FlightTimedOutError),

@@ -1,6 +1,7 @@
 """Give callers access to the trailers of Flight responses, which Flight exposes only to middleware.
 
-Flight creates a call's middleware on the calling thread, so a thread-local variable links the two.
+Flight creates the middleware on the caller's thread, so the caller and the middleware can share the
+trailers through a thread-local variable.
 """
 
 from __future__ import annotations

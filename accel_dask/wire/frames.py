@@ -182,8 +182,8 @@ def prepare(sock: socket.socket) -> None:
 def set_send_seconds(sock: socket.socket, seconds: float) -> None:
     """Set the timeout of `send`.
 
-    This uses SO_SNDTIMEO because Python's socket timeout would also make the non-blocking checks of
-    other threads wait.
+    This uses SO_SNDTIMEO. With Python's socket timeout, other threads would block in checks that
+    are meant to be non-blocking.
     """
     whole = int(seconds)
     value = struct.pack("ll", whole, int((seconds - whole) * 1e6) or not whole)
@@ -233,7 +233,10 @@ class FrameReader:
         self.admit: Callable[[int], None] = lambda _: None
         """Called with the size of a large frame before its buffer is allocated. It may raise."""
         self.check: Callable[[memoryview, int], None] | None = None
-        """Called before `admit` with at least `HEAD_BYTES` of the payload and the full size."""
+        """Called before `admit` with the start of the payload and the payload's full size.
+
+        The start is at least `HEAD_BYTES` long.
+        """
         self._sock = sock
         self._max_bytes = max_bytes
         self._buffer = memoryview(bytearray(buffer_bytes)) if buffer_bytes else None

@@ -51,9 +51,9 @@ PING_SECONDS: Final = 0.5
 _SEND_SECONDS: Final = 1.0
 _READ_SECONDS: Final = 60.0
 _REPING_SECONDS: Final = 1.0
-"""The interval between pings of an unresponsive executor that a caller still waits for."""
+"""The interval between pings while a caller is waiting for an unresponsive executor."""
 _SILENT_SECONDS: Final = 5.0
-"""How long an executor is tried last after a failed ping."""
+"""For this long after a failed ping, other executors are tried first."""
 _PING_HISTORY_SECONDS: Final = 60.0
 """How long the outcome of a ping is retained."""
 _NEVER: Final = (0.0, 0.0)
@@ -66,7 +66,7 @@ MAX_OPEN: Final = 1000
 
 
 class TicketCall:
-    """One ticket and its response, with exclusive use of a connection until it is closed.
+    """One ticket and its response. The call has exclusive use of a connection until `close`.
 
     Only one thread at a time may use a call, except that any thread may call `cancel`.
     """
@@ -203,7 +203,7 @@ class Connections:
         """The idle connections by address, each with the monotonic time when it became idle."""
         self._is_closed = False
         self._pings: dict[str, tuple[float, float]] = {}
-        """The send times of the last successful ping and the last failed ping, by address."""
+        """For each address, when the last successful ping and the last failed ping were sent."""
         self._pinged: set[str] = set()
         """The addresses for which a ping is in progress."""
 
@@ -280,8 +280,8 @@ class Connections:
     def _reserve(self) -> None:
         """Reserve capacity for one more connection.
 
-        This also closes connections that have been idle too long or whose executor has exited,
-        which happens with every refresh of a dataset.
+        This also closes connections that have been idle too long, and connections to executors that
+        have exited. Executors exit with every refresh of a dataset.
         """
         with self._lock:
             since = time.monotonic() - (0 if self._open >= MAX_OPEN else _IDLE_SECONDS)

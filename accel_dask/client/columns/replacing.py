@@ -127,7 +127,7 @@ def filled(expr: Expr, value: Expr) -> Expr:
 
 
 def _like(value: Expr, column: Expr) -> Expr:
-    """Convert a literal to the type of the column `column`, in which it will be stored."""
+    """Convert the literal `value` to the type of `column`, so that it can be stored there."""
     if not isinstance(value, Literal) or value.value is None:
         return value
     if column.dtype.kind is Kind.CATEGORY:

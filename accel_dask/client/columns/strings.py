@@ -73,8 +73,9 @@ class Strings(ReadOnlyAttributes):
         return self._series._with(_function(name, dtype, self._expr, *map(literal, more)))
 
     def _test(self, name: str, wanted: str, na: Any = None, *, edges_of: str = "") -> Series:
-        """Apply the SQL predicate `name`. With `na=False`, missing strings give False for any
-        dtype.
+        """Apply the SQL predicate `name` to each string.
+
+        With `na=False`, a missing string gives False even if the dtype is nullable.
         """
         if na is not False and dtypes.plain(na) is not None:
             raise refuse("na=True", "Combine the result with | s.isna().")
@@ -503,8 +504,9 @@ class Strings(ReadOnlyAttributes):
         return self._checked(pat, group)
 
     def _checked(self, pat: str, make: Callable[[Expr], Expr]) -> Expr:
-        """Apply `make` to the column, and fail the query if `pat` would match differently in
-        Python.
+        """Apply `make` to the column.
+
+        The query fails on any string that `pat` would match differently in DuckDB and in Python.
         """
         result = make(self._expr)
         if WORD_EDGE.search(pat):

@@ -1,9 +1,9 @@
 """Reading of a single shard in a Dask task, on the shard's host if possible.
 
-The task requests a ticket from the gateway with the user's identity, and redeems it at the tenant's
-executor on the same host. The rows then never leave the host, and the executor's budget limits the
-read. If the host has no such executor, the task sends the same SQL to the gateway, restricted to
-the same shard and epoch.
+The task requests a ticket from the gateway on behalf of the user. It sends the ticket to the
+tenant's executor on the same host, so the rows never leave the host and the executor's budget
+limits the read. If the host has no such executor, the task sends the same SQL to the gateway,
+restricted to the same shard and epoch.
 """
 
 from __future__ import annotations

@@ -11,7 +11,10 @@ from typing import Any, Final
 from accel_dask.client.transport import FlightTransport, GatewayLogin
 
 _REUSE_SECONDS: Final = 3600
-"""How long new task graphs reuse a temporary token, so that workers keep their connections."""
+"""How long one temporary token is used for new task graphs.
+
+Reusing the token lets workers keep their connections.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,8 +24,10 @@ class TaskLogin:
     where: GatewayLogin
 
     def __reduce__(self) -> tuple[Callable[..., TaskLogin], tuple[Any, ...]]:
-        """Pickle with a temporary token. One that is already temporary is reused, so that the
-        scheduler never waits for a gateway.
+        """Pickle the login with a temporary token.
+
+        If the token is already temporary, it is reused, so that Dask's scheduler never waits for a
+        gateway.
         """
         where = self.where
         period = int(time.time() // _REUSE_SECONDS)

@@ -73,7 +73,7 @@ class AccelEngineSpec(BaseEngineSpec):  # type: ignore[misc]
     def convert_dttm(
         cls, target_type: str, dttm: dt.datetime, db_extra: dict[str, Any] | None = None
     ) -> str | None:
-        """Return the bound of a time filter as a literal that the planner can prune shards by."""
+        """Return a time filter's bound as a literal, so that the planner can prune shards."""
         kind = cls.get_sqla_column_type(target_type)
         if isinstance(kind, types.Date) and dttm.time() == dt.time():
             return literal(dttm.date())

@@ -37,7 +37,7 @@ _AXES: Final[Mapping[Any, int]] = {0: 0, "index": 0, "rows": 0, 1: 1, "columns":
 _IMPLIED_AXIS: Final = {
     "add_prefix": 1, "add_suffix": 1, "filter": 1, "bfill": 0, "ffill": 0, "sample": 0,
 }  # fmt: skip
-"""The axis that `axis=None` means in these methods of a frame."""
+"""For each of these frame methods, the axis to use if `axis` is None."""
 _CHOICES: Final[Mapping[str, tuple[Any, ...]]] = {
     "axis": tuple(_AXES),
     "dropna.how": ("any", "all"),
@@ -85,9 +85,10 @@ _ADVICE: Final = {
 
 
 def pandas_compatible(owner: str, *shared: type) -> Callable[[C], C]:
-    """Return a class decorator that binds public methods by the signatures of pandas' `owner`.
+    """Return a class decorator that makes public methods accept pandas' arguments.
 
-    The methods that the class inherits from the classes in `shared` are included.
+    Each method follows the signature of the same method in the pandas class `owner`. Methods that
+    are inherited from the classes in `shared` are included.
     """
 
     def wrap(cls: C) -> C:
@@ -101,9 +102,10 @@ def pandas_compatible(owner: str, *shared: type) -> Callable[[C], C]:
 
 
 def pandas_compatible_function(owner: str, name: str) -> Callable[[F], F]:
-    """Return a decorator that binds one function by the signature of pandas' `owner.name`.
+    """Return a decorator that makes a function accept the arguments of pandas' `owner.name`.
 
-    `owner` may be `module`. Errors from the methods of a series also name the column.
+    For a module-level function, `owner` is the string `module`. Errors from the methods of a series
+    also name the column.
     """
 
     def wrap(function: F) -> F:
@@ -129,7 +131,8 @@ def pandas_compatible_function(owner: str, name: str) -> Callable[[F], F]:
 def _parameters(owner: str, name: str) -> Mapping[str, Parameter] | None:
     """Return the parameters of pandas' method, or None if pandas has no such method."""
     method = getattr(pandas_owner(owner), name, None)
-    # Where positional use is deprecated, pandas' wrapper shows a parameter as keyword-only.
+    # Unwrap the method, because pandas' deprecation wrapper reports some positional parameters as
+    # keyword-only.
     return inspect.signature(inspect.unwrap(method)).parameters if callable(method) else None
 
 
@@ -156,7 +159,7 @@ class _Signatures:
     def call(
         self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
-        """Call `function` with the meaning that the arguments have in pandas."""
+        """Call `function`, interpreting the arguments as pandas would."""
         positional, named = self._by_name(args)
         for duplicate in named.keys() & kwargs.keys():
             raise TypeError(f"{self.name}() got multiple values for argument {duplicate!r}")
@@ -186,7 +189,7 @@ class _Signatures:
                 f"{self.name} with this many positional arguments",
                 f"{self._describe_arguments()} Pass arguments by name.",
             )
-        # If pandas accepts fewer positional arguments, the call must mean the client's signature.
+        # If there are more positional arguments than pandas accepts, use the client's signature.
         names = names if len(args) <= len(names) else own
         count = sum(
             one.name == "self" or Parameter.POSITIONAL_ONLY in {one.kind, other.kind}

@@ -59,7 +59,7 @@ def assign_cells(frame: Any, rows: Any, label: Any, value: Any) -> bool:
 
 
 def _unfiltered(value: Any, mask: Series) -> Any:
-    """Return `value` over all rows if it was computed from the rows that `mask` selects.
+    """If `value` is a series that was filtered by `mask`, return it without the filter.
 
     This case arises in `df.loc[mask, "a"] += 1`.
     """
@@ -72,7 +72,10 @@ def _unfiltered(value: Any, mask: Series) -> Any:
 
 
 def assign_in_pandas(owner: Lazy, key: Any, value: Any, *, by_label: bool = False) -> None:
-    """Have pandas perform `owner[key] = value`, or with `by_label` `owner.loc[key] = value`."""
+    """Have pandas perform `owner[key] = value` on the fetched result.
+
+    With `by_label`, the assignment is `owner.loc[key] = value`.
+    """
     example = "s[mask] = value" if owner._is_series else "df.loc[mask, name] = value"
     result = _in_pandas(owner, "assignment to this selection", f"Use {example}.")
     (result.loc if by_label else result)[key] = value

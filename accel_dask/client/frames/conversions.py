@@ -18,7 +18,8 @@ _NULLABLE: Final = re.compile(r"U?Int\d+|Float\d+|boolean|string")
 
 _NARROW: Final = {"int8": "TINYINT", "int16": "SMALLINT", "int32": "INTEGER"}
 
-# Patterns for strings that DuckDB's casts would alter, each with the error message for it.
+# Each pattern detects strings that DuckDB would cast incorrectly, and is followed by its error
+# message.
 _OFFSET: Final = r":\d\d(\.\d+)? ?([+-]\d\d(:?\d\d)?|[Zz]|UTC)$"
 _HAS_OFFSET: Final = "A timestamp string has a UTC offset. Use to_datetime(..., utc=True)."
 _NANOSECONDS: Final = r":\d\d\.\d{6}\d*[1-9]"

@@ -39,15 +39,14 @@ _SAME_KIND: Final = frozenset([
     "sort_values", "sub", "subtract", "swaplevel", "tail", "transpose", "truediv", "truncate",
     "where",
 ])  # fmt: skip
-"""Methods that return a frame for a frame and a series for a series."""
+"""Methods that preserve the type: a frame stays a frame, and a series stays a series."""
 _TO_FRAME: Final = frozenset(["reset_index", "to_frame", "unstack"])
 _TO_SERIES: Final = frozenset(["duplicated", "value_counts"])
 _REDUCTIONS: Final = frozenset([
     "all", "any", "count", "idxmax", "idxmin", "kurt", "kurtosis", "max", "mean", "median", "min",
     "nunique", "prod", "product", "sem", "skew", "std", "sum", "var",
 ])  # fmt: skip
-"""Methods that reduce a frame to a series, and a series to a scalar that is computed immediately.
-"""
+"""Reductions. A frame reduces to a series, and a series to an immediately computed scalar."""
 _INDEXERS: Final = frozenset(["at", "iat", "iloc", "loc"])
 _WINDOWS: Final = frozenset(["ewm", "expanding", "rolling"])
 _WINDOW_AGGREGATES: Final = frozenset([
@@ -251,7 +250,7 @@ class ResultIndexer(ReadOnlyAttributes):
         raise refuse(f"{self._kind}(axis=...)", f"Write .{self._kind}[rows, columns].")
 
     def __getitem__(self, key: Any) -> Any:
-        """Look up a single label immediately with a query, or return a lazy selection of rows."""
+        """Return the selection. A single label runs the query immediately; other keys stay lazy."""
         parts = key if isinstance(key, tuple) else (key,)
 
         def pick(result: Any, *parts: Any) -> Any:

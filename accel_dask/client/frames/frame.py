@@ -336,7 +336,7 @@ class DataFrame(Aggregates, ColumnWise):
         return replace(self._sql_view("assign"), rows=rows).with_column(label, expr)
 
     def _column_expr(self, value: Any, what: str) -> tuple[Expr, Node]:
-        """Return `value` as a column expression, and the rows that it shares with this frame."""
+        """Return `value` as an expression, and the rows on which it aligns with this frame."""
         if isinstance(value, Series):
             value._sql_view(what)
             rows = common_rows(self._view.rows, value._view.rows, value._expr)

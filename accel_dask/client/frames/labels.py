@@ -49,7 +49,7 @@ class Loc(ReadOnlyAttributes):
             return rows_at(owner, key)
         rows, columns = key
         columns = column_labels(owner._view, columns(owner) if callable(columns) else columns)
-        # The mask may refer to a column that is not selected, and stays valid if so.
+        # The mask stays valid even if it refers to a column that is not selected.
         return rows_at(owner[columns], rows(owner) if callable(rows) else rows)
 
     def __setitem__(self, key: Any, value: Any) -> None:
@@ -156,7 +156,7 @@ def _look_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = F
 
 
 def _labelled(owner: Any, view: View, key: tuple[Any, ...]) -> tuple[View, Any]:
-    """Return a view of the rows that match `key`, and the first two of those rows."""
+    """Return a view of the rows that match `key`, and a fetched sample of up to two of them."""
     result = view.filtered(_is_at(view, key))
     sample = owner._like(result.limited(2)).compute()
     if not len(sample):
@@ -252,7 +252,10 @@ def _between(view: View, key: slice) -> View:
 
 
 def _compared(op: str, expr: Expr, label: Any) -> Expr:
-    """Compare `expr` with the bound `label`, including the whole period if `label` names one."""
+    """Compare `expr` with the slice bound `label`.
+
+    If `label` names a period, such as `2024-03`, the whole period is within the bound.
+    """
     span = _span(label) if expr.dtype.is_time else None
     if span is None:
         return operations.compare(op, expr, literal(label))

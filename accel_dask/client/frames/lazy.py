@@ -94,7 +94,7 @@ class Lazy(DaskCollection):
         return self._max_rows or self._session.options.max_rows
 
     def _check_unchanged(self) -> None:
-        """Raise if an object that an attribute returned was changed in place."""
+        """Raise an error if the user has modified an attribute such as `columns` in place."""
 
     def _compiled(self) -> Compiled:
         self._check_unchanged()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from accel_dask.client.session import Session
 
 MAX_BYTES: Final = 48 * 1024
-"""The SQL size limit for a local frame, which is most of the gateway's limit for a statement."""
+"""The maximum size of a local frame's SQL. It is somewhat below the gateway's statement limit."""
 
 
 def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False) -> Any:

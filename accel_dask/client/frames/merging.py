@@ -99,7 +99,8 @@ def merge(
     if not (left_index and right_index):  # pandas builds a new index from named levels.
         left_keys = [replace(key, is_group_key=False) for key in left_keys]
     sides = (one, left_keys), (other, right_keys)
-    # A join of columns with an index keeps the index of the side that has the columns.
+    # If one side joins on columns and the other on its index, the result keeps the index of the
+    # side that joins on columns.
     indexed = None if left_index is right_index else Side.LEFT if right_index else Side.RIGHT
     result = _joined(left, sides[0], sides[1], JoinKind(how), suffixes, index, indexed)
     levels = [item.label for item in left_keys if one.find(item.label) is None]
@@ -188,9 +189,10 @@ def _are_levels(left: View, left_keys: list[Item], right: View, right_keys: list
 
 
 def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
-    """Rename the index levels of `view` after the columns `keys` that they are joined with.
+    """Give each index level of `view` the name of the key column that it is joined with.
 
-    If the side with the key columns has no matching row, they take their values from the levels.
+    The key columns, `keys`, are on the other side of the join. Where that side has no matching row,
+    a key column then takes its value from the index level.
     """
     return [
         Item(key.label, level.expr) if view.find(key.label) is None else level
@@ -295,7 +297,10 @@ def _joined(
 
 
 def _left_value(item: Item, keys: Sequence[Item]) -> Expr:
-    """Return a left column. pandas converts a left key that it matches by label to strings."""
+    """Return the expression for a column of the left side.
+
+    As in pandas, a categorical becomes strings if it has the same label as a string key in `keys`.
+    """
     is_decoded = any(key.label == item.label and key.expr.dtype.kind is Kind.STRING for key in keys)
     return operations.decoded(item.expr) if is_decoded else item.expr
 
@@ -313,8 +318,9 @@ def _order_of(
 ) -> list[tuple[JoinColumn, Key]]:
     """Return the sort keys that reproduce pandas' merge order, with the columns that they need.
 
-    Rows follow the left side, or the right side for a right merge, or the keys for an outer merge.
-    The other side breaks ties. The list is empty if the deciding side is unsorted.
+    A right merge follows the order of the right side, an outer merge is sorted by key, and any
+    other merge follows the left side. The other side breaks ties. The list is empty if the side
+    that determines the order is unsorted.
     """
     sides = [
         [(side, key) for key in nodes.order_of(view.rows, declared=False)]
@@ -334,7 +340,11 @@ def _order_of(
 
 
 def _values_of(join_column: JoinColumn, kind: JoinKind) -> list[Expr]:
-    """Return the source expressions of a column. A key comes from the side whose rows are kept."""
+    """Return the expressions that can supply the value of `join_column`.
+
+    A key that is on both sides comes from the right side in a right join, from both sides in an
+    outer join, and from the left side otherwise.
+    """
     sides = [one for one in (join_column.left, join_column.right) if one is not None]
     if len(sides) < 2 or kind is JoinKind.OUTER:
         return sides
@@ -407,7 +417,7 @@ def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
 
 
 def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
-    """Return a unique label for each index level of `views`, mapped to the level's name.
+    """Return a mapping from a unique placeholder label to the name of each index level.
 
     Raises:
         UnsupportedOperation: If the indexes have different numbers of levels.
@@ -466,8 +476,9 @@ def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataF
 
 
 def filtered_by_groups(frame: DataFrame, mask: Series) -> DataFrame:
-    """Filter the groups of `frame` by `mask`, which comes from a separate grouping by the same
-    keys.
+    """Keep the groups of `frame` for which `mask` is true.
+
+    `frame` and `mask` come from two separate aggregations with the same keys.
 
     Raises:
         AlignmentError: If `frame` is not sorted by its keys, because the merge would lose its

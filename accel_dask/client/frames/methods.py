@@ -500,7 +500,7 @@ class WindowMethods:
     """
 
     def _window(self, what: str, make: Callable[[Over, Expr], Expr]) -> Any:
-        """Apply `make` to the window (all rows, or each group) and to each column."""
+        """Compute `make(over, column)` for each column. `over` covers all rows or each group."""
         raise NotImplementedError
 
     def shift(self, periods: int = 1, fill_value: Any = None) -> Any:

@@ -78,7 +78,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     _is_series = True
     _ungrouped: Series | None = None
-    """For a grouped window, the same values as a column of the ungrouped rows."""
+    """If this series comes from a moving window over groups, its values on the ungrouped rows.
+
+    `droplevel` uses it when the group keys are dropped from the index.
+    """
 
     @classmethod
     def _of(
@@ -189,7 +192,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._like(self._view.with_columns((Item(shown, expr),)))
 
     def _operand(self, other: Any, what: Word) -> tuple[Expr, Node]:
-        """Return `other` as an expression, and the rows that it shares with this series."""
+        """Return `other` as an expression, and the rows on which it aligns with this series."""
         rows = self._sql_view(what).rows
         if not isinstance(other, Series):
             if isinstance(other, Lazy):
@@ -666,7 +669,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self.loc[key]
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        """Replace the values that a mask selects. Groups also accept labels and positions."""
+        """Replace the values that a mask selects.
+
+        If the series is the result of a `groupby`, `key` can also be a label or a position.
+        """
         from accel_dask.client.frames.assignments import assign_in_pandas, assign_rows
 
         warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)

@@ -197,7 +197,7 @@ def label_of_extreme(series: Series, what: str, *, ascending: bool) -> Any:
 
 
 def unstacked(series: Series, level: Any, fill_value: Any) -> DataFrame:
-    """Return a frame in which pandas pivots one key of the fetched groups into columns."""
+    """Implement `Series.unstack`. pandas moves `level` to the columns after the fetch."""
     view = series._sql_view("unstack")
     if len(view.index) < 2:
         raise refuse("unstack with fewer than two index levels", "Group by several keys first.")

@@ -125,7 +125,7 @@ Pins = tuple[tuple[str, int], ...]
 
 
 def epochs_of(result: Any) -> Pins:
-    """Return the epochs that produced `result`, or nothing if the fallback engine produced it."""
+    """Return the epochs from which `result` was read, or none if it came from a fallback engine."""
     provenance = result.attrs["accel"]
     if provenance["route"] == "olap":
         return ()
@@ -133,7 +133,7 @@ def epochs_of(result: Any) -> Pins:
 
 
 def pinned(coded: Expr, pins: Pins) -> Expr:
-    """Mark `coded` as valid only for the epochs in `pins`, from whose values it was built."""
+    """Mark `coded` as valid only for the epochs in `pins`, whose data determined its bins."""
     return call("pinned", coded.dtype, coded, options=pins) if pins else coded
 
 

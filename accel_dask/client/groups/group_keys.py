@@ -37,7 +37,7 @@ class GroupKeys:
 
     items: tuple[Item, ...]
     frequency: Frequency | None = None
-    """The frequency of the only key, if it is a time bin. The result then includes empty bins."""
+    """The bin frequency, if the only key is a time bin. The result then includes empty bins."""
     sort: bool = True
     """Whether the groups are sorted by key."""
     dropna: bool = True
@@ -127,7 +127,7 @@ def _key(frame: DataFrame, by: Any) -> Item:
 
 
 def _first_of(frame: DataFrame) -> Callable[[Expr], Expr]:
-    """Return a function that queries the earliest timestamp, from which some bins are counted.
+    """Return a function that queries the earliest timestamp, which is the origin of some bins.
 
     The function returns that timestamp as a literal, pinned to the epoch that the query read.
     """

@@ -290,7 +290,7 @@ def _expression(wanted: AggregateSpec, rows: Node) -> Expr:
 
 
 def _empty_bin_value(func: str) -> Any:
-    """Return the value of the aggregate `func` for an empty bin, or None if it is missing."""
+    """Return the result of the aggregate `func` for an empty bin. None means a missing value."""
     return _EMPTY_BIN_VALUES.get(func)
 
 

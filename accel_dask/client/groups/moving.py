@@ -348,7 +348,9 @@ class MovingFrame(Aggregates):
         self._time = time
         """The label of the `on` column, which is passed through without aggregation."""
         self._made_of_selection = made_of_selection
-        """The replacement for `made` after columns are selected, when the time becomes the index.
+        """Builds the result instead of `made` once the user has selected columns.
+
+        In that case, the `on` column becomes an index level.
         """
 
     def __getitem__(self, key: Any) -> Any:
@@ -397,7 +399,7 @@ def of_groups(
 
     time = time_column(span, on, index)
     over = groups._over_rows()
-    labels = index if on is None else (on,)  # The index after columns are selected, as in pandas.
+    labels = index if on is None else (on,)  # The index to use after a column selection.
     by_time = time if span.microseconds is not None else None
 
     def moving_of(item: Item) -> Moving:

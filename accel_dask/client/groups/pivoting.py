@@ -27,7 +27,7 @@ def pivot_table(
     frame: DataFrame, values: Any, index: Any, columns: Any, aggfunc: Any, *,
     fill_value: Any, dropna: bool, margins: str | None,
 ) -> DataFrame:  # fmt: skip
-    """Implement `DataFrame.pivot_table`. `margins` is the label of the totals, or None for none."""
+    """Implement `DataFrame.pivot_table`. `margins` labels the totals; None omits them."""
     view = frame._sql_view("pivot_table")
     rows, across = listed(index), listed(columns)
     funcs = aggfunc if isinstance(aggfunc, Mapping) else {}
@@ -78,8 +78,8 @@ def _with_totals(
 ) -> View:  # fmt: skip
     """Return `groups` together with the row totals, the column totals and the grand total.
 
-    The first `rows` keys label the rows. As in pandas, totals exclude the rows in which any column
-    of `whole` is missing.
+    `rows` is the number of leading keys that label the table's rows. As in pandas, the totals
+    exclude input rows that have a missing value in any column of `whole`.
     """
     view = frame._view
     for item in (*keys.items, *whole) if keys.dropna else ():

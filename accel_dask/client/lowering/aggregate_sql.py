@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 Over = Callable[[exp.Expr], exp.Expr]
 _MAX_EXACT_SUM_DIGITS: Final = 28
-"""The highest decimal precision at which ten billion values can be summed in DuckDB's 38 digits."""
+"""The highest decimal precision for which a sum of ten billion values fits DuckDB's 38 digits."""
 
 
 def lower_aggregation(values: Values, call: Aggregation, over: Over | None = None) -> exp.Expr:
@@ -168,7 +168,10 @@ def _as_bool(values: Values, operand: Expr) -> exp.Expr:
 
 
 def _edge(name: str) -> Callable[[Values, Aggregation, Over], exp.Expr]:
-    """Return the lowering of `first` or `last`, which skips NULLs unless `with_missing` is set."""
+    """Return a function that generates the SQL of the aggregate `first` or `last`.
+
+    The aggregate skips NULLs unless its `with_missing` option is set.
+    """
 
     def lower(values: Values, call: Aggregation, over: Over) -> exp.Expr:
         node = values.cleaned(call.operands[0])

@@ -35,7 +35,7 @@ _KEEP_MISSING: Final = frozenset(
 
 
 def function_name(func: Any, *values: Expr) -> str:
-    """Return the name of the aggregate that `func`, a name or a known function, computes.
+    """Return the name of the aggregate for `func`, which is a string or a known function.
 
     Raises:
         UnsupportedOperation: If no SQL aggregate gives the same result for `values`.

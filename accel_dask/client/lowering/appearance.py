@@ -9,10 +9,11 @@ from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns, order
 
 
 def ordered_by_appearance(source: Aggregate) -> tuple[Aggregate, tuple[Key, ...]]:
-    """Add each group's first sort position to `source`, and return it with the matching order.
+    """Return an extended `source`, and sort keys that order its groups by first appearance.
 
-    The order is empty unless the rows were sorted explicitly. A dataset's declared order is
-    ignored, because a rollup could not reproduce it.
+    The added columns contain the sort values of each group's first row. If the rows were not sorted
+    explicitly, return `source` unchanged and no keys. A dataset's declared order is ignored,
+    because a rollup could not reproduce it.
     """
     order = order_of(source.input, declared=False)
     if not order:
@@ -36,7 +37,7 @@ def ordered_by_appearance(source: Aggregate) -> tuple[Aggregate, tuple[Key, ...]
 
 
 def _first(order: tuple[Key, ...], place: int) -> Expr:
-    """Return the value that the sort key at `place` has in the first row of each group."""
+    """Return the value of the sort key `order[place]` in the first row of each group."""
     key = order[place]
     if place == 0 and not (key.nulls_first and (key.expr.may_null or key.expr.may_nan)):
         # Each executor can compute min and max on its own rows.

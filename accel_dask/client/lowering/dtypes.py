@@ -52,8 +52,10 @@ class DType:
     unit: str = "us"
     """The unit of a timestamp or duration: `us` or `ns`."""
     has_na: bool = False
-    """Whether this is a nullable pandas dtype, in which missing values and comparisons with them
-    are `pd.NA`. Otherwise a missing value is NaN, which is unequal to everything.
+    """Whether this is a nullable pandas dtype, such as `Int64`.
+
+    If so, a missing value is `pd.NA`, and so is any comparison with it. Otherwise a missing value
+    is NaN, which is unequal to everything.
     """
     arrow: Any = None
     """The Arrow type of a struct, list or map."""
@@ -104,7 +106,7 @@ TIMESTAMP_NS: Final = DType(Kind.TIMESTAMP, "TIMESTAMP_NS", unit="ns")
 TIMESTAMPTZ_NS: Final = DType(Kind.TIMESTAMPTZ, "TIMESTAMPTZ_NS", unit="ns")
 DURATION_NS: Final = DType(Kind.DURATION, "BIGINT", unit="ns")
 INTERVAL: Final = DType(Kind.OTHER, str(pa.month_day_nano_interval()))
-"""An interval of months, days and time, which is a `DateOffset` in pandas and sorts as in SQL."""
+"""An interval of months, days and time. pandas shows it as a `DateOffset`; it sorts as in SQL."""
 NULL: Final = DType(Kind.NULL, "NULL")
 NA: Final = DType(Kind.NULL, "NULL", unit="na")
 """The type of the value `pd.NA`."""
@@ -118,7 +120,10 @@ _HAVE_NULLABLE_VARIANT: Final = frozenset([Kind.BOOL, Kind.INT, Kind.FLOAT, Kind
 
 
 def nullable(dtype: DType, has_na: bool = True) -> DType:
-    """Return the nullable variant of `dtype`, if any, or the NumPy variant if `has_na` is false."""
+    """Return the nullable variant of `dtype`, or its NumPy variant if `has_na` is false.
+
+    A type that has only one variant is returned unchanged.
+    """
     if dtype.has_na is has_na or dtype.kind not in _HAVE_NULLABLE_VARIANT:
         return dtype
     return replace(dtype, has_na=has_na)
@@ -217,7 +222,10 @@ def plain(value: Any) -> Any:
 
 
 def _instant(value: Any) -> Any:
-    """Convert a NumPy time or duration to Python's type, or to pandas' if it has nanoseconds."""
+    """Convert a NumPy time or duration to the Python type.
+
+    A value with nanoseconds becomes the pandas type instead.
+    """
     import pandas as pd
 
     result: Any = (
@@ -231,7 +239,7 @@ def _instant(value: Any) -> Any:
 
 
 def nanoseconds_of(value: Any) -> int:
-    """Return the nanoseconds below one microsecond of a pandas timestamp or duration, or 0."""
+    """Return the sub-microsecond part of a pandas timestamp or duration in nanoseconds, or 0."""
     return int(getattr(value, "nanosecond", 0) or getattr(value, "nanoseconds", 0))
 
 

@@ -122,7 +122,10 @@ class Frame:
     preceding: int | Expr | None = None
     following: int | None = 0
     is_range: bool = False
-    """Whether distances are measured in values of the single numeric sort key instead of rows."""
+    """Whether the bounds are offsets from the sort key's value (RANGE) rather than row counts.
+
+    This requires a single numeric sort key.
+    """
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -152,7 +155,7 @@ class Window(Expr):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class InRows(Expr):
-    """A test of whether a value occurs in a column of other rows."""
+    """A test of whether a value occurs in a column of another query, like `IN (SELECT ...)`."""
 
     value: Expr
     rows: Node
@@ -160,7 +163,7 @@ class InRows(Expr):
 
     @property
     def args(self) -> tuple[Expr, ...]:
-        # `column` is excluded because it belongs to the other rows.
+        # `column` is excluded because it belongs to the subquery.
         return (self.value,)
 
     @property

@@ -43,8 +43,10 @@ class Frequency:
     unit: str
     count: int
     shift: int = 0
-    """The anchor offset: days before Monday for weeks, or months after January for quarters and
-    years.
+    """The offset of each period's start from its default.
+
+    For weeks, this is the number of days before Monday. For quarters and years, it is the number of
+    months after January.
     """
 
     @property
@@ -117,10 +119,10 @@ def floored(expr: Expr, freq: Any) -> Expr:
 
 
 def zone_of_bins(frequency: Frequency, zone: str) -> str:
-    """Return the time zone whose wall clock defines the bins for timestamps in `zone`.
+    """Return the time zone in which to compute the bins of timestamps in `zone`.
 
-    Bins of a day or longer use `zone`. Shorter bins keep their length across daylight saving
-    changes, so they use UTC if their boundaries coincide in both zones.
+    Bins of a day or longer use `zone`. Shorter bins must keep their length across daylight saving
+    changes, so they use UTC. That requires the bin boundaries to be the same in UTC and in `zone`.
 
     Raises:
         UnsupportedOperation: If the boundaries differ, so that the bins depend on the first row.
@@ -142,8 +144,8 @@ def zone_of_bins(frequency: Frequency, zone: str) -> str:
 def zone_of_rounding(freq: Any, zone: str) -> str:
     """Return the time zone in which to round timestamps of `zone` to `freq`.
 
-    UTC is used for frequencies of up to an hour whose boundaries coincide in both zones. This keeps
-    apart the two occurrences of an hour that repeats when clocks go back.
+    When clocks go back, one local hour occurs twice, and only UTC distinguishes the two. UTC is
+    therefore used if `freq` is at most an hour and has the same boundaries in UTC and in `zone`.
     """
     step = fixed_microseconds(freq)
     boundaries_coincide = step <= _HOUR and not any(shift % step for shift in _utc_offsets(zone))
@@ -164,8 +166,9 @@ def _utc_offsets(zone: str) -> frozenset[int]:
 def bin_label(expr: Expr, frequency: Frequency, first_of: Callable[[Expr], Expr]) -> Expr:
     """Return the label of the bin that contains the timestamp `expr`.
 
-    Bins whose length divides a day start at midnight. As in pandas, other fixed bins and bins of
-    several weeks, months or years are counted from the earliest row, which `first_of` queries.
+    If a day is a whole number of bins, the bins start at midnight. Other fixed-length bins are
+    counted from the earliest timestamp, as in pandas. So are bins of several weeks, months or
+    years. `first_of` runs a query to find the earliest timestamp.
     """
     if not frequency.is_calendar:
         if not _DAY % frequency.microseconds:
@@ -190,10 +193,11 @@ def _floored_from(first: Expr, expr: Expr, step: int) -> Expr:
 
 
 def _joined(start: Expr, first: Expr, frequency: Frequency) -> Expr:
-    """Return the start of the period that labels a bin of several periods, such as `3MS`.
+    """Return the label of a bin that spans several periods, such as the three months of `3MS`.
 
     `start` is the start of the row's own period, and bins are counted from the period `first`. The
-    label is the bin's first period, or its last period for frequencies such as `ME`.
+    label is the start of the bin's first period, or of its last period for frequencies such as
+    `ME`.
     """
     is_week = frequency.unit == "W"
     length = 7 * _DAY if is_week else _MONTHS_OF[_CALENDAR[frequency.unit]]

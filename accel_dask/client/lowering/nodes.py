@@ -50,7 +50,7 @@ class Text(Node):
     is_constant: bool = False
     """Whether the query reads no dataset, so that its columns never change."""
     sort_by: tuple[str, ...] = ()
-    """The declared sort columns of the dataset, if the query only filters and projects one."""
+    """The dataset's declared sort columns, if the query only filters and projects one dataset."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -85,7 +85,7 @@ class Aggregate(Node):
     input: Node
     keys: tuple[tuple[str, Expr], ...]
     values: tuple[tuple[str, Expr], ...]
-    """Expressions over `Aggregation`s."""
+    """The value columns, each computed from `Aggregation` expressions."""
 
 
 class JoinKind(StrEnum):
@@ -203,7 +203,7 @@ def passes_through(node: Node, ancestor: Node) -> bool:
 
 
 def order_of(node: Node, *, declared: bool = True) -> tuple[Key, ...]:
-    """Return the sort keys of `node`, including the dataset's own if `declared` is true."""
+    """Return the sort keys of `node`. With `declared`, include the dataset's declared order."""
     below: Node | None = node
     keys: list[Key] = []
     while below is not None:

@@ -241,7 +241,7 @@ def _bool_as_int(expr: Expr) -> Expr:
 
 
 def _coerce_literal(expr: Expr, other: Expr) -> Expr:
-    """Convert a literal to the type that it denotes when it is compared with `other`."""
+    """If `expr` is a literal, convert it to a type that can be compared with `other`."""
     if other.dtype.kind is Kind.CATEGORY and isinstance(expr, Literal):
         return code_of(expr, other.dtype)
     if other.dtype.is_time and isinstance(expr, Literal):
@@ -256,7 +256,7 @@ def _coerce_literal(expr: Expr, other: Expr) -> Expr:
 
 
 def code_of(label: Literal, dtype: DType) -> Literal:
-    """Return the code of `label` in the categorical `dtype`, or `label` if it is not a category."""
+    """Return the category code of `label` in `dtype`, or `label` itself if it has no code."""
     if label.value in dtype.categories:
         return Literal(dtype, dtype.categories.index(label.value))
     return label
@@ -275,7 +275,10 @@ def decoded(expr: Expr) -> Expr:
 
 
 def matchable(*exprs: Expr) -> tuple[Expr, ...]:
-    """Prepare columns for matching or stacking. Categoricals that differ become strings."""
+    """Prepare columns for a join or a concatenation.
+
+    Categoricals become strings if their categories differ.
+    """
     categories = {expr.dtype.categories for expr in exprs if expr.dtype.kind is not Kind.NULL}
     return exprs if len(categories) <= 1 else tuple(map(decoded, exprs))
 
@@ -420,10 +423,11 @@ def is_in(expr: Expr, members: list[Any]) -> Expr:
 
 
 def _finds_missing(dtype: DType, member: Any, *, has_times: bool) -> bool:
-    """Return whether the missing value `member` matches the missing values of `dtype` in `isin`.
+    """Return whether `isin([member])` matches the missing values in a column of `dtype`.
 
-    For numbers and timestamps, pandas matches only the dtype's own kind of missing value. In a list
-    that contains timestamps, every missing value counts as NaT.
+    `member` is itself a missing value, such as None or NaN. For numbers and timestamps, pandas
+    matches only the kind of missing value that the dtype uses. If the list contains timestamps
+    (`has_times`), every missing member counts as NaT.
     """
     name = type(member).__name__
     if dtype.is_time or dtype.kind is Kind.DURATION:
@@ -444,7 +448,9 @@ def fail_if_matches(found: Expr, text: Expr, pattern: str, message: str) -> Expr
 
 
 def common(*exprs: Expr) -> DType:
-    """Return the type that can store the values of all `exprs`. It is nullable if any of them is.
+    """Return a type that can store the values of all `exprs`.
+
+    The type is nullable if any of the expressions has a nullable type.
 
     Raises:
         UnsupportedOperation: If there is no such type.
@@ -497,7 +503,7 @@ def converted(expr: Expr, dtype: DType) -> Expr:
 
 
 def _in_unit(expr: Expr, dtype: DType) -> Expr:
-    """Convert the duration `expr` to `dtype`, whose unit must be at least as fine."""
+    """Convert the duration `expr` to `dtype`, which must not have a coarser unit."""
     if expr.dtype.unit == dtype.unit:
         return expr
     if isinstance(expr, Literal):

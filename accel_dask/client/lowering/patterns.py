@@ -10,7 +10,7 @@ from accel_dask.client.unsupported import refuse
 
 _NOT_IN_RE2: Final = re.compile(r"\(\?(?:[=!>]|<[=!])|\\[1-9]|\(\?P=|[*+?}]\+")
 ABSENT_GROUP: Final = re.compile(r"\||\)[?*{]")
-"""Matches patterns in which a group may not take part in a match."""
+"""Detects patterns in which a capture group may stay unmatched, such as `(a)?` or `(a)|b`."""
 WORD_EDGE: Final = re.compile(r"\\[bB]")
 """Matches patterns that use word boundaries. In RE2, only ASCII letters are word characters."""
 _EACH_LINE: Final = re.compile(r"\(\?[a-zA-Z]*m")
@@ -46,13 +46,18 @@ def as_test(pat: str) -> str:
 
 
 def before_last_line_end(pat: str) -> str | None:
-    """Return a pattern for strings in which Python's `$` matches and RE2's does not, or None."""
+    """Return a pattern that detects strings on which Python and RE2 disagree about `$` in `pat`.
+
+    Only Python's `$` matches before a trailing newline. Return None if that cannot affect `pat`.
+    """
     pattern = _with_unicode_classes(pat, end=r"\n\z")
     return None if pattern == _with_unicode_classes(pat) or _EACH_LINE.search(pat) else pattern
 
 
 def ascii_substitute(pat: str) -> tuple[str, str]:
-    """Return a pattern for non-ASCII letters, and an ASCII letter that `pat` treats the same way.
+    """Return a pattern that matches non-ASCII letters, and an ASCII letter to replace them with.
+
+    The replacement does not occur in `pat`, so it changes only where RE2 finds word boundaries.
 
     Raises:
         UnsupportedOperation: If there is no such letter.
@@ -61,7 +66,8 @@ def ascii_substitute(pat: str) -> tuple[str, str]:
     for letter in "_" + string.ascii_letters:
         is_in = any(first <= letter <= last for first, last in ranges)
         if pat.isascii() and letter.lower() not in pat.lower() and not is_in:
-            # Digits are not replaced if the pattern uses `\d`, which would not match the letter.
+            # If the pattern uses `\d`, keep non-ASCII digits, because `\d` would not match their
+            # replacement.
             digits = r"\p{Nd}]" if r"\d" in pat.lower() else "]"
             return _OTHER_LETTERS.removesuffix("]") + digits, letter
     raise refuse(f"The pattern {pat!r} with \\b next to non-ASCII letters", EDGE_ADVICE)

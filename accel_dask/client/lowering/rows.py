@@ -123,7 +123,11 @@ class _Lowering:
         )
 
     def lower(self, node: Node, above: Sequence[Expr], *, is_top: bool = False) -> Select:
-        """Return the SELECT for `node` that provides everything the expressions in `above` need."""
+        """Return the SELECT for `node`.
+
+        `above` contains the expressions that will be evaluated over the result. The SELECT provides
+        the columns that they need.
+        """
         select = self._lower_node(node, above)
         windows = _windows_at(node, above)
         if not windows:
@@ -316,10 +320,10 @@ class _Lowering:
     def _side(
         self, rows: Node, exprs: Sequence[Expr], *, is_filled: bool, is_flat: bool
     ) -> tuple[Select, Sequence[Expr]]:
-        """Lower one side of a join, and return it with `exprs` rewritten for it.
+        """Return the SELECT for one side of a join, and `exprs` rewritten to refer to it.
 
         `is_filled` means that an outer join may pad this side with NULLs. `is_flat` means that this
-        side's own joins and filters may be applied after the join.
+        side needs no subquery for its own joins and filters, because they can follow the join.
         """
         select = self.lower(rows, exprs)
         if select.is_closed or (not is_flat and (select.joins or select.where)):
@@ -488,9 +492,10 @@ def _names_of(source: Node, above: Iterable[Expr]) -> set[str]:
 def _keys_of(
     exprs: Iterable[Expr], scope: Scope, windows: frozenset[Window]
 ) -> dict[ScopeKey, None]:
-    """Return the keys of the columns and windows that are needed to compute `exprs`.
+    """Return the scope keys of the columns and windows that `exprs` need.
 
-    A window that is in `windows` or `scope` counts as one value, and its operands are not searched.
+    A window in `windows` or `scope` is treated like a column: its own key is returned, and the keys
+    of its operands are not.
     """
     keys: dict[ScopeKey, None] = {}
     pending = list(exprs)[::-1]
@@ -560,8 +565,8 @@ def _aliased(node: exp.Expr, alias: str) -> exp.Expr:
 def unique_names(wanted: Sequence[str]) -> list[str]:
     """Return a unique SQL name for each name in `wanted`.
 
-    A name is kept if it is valid and unique when case is ignored, as DuckDB ignores it. Otherwise
-    it is replaced by a name based on its position.
+    An invalid or duplicate name is replaced by a name based on its position. Names are compared
+    without regard to case, as in DuckDB.
     """
     taken: set[str] = set()
     folded = [one.lower() for one in wanted]

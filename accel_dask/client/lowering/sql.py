@@ -58,8 +58,8 @@ def _type(sql: str) -> str:
 
 
 def cast(node: exp.Expr, sql: str) -> exp.Expr:
-    # exp.Cast is avoided because its generator checks for types that never occur here, which takes
-    # a sixth of a frame's compilation time.
+    # exp.Cast is avoided because it is slow. Its generator checks for types that never occur here,
+    # and those checks take a sixth of a frame's compilation time.
     return func("CAST", exp.Alias(this=node, alias=exp.Identifier(this=_type(sql), quoted=False)))
 
 

@@ -27,7 +27,7 @@ from accel_dask.client.lowering.nodes import Node
 from accel_dask.errors import EpochRetired
 
 _ENUM_COLUMN: Final = "enum_column"
-"""The `meta` key under which an `enum_code` node records the column that it reads."""
+"""The key in the `meta` of an `enum_code` node that stores the node's ENUM column."""
 
 
 class Reference(NamedTuple):
@@ -49,7 +49,7 @@ class Bound(NamedTuple):
 Binding = Reference | Bound
 ScopeKey = tuple[Node, str] | Window
 Scope = Mapping[ScopeKey, Binding]
-"""The bindings of columns and of already computed windows in the current SELECT."""
+"""Maps each column and each already computed window to its source in the current SELECT."""
 
 
 class Values:
@@ -91,10 +91,10 @@ class Values:
         return self.of(clean(expr))
 
     def when(self, expr: Expr, wanted: bool = True) -> exp.Expr:
-        """Return a condition that is true exactly where `expr` equals `wanted` in pandas.
+        """Return a SQL condition for the rows in which pandas evaluates `expr` to `wanted`.
 
-        The condition may be NULL elsewhere. It is not wrapped in COALESCE, so that DuckDB and the
-        planner can prune by it.
+        In other rows, the condition is false or NULL. It is not wrapped in COALESCE, so that DuckDB
+        and the planner can use it to skip data.
         """
         match expr:
             case Column():
@@ -123,7 +123,8 @@ class Values:
     def keys(self, keys: Sequence[Key]) -> list[exp.Expr]:
         """Return the ORDER BY terms for `keys`, treating NaN as missing.
 
-        DuckDB sorts NaN after all numbers, so a final ascending key needs no conversion.
+        NaN is replaced by NULL, except in the last key if that key is ascending with missing values
+        last. DuckDB already sorts NaN after all numbers.
         """
         last = len(keys) - 1
         return [
@@ -227,8 +228,8 @@ def _may_miss(expr: Expr) -> bool:
     return expr.may_null or expr.may_nan
 
 
-# Predicates. In pandas, a predicate is true or false even if an operand is missing. The exception
-# is nullable dtypes, for which the result is then missing, as in SQL.
+# Predicates. In pandas, a predicate is true or false even if an operand is missing. With nullable
+# dtypes, however, a missing operand gives a missing result, as in SQL.
 
 _COMPARISONS: Final[dict[str, type[exp.Binary]]] = {
     "lt": exp.LT,
@@ -334,7 +335,7 @@ def _matches(values: Values, expr: Call, wanted: bool) -> exp.Expr:
 
 _LOGIC: Final = frozenset(["and", "or", "not"])
 _PROPAGATE_NA: Final = frozenset([*_COMPARISONS, "matches"])
-"""The predicates that are missing where an operand with a nullable dtype is missing."""
+"""The predicates that return `pd.NA` if an operand is `pd.NA`."""
 _TESTS: Final[dict[str, Callable[[Values, Call, bool], exp.Expr]]] = {
     **dict.fromkeys(_COMPARISONS, _comparison),
     "isna": _missing,
@@ -481,7 +482,10 @@ def _double_function(values: Values, expr: Call) -> exp.Expr:
 
 
 def _logarithm(values: Values, expr: Call) -> exp.Expr:
-    """Lower a logarithm as in NumPy: -inf for 0 and NaN for negative values, where DuckDB fails."""
+    """Return SQL for a logarithm that gives -inf for 0 and NaN for negative values, as in NumPy.
+
+    DuckDB's own functions raise an error for these values.
+    """
     value, zero = _double(values, expr.operands[0]), sql.number(0)
     name, least = {"log": "ln"}.get(expr.options[0], expr.options[0]), zero
     result: exp.Expr = sql.func(name, value)
@@ -506,7 +510,7 @@ def _logarithm(values: Values, expr: Call) -> exp.Expr:
 
 
 def _square_root(values: Values, expr: Call) -> exp.Expr:
-    """Lower a square root that is NaN for negative values, where DuckDB fails."""
+    """Return SQL for a square root that gives NaN for negative values instead of an error."""
     value = _double(values, expr.operands[0])
     is_negative = sql.binary(exp.LT, value, sql.number(0))
     return sql.case([(is_negative, _special("nan"))], sql.func("sqrt", value.copy()))
@@ -631,9 +635,9 @@ def _microseconds(values: Values, expr: Call) -> exp.Expr:
 
 
 def _checked(values: Values, expr: Call) -> exp.Expr:
-    """Return SQL for the first operand that fails the query if the other two operands differ.
+    """Return SQL that yields the first operand, but fails if the second and third differ.
 
-    The SQL fails by casting the error message, `expr.options[0]`, to a type that it is invalid for.
+    The SQL forces the failure with an invalid cast of the error message, `expr.options[0]`.
     """
     result, one, other = (values.of(operand) for operand in expr.operands)
     differ = exp.NullSafeNEQ(this=sql.paren(one), expression=sql.paren(other))

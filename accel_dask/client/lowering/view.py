@@ -31,7 +31,7 @@ class Item:
     label: Hashable
     expr: Expr
     is_group_key: bool = False
-    """Whether this is an index level of groups, in which a missing key sorts after all others."""
+    """Whether this index level is a grouping key. A missing key sorts after all other keys."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -53,8 +53,9 @@ class View:
     index: tuple[Item, ...] = ()
     finish: Finish | None = None
     has_row_level: bool = False
-    """Whether pandas would have the row number as an additional index level. Lazy rows have no
-    number, but the level counts when levels are dropped.
+    """Whether pandas would have the row number as an additional index level.
+
+    Lazy frames have no row numbers, but methods such as `droplevel` must still count that level.
     """
 
     @property
@@ -98,7 +99,10 @@ class View:
         return item
 
     def missing_column_message(self, label: Hashable) -> str:
-        """Return the message for the missing column `label`, with a hint in case it is new."""
+        """Return the error message for the unknown column `label`.
+
+        The message may add a hint on how to see a recently added column.
+        """
         message, source = unknown_column(label, self.labels), nodes.source_of(self.rows)
         if not isinstance(source, Scan) or "Did you mean" in message:
             return message
@@ -196,9 +200,10 @@ def _derived(
 
 
 def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
-    """Return the rows over which `expr`, defined on `other`, aligns with the values of `rows`.
+    """Return a node over which both `expr` and the columns of `rows` can be evaluated.
 
-    The result has the order of `rows`. Return None if the two nodes are not the same rows.
+    `expr` is an expression over `other`. The result has the order of `rows`. Return None if the
+    rows of the two nodes cannot be aligned.
     """
     if other is rows or nodes.passes_through(rows, other) or not has_columns(expr):
         return rows
@@ -214,7 +219,7 @@ def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
 
 
 def are_separate_groupings(one: View, other: View) -> bool:
-    """Return whether the views are separately computed groupings, each indexed by its keys."""
+    """Return whether the views are two different aggregations, each indexed by its keys."""
     sources = [nodes.source_of(view.rows) for view in (one, other)]
     return (
         sources[0] is not sources[1]

@@ -162,7 +162,10 @@ class Over:
         return self.grouped(_where_present(expr, retyped(result, expr.dtype.has_na)))
 
     def moving(self, func: str, expr: Expr, at: Extent, min_periods: int, **options: Any) -> Expr:
-        """Return `func` over `at`, or NULL with fewer than `min_periods` values."""
+        """Return the aggregate `func` of `expr` over the window `at`.
+
+        The result is NULL if the window has fewer than `min_periods` values.
+        """
         result = self.of(aggregate(func, expr, self.rows, **options), at.order, at.frame)
         if result.dtype.kind is not Kind.FLOAT:
             result = call("cast", dtypes.FLOAT, result)
@@ -175,11 +178,10 @@ class Over:
         return self.grouped(chosen)
 
     def back_in_time(self, time: Expr, microseconds: int) -> Extent:
-        """Return the extent that covers the given duration up to and including each row.
+        """Return a window that ends at the current row and reaches back by `microseconds`.
 
-        Of the rows with the same timestamp, only those that come earlier in row order are included.
-        RANGE treats equal keys as peers, so the timestamp and position are combined into a unique
-        key.
+        Later rows with the same timestamp are excluded. RANGE would include them, so the timestamp
+        and the row's position are combined into a unique sort key.
         """
         peers = Over(self.rows, (*self.partition, time))
         number = peers.window("row_number", dtypes.INT, order=self.order("rolling over a duration"))

@@ -12,7 +12,10 @@ from accel_dask.errors import ResultTooLarge, UnsupportedOperation
 def with_empty_bins(
     frame: Any, freq: str, fills: Sequence[Any], cap: int
 ) -> Any:  # fmt: skip
-    """Add the empty time bins to `frame`, whose bins are in its index or first column."""
+    """Add a row to `frame` for each empty time bin.
+
+    The bin labels are in the frame's index or in its first column.
+    """
     import pandas as pd
 
     is_flat = frame.index.name is None
@@ -92,9 +95,10 @@ def row_as_table(
     stats: Sequence[Sequence[Hashable]],
     order: Sequence[Sequence[Hashable]],
 ) -> Callable[[Any], Any]:
-    """Return a step that turns a single row of `stats` per column into a frame.
+    """Return a finishing step that reshapes a single row of statistics into a table.
 
-    The frame has one row per statistic, in order of first appearance in `order`.
+    `stats` names the statistics of each of `columns`. The table has one row per statistic, in order
+    of first appearance in `order`.
     """
 
     def apply(frame: Any) -> Any:
@@ -113,7 +117,11 @@ def row_as_table(
 
 
 def columns_in_rows(labels: Sequence[Hashable], quantiles: Sequence[float]) -> Callable[[Any], Any]:
-    """Return a step that stacks the quantile columns of each label into a last index level."""
+    """Return a finishing step that turns quantile columns into rows.
+
+    The input has one column per label and quantile. The output has one column per label, and the
+    quantile as its last index level.
+    """
 
     def apply(frame: Any) -> Any:
         import numpy as np
@@ -148,7 +156,10 @@ def columns_in_rows(labels: Sequence[Hashable], quantiles: Sequence[float]) -> C
 
 
 def row_as_matrix(labels: Sequence[Hashable]) -> Callable[[Any], Any]:
-    """Return a step that expands a row with an upper triangle into a symmetric matrix."""
+    """Return a finishing step that builds a symmetric matrix from a single row.
+
+    The row contains the upper triangle of the matrix.
+    """
 
     def apply(frame: Any) -> Any:
         import numpy as np

@@ -20,7 +20,7 @@ from accel_dask.client.user_lines import warn
 from accel_dask.errors import UnsupportedOperation
 
 EXACT: Final = 2**53
-"""The bound up to which a float represents every integer exactly."""
+"""A float represents every integer exactly up to this limit."""
 DIGITS: Final = 15
 """The highest precision at which decimals survive a round trip through a float."""
 _POWERS: Final = 22

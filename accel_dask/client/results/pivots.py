@@ -18,7 +18,7 @@ class Pivot:
     columns: Sequence[Hashable]
     values: Sequence[Hashable]
     is_one: bool
-    """Whether `values` was a single label, which the result then omits from its columns."""
+    """Whether `values` was a single label. If so, the result's column labels omit it."""
     fill_value: Any = None
     dropna: bool = True
     margins: str | None = None
@@ -73,7 +73,10 @@ def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
 
 
 def _groups(frame: Any, kind: int, dtypes: Sequence[DType]) -> Any:
-    """Return the groups of one kind, restoring the dtypes that NULL keys of totals widened."""
+    """Return the rows of one `kind`: cells, row totals, column totals or the grand total.
+
+    Totals have NULL keys, which make pandas widen the key columns. This restores their dtypes.
+    """
     result = frame[frame.iloc[:, -1] == kind].iloc[:, :-1]
     for place, dtype in enumerate(dtypes):
         column, wanted = result.iloc[:, place], pandas_dtype(dtype)
@@ -83,7 +86,7 @@ def _groups(frame: Any, kind: int, dtypes: Sequence[DType]) -> Any:
 
 
 def _with_margins(table: Any, margins: Sequence[Any], places: list[int], pivot: Pivot) -> Any:
-    """Add a totals column after the columns of each value, and a totals row, to `table`."""
+    """Add the totals to `table`: one row, and one column after each value's group of columns."""
     import pandas as pd
 
     _check_is_free(pivot.margins, table)

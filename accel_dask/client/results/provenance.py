@@ -17,7 +17,7 @@ class UsedDataset:
     shards: int = 0
     total_shards: int = 0
     same_rows_as: int | None = None
-    """The published epoch, if `epoch` differs from it only by merged shards."""
+    """If `epoch` only merged shards, the published epoch that has the same rows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,7 +82,10 @@ _ROUTE_DESCRIPTIONS: Final = {
 
 
 def published_epoch(dataset_info: Mapping[str, Any]) -> int:
-    """Return the epoch to pin for a dataset that the gateway reported. Merges do not change it."""
+    """Return the epoch to pin, given the gateway's description of a dataset.
+
+    This epoch stays the same when the dataset's shards are merged.
+    """
     return int(dataset_info.get("same_rows_as") or dataset_info["epoch"])
 
 

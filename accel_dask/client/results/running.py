@@ -29,7 +29,7 @@ class InterruptibleQuery:
     def __init__(
         self, start: Callable[[], ResultStream], cancel: Callable[[], None], *, progress_ms: int
     ) -> None:
-        """Take `cancel`, which cancels the query by name even before its first batch arrives."""
+        """Prepare the query. `cancel` must work even before the first batch arrives."""
         self._start = start
         self._cancel = cancel
         self._progress_delay_seconds = progress_ms / 1000
