@@ -79,7 +79,7 @@ class GatewayApp:
         self._registration: Registration | None = None
         self._view = ClusterView(0, {})
         self._deleted: dict[TenantId, float] = {}
-        """Deleted tenants that may still have running queries, and the Unix time of deletion."""
+        """The Unix time of deletion of each deleted tenant that may still have running queries."""
         self.routing: Final = RoutingCache(
             store,
             frozen_serving_seconds=settings.frozen_serving_seconds,
@@ -180,7 +180,7 @@ class GatewayApp:
             if self._admission.forget(tenant):
                 self._observations.flush()
                 del self._deleted[tenant]
-                if view.tenant(tenant) is None:  # Its last queries may have created state again.
+                if view.tenant(tenant) is None:  # The last queries may have recreated state.
                     self._tenants.discard(tenant)
 
     def _observe(self, principal: Principal, receipt: Receipt) -> None:

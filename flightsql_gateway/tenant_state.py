@@ -27,7 +27,7 @@ class TenantStates:
 
 
 class TenantLocal(Generic[T]):
-    """A value that exists once per tenant, as `threading.local` does per thread. Thread-safe."""
+    """A separate value for each tenant, like `threading.local` for threads. Thread-safe."""
 
     def __init__(
         self,

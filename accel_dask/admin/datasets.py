@@ -35,9 +35,10 @@ from accel_dask.model.tenant import tenant_path
 
 
 def create_dataset(store: StateStore, dataset: Dataset) -> None:
-    """Declare `dataset`, or replace its declaration. An existing hold is preserved.
+    """Declare `dataset`, or replace its declaration.
 
-    The declaration takes effect at the next publish.
+    The declaration takes effect at the next publish. A dataset that is held at a snapshot (see
+    `hold_dataset`) stays held.
 
     Raises:
         ConfigError: If the tenant does not exist or a field is invalid.
@@ -115,7 +116,8 @@ def check_dataset(view: ClusterView, dataset: Dataset) -> None:
         raise ConfigError(f"Dataset {dataset.dataset_id}: hot_shards must be 0 or more.")
     _check_times(dataset)
     previous = view.dataset(dataset.dataset_id)
-    # An unchanged source is not checked again, so that an old declaration can still be released.
+    # Validate the source only if it changed. Otherwise an old declaration that is no longer valid
+    # could not have its hold released.
     if previous is None or previous.source != dataset.source:
         check_source(dataset)
     _check_fallback(dataset)
@@ -195,7 +197,7 @@ def _check_residency(view: ClusterView, dataset: Dataset, previous: Dataset | No
 
 
 def _check_guarantees(view: ClusterView, dataset: Dataset) -> None:
-    """Check that the guarantees of all of the tenant's datasets fit within its quota."""
+    """Check that the tenant's quota covers the memory guaranteed to all of its datasets."""
     tenant = view.tenant(dataset.tenant)
     assert tenant is not None
     hosts, quota = max(1, len(view.workers)), tenant.quota
@@ -299,7 +301,7 @@ def hold_dataset(
                 "it at."
             )
         before = previous.hold
-        if before is not None and before.snapshot == served:  # That hold can no longer fail.
+        if before is not None and before.snapshot == served:  # The earlier hold has taken effect.
             before = replace(before, before=None)
         result[:] = [Hold(snapshot=wanted, since_ns=time.time_ns(), because=because, before=before)]
         paths = (previous.path, serving_path(dataset))

@@ -75,7 +75,7 @@ def publish_result(view: ClusterView, requested: Requested) -> Published | None:
 
 
 def _set_outcome(view: ClusterView, requested: Requested, serving: Epoch) -> Published | None:
-    """Return the outcome for an unchanged dataset, which depends on the rest of its epoch set."""
+    """Return the outcome for an unchanged dataset, based on the other datasets in its set."""
     if switch_of(view, requested.dataset) is not None:
         return None
     for member in members_of(view, requested.dataset):
@@ -88,7 +88,8 @@ def _set_outcome(view: ClusterView, requested: Requested, serving: Epoch) -> Pub
 def _is_waiting(view: ClusterView, requested: Requested) -> bool:
     """Return whether the request is still pending.
 
-    Turns are compared because, under a constant stream of requests, some request is always pending.
+    This compares turn numbers to identify the request. Checking for any pending request would not
+    work, because a constant stream of requests always leaves one pending.
     """
     request = view.publish_request(requested.dataset)
     if request is None or request.turn > requested.turn:

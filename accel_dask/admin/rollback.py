@@ -29,10 +29,11 @@ from accel_dask.model.sets import members_of
 def roll_back(
     store: StateStore, dataset: DatasetId, snapshot: str | None = None, because: str = ""
 ) -> tuple[Epoch, ...]:
-    """Roll `dataset` and its epoch set back by one switch, or to `snapshot`, and hold them there.
+    """Roll back `dataset` and the other datasets in its epoch set.
 
-    Return the epochs that are served again. If the earlier epochs are not retained, change nothing
-    and return an empty tuple.
+    The datasets return to their previous epochs, or to `snapshot` if it is given, and are held
+    there. Return the epochs that are served again. If those epochs are no longer retained, change
+    nothing and return an empty tuple.
 
     Raises:
         OutcomeUnknown: If the metastore's response was lost. A retry might roll back twice.

@@ -33,9 +33,10 @@ _MAY_BE_ZERO = frozenset({"cpu_guarantee_percent", "cpu_limit_percent"})
 def create_tenant(
     store: StateStore, tenant: str, quota: Quota | None = None, *, may_replace: bool = True
 ) -> dict[str, tuple[int, int]]:
-    """Create `tenant` or replace its quota, and return the old and new value of each changed field.
+    """Create `tenant`, or replace its quota if it exists.
 
-    If `quota` is None, a new tenant gets the default quota and an existing tenant keeps its quota.
+    Return the old and new value of each quota field that changed. If `quota` is None, a new tenant
+    gets the default quota and an existing tenant keeps its quota.
 
     Raises:
         ConfigError: If the name or quota is invalid, or the tenant exists and `may_replace` is

@@ -38,7 +38,7 @@ class Inspection:
     watermark: str = ""
     """The column whose maximum is to be measured, if any."""
     samples: tuple[LoadTask, ...] = ()
-    """Single-file tasks whose rows are compared with their statistics."""
+    """Load tasks of one file each. The file's rows are compared with its statistics."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -469,10 +469,10 @@ def _is_fully_served(view: ClusterView) -> bool:
 
 
 def forget_members(store: StateStore) -> None:
-    """Delete all leased records of the previous run.
+    """Delete all leased records of the cluster's previous run.
 
-    If its processes were killed, their leases would otherwise remain for several seconds, during
-    which a dead master would stay leader and dead gateways would hold the tenants' slots.
+    If that run was killed, its leases remain valid for several seconds. Without this cleanup, a
+    dead master would stay leader and dead gateways would keep the tenants' slots during that time.
     """
     leased = [item.key for item in store.read(keys_only=True).items if item.lease_id]
     for first in range(0, len(leased), MAX_TRANSACTION_OPS):

@@ -61,7 +61,10 @@ def save_ports(directory: Path, ports: Ports) -> None:
 def port_notices(
     requested: RequestedPorts, last: Ports, gateway: str, dashboard: str
 ) -> Iterator[str]:
-    """Yield a notice for each unrequested port that differs from its default or previous value."""
+    """Yield a notice for each automatically chosen port that may surprise the user.
+
+    A port is reported if it differs from the default port or from the port of the previous start.
+    """
     last_gateway = last.gateways[0] if last.gateways else 0
     for part, url, default, requested_port, before in (
         ("gateway", gateway, GATEWAY_PORT, requested.gateway, last_gateway),
@@ -82,7 +85,7 @@ def port_notices(
 def protocol_notices(
     given: Mapping[str, int | None], last: Ports, urls: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield a notice for each protocol in `urls` whose port changed although none was `given`."""
+    """Yield a notice for each protocol whose port changed without the user requesting it."""
     for protocol, url in urls.items():
         port, before = urlsplit(url).port, last.protocols.get(protocol)
         if given.get(protocol) is None and before not in (None, port):

@@ -33,7 +33,9 @@ class StartOptions:
     mysql: bool = False
     mysql_port: int | None = None
     variables: tuple[str, ...] = ()
-    """Names of the environment variables that overrode settings. Their values may be secrets."""
+    """Names of the environment variables that overrode settings. The values are not saved, because
+    they may be secrets.
+    """
 
     def updated(self, given: Mapping[str, Any], environ: Mapping[str, str]) -> StartOptions:
         """Return a copy in which each `given` option that is not None replaces the saved value.
@@ -84,7 +86,7 @@ def save_options(directory: Path, options: StartOptions) -> None:
 
 
 def variable_notices(last: StartOptions, now: StartOptions) -> Iterator[str]:
-    """Yield a notice for each setting that only the last start had in its environment."""
+    """Yield a notice for each environment variable that was set at the last start but not now."""
     for name in last.variables:
         if name not in now.variables:
             yield (

@@ -41,7 +41,7 @@ class Login:
 
     principal: Principal
     token_hash: str = field(repr=False)
-    """Hash of the user token behind the credential. Revoking that token ends the login."""
+    """Hash of the user token that was verified. Revoking that token ends the login."""
     bearer: str | None = field(default=None, repr=False)
     """A new `authorization` header value that the client should send from now on."""
     session_id: str = ""
@@ -62,7 +62,7 @@ class UserDirectory:
         self._routing = routing
         self._clock = clock
         self._owners: dict[str, str] = {}
-        """User names by token hash. An entry is only a hint and is verified on every use."""
+        """A cache from token hash to user name. Each entry is verified again when it is used."""
 
     def get(self, name: str) -> User | None:
         """Return the user called `name`, or None if there is no such user."""

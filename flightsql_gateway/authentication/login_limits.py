@@ -1,12 +1,12 @@
 """Rate limits on each tenant's logins and on failed logins, shared by all protocols of a gateway.
 
-A new connection costs the gateway as much as several queries, and no limit on queries covers it.
-Without a separate limit, a tenant that reconnects for every query would slow down all others. A
-connection counts once, whether it logs in with a handshake, with credentials in its first call, or
-with a session that another connection opened.
+A new connection costs the gateway as much as several queries, but query limits do not apply to it.
+Without a separate limit, a tenant that reconnects for every query would slow down all other
+tenants. Each connection counts as one login, whether it uses a handshake, sends credentials with
+its first call, or reuses the session of another connection.
 
 Logins above the rate are delayed rather than rejected, because a rejected client would retry
-immediately. Failed logins are delayed in the same way, which bounds the cost of a client that
+immediately. Failed logins are delayed in the same way. This limits the load from a client that
 guesses tokens or keeps retrying with a revoked token.
 """
 
@@ -31,7 +31,7 @@ MAX_WAITING: Final = 128
 FAILED_PER_SECOND: Final = 20
 """Rate limit on the failed logins of all clients together."""
 _MAX_CONNECTIONS: Final = 20_000
-"""Number of connections that are remembered. An older connection counts as a new login."""
+"""The number of connections to remember. A forgotten connection counts as a new login."""
 
 
 @dataclass(slots=True)
@@ -39,7 +39,7 @@ class _Bucket:
     """The state of one rate limit."""
 
     used_until: float = 0.0
-    """Monotonic time up to which admitted logins have consumed the rate."""
+    """The monotonic time until which earlier logins have used up the allowed rate."""
     waiting: int = 0
     handshake_credits: int = 0
     """Number of handshakes whose connections have not yet made a call."""
@@ -72,7 +72,7 @@ class LoginRateLimiter:
         self._acquire(self._buckets[tenant], quota.logins_per_second, _limit_message(tenant, quota))
 
     def admit_handshake(self, tenant: TenantId, quota: Quota) -> None:
-        """Count one login of `tenant`, and exempt one later `admit_connection` from counting."""
+        """Count one login of `tenant`. One later call of `admit_connection` is then not counted."""
         bucket = self._buckets[tenant]
         self._acquire(bucket, quota.logins_per_second, _limit_message(tenant, quota))
         with self._lock:

@@ -1,8 +1,8 @@
 """The gateway's record in the metastore: its endpoints, routing revision and statistics.
 
-`applied_revision` guarantees to the master that every query admitted from now on uses a routing
-table of at least that revision. It is therefore written only after the table is installed. The
-record is written immediately if an epoch is waiting to retire, and otherwise every two seconds.
+The record's `applied_revision` is a guarantee to the master: every new query uses a routing table
+of at least that revision. A revision is therefore recorded only after its routing table is in use.
+The record is written immediately if an epoch is waiting to retire, and otherwise every two seconds.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Registration:
         lease_seconds: float,
         is_progressing: Callable[[], bool],
     ) -> None:
-        """Prepare the registration. Its lease is renewed only while routing makes progress."""
+        """Prepare the registration. Its lease is not renewed while a routing update is hung."""
         self.gateway = GatewayId(f"gateway-{secrets.token_hex(4)}")
         self._liveness = LivenessMarker(self.gateway)
         self._store = store

@@ -1,7 +1,8 @@
 """Selects the queries that operators see: running, slowest and failed queries.
 
-Error messages are never shown, because they can quote statements and rows. Statements without a
-plan are hidden too: if a quote is unbalanced, literals cannot be distinguished from names.
+Error messages are never shown, because they can quote statements and rows. SQL text is shown with
+its literals removed, and only if the statement was planned. An unplanned statement may have an
+unbalanced quote, which makes it impossible to find the literals.
 """
 
 from __future__ import annotations

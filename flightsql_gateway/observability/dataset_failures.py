@@ -70,7 +70,8 @@ class DatasetFailures:
 
     def _failed(self, receipt: Receipt) -> None:
         epochs = [(used.dataset, used.epoch) for used in receipt.datasets]
-        # A routing error without a plan concerns a dataset that status already lists as not served.
+        # Skip a routing error that names no dataset. `accel-dask status` already lists the affected
+        # dataset as not served.
         if not epochs and receipt.outcome not in _ROUTING_ERRORS:
             epochs = [("", 0)]
         with self._lock:
@@ -94,7 +95,8 @@ class DatasetFailures:
                 known = self._entries.get((receipt.tenant, dataset))
                 if known is None:
                     continue
-                # A different query may have avoided the failing executor or fallback engine.
+                # The success of a different query does not always resolve the failure, because that
+                # query may not have used the failing executor or fallback engine.
                 read_all_shards = (
                     used is not None and receipt.executor and used.shards == used.total_shards
                 )

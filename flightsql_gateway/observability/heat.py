@@ -1,6 +1,7 @@
-"""Counts the reads of each shard, which the master uses to decide what stays in memory.
+"""Counts the reads of each shard. The master uses the counts to choose the shards to keep in
+memory.
 
-A query only appends to a queue. Counting and reporting run on the registration thread.
+A query only appends its reads to a queue. The registration thread counts and reports them.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ MAX_REPORTED: Final = 20_000
 """
 _MAX_QUEUED: Final = 20_000
 _STALE_SECONDS: Final = 600.0
-"""Counts that stay undelivered this long are dropped, since they would look like a burst."""
+"""Unreported counts are dropped after this time, because they would look like a burst of reads."""
 
 _Run = tuple[QueryPlan, ExecutorRoute, Measured]
 
@@ -117,10 +118,11 @@ class HeatCounter:
 def _ms_per_byte(
     all_reads: Sequence[ShardReads], plan: QueryPlan, executor: ExecutorRoute, measured: Measured
 ) -> tuple[float, float] | None:
-    """Return the milliseconds per source byte for reads from memory and for cold reads.
+    """Return the cost of hot reads and of cold reads, in milliseconds per source byte.
 
-    Each cost is the greater of elapsed time and CPU time. Return None if the costs cannot be
-    attributed, because a cold executor replaced a hot one or a satisfied LIMIT canceled parts.
+    The time of each executor is its elapsed time or its CPU time, whichever is greater. Return None
+    if the measurements do not match the planned reads. This happens if a cold executor stood in for
+    a hot executor, or if parts were canceled because a LIMIT was reached.
     """
     inputs = plan.fragments[0].inputs
     parts = [part for source in inputs for part in source.parts]

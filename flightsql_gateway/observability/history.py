@@ -1,7 +1,7 @@
-"""Query totals by shape, from which rollups are proposed.
+"""Totals for each query shape (a group of similar queries), used to propose rollups.
 
-Recording a query costs one append. A background thread derives the shape later. If that thread
-falls behind, the oldest queries are dropped and the totals become a sample.
+Recording a query only appends it to a queue. A background thread derives the shape later. If that
+thread falls behind, the oldest queries are dropped, so the totals cover only a sample.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class History:
     def __init__(
         self, flush: Callable[[], None] = lambda: None, tenants: TenantStates | None = None
     ) -> None:
-        """Call `flush` before each lookup, as `Receipts` does."""
+        """Create an empty history. `flush` is called before each lookup to add pending queries."""
         self._flush = flush
         self._pending: deque[tuple[_Shapes, str, float, bool]] = deque(maxlen=_MAX_PENDING)
         self._totals = TenantLocal[_Shapes](tenants, lambda _: {})

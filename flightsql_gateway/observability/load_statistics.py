@@ -29,7 +29,7 @@ class LoadStatistics:
         tenants: TenantStates | None = None,
         flush: Callable[[], None] = lambda: None,
     ) -> None:
-        """Call `flush` before each report, so that all finished queries have been counted."""
+        """Create empty statistics. `flush` is called before each report to add pending queries."""
         self._flush = flush
         self._running = running
         self._recent = RecentQueries(tenants=tenants)
@@ -49,7 +49,10 @@ class LoadStatistics:
             self._samples.append((time.monotonic(), receipt.tenant, receipt.total_ms))
 
     def shown_in(self, record: Gateway) -> Gateway:
-        """Return `record` with totals since startup and rates and latencies of the last 10 s."""
+        """Return a copy of `record` with this gateway's statistics filled in.
+
+        Totals count from startup. Rates and latencies cover the last 10 seconds.
+        """
         self._flush()
         now = time.monotonic()
         with self._lock:

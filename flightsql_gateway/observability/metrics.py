@@ -43,7 +43,7 @@ class Metrics(Collector):
         flush: Callable[[], None] = lambda: None,
         tenants: TenantStates | None = None,
     ) -> None:
-        """Call `flush` before each scrape, so that all finished queries have been counted."""
+        """Create the metrics. `flush` is called before each scrape to count pending queries."""
         self._flush = flush
         self._counters = TenantLocal(tenants, lambda _: _Counters())
         self.registry = CollectorRegistry()

@@ -37,7 +37,7 @@ class Observations:
         self._started: set[weakref.ref[ActiveQuery]] = set()
 
     def begin(self, query: ActiveQuery) -> None:
-        """Track a new query by weak reference, so that it cannot leak however it ends."""
+        """Track a new query. The reference is weak, so an abandoned query is still freed."""
         self._started.add(weakref.ref(query, self._started.discard))
 
     def running(self) -> list[QuerySample]:

@@ -173,7 +173,7 @@ class Receipts:
     def __init__(
         self, flush: Callable[[], None] = lambda: None, tenants: TenantStates | None = None
     ) -> None:
-        """Call `flush` before each lookup, so that the receipts of finished queries are present."""
+        """Create an empty collection. `flush` is called before each lookup to add new receipts."""
         self._flush = flush
         self._recent = TenantLocal(tenants, lambda _: deque[Receipt](maxlen=_MAX_RECEIPTS))
         self.history: Final = History(flush, tenants)
@@ -185,7 +185,7 @@ class Receipts:
         self._recent[tenant].append(receipt)
 
     def last(self, tenant: TenantId, count: int, user: str = "") -> tuple[Receipt, ...]:
-        """Return up to `count` receipts, newest first; only those of `user` if it is given."""
+        """Return up to `count` receipts, newest first. If `user` is given, omit other users."""
         self._flush()
         recent = tuple(self._recent.get(tenant) or ())
         matching = (receipt for receipt in reversed(recent) if user in {"", receipt.user})

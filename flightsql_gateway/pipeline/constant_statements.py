@@ -75,7 +75,7 @@ _PLAIN: Final[dict[str, _Constant]] = {
     "current_date": _CALLED["today"],
     "current_timestamp": _CALLED["now"],
 }
-"""The functions that can be written without parentheses. DuckDB names the column as written."""
+"""The functions that need no parentheses. DuckDB uses the SQL text as the column name."""
 
 
 def local_plan(sql: str, tenant: TenantId, quota: Quota, shape: str, rows: int) -> QueryPlan:
@@ -123,7 +123,7 @@ def _constants(sql: str) -> tuple[_Constant, ...] | None:
 
 
 def _constant(projection: exp.Expr, parsed: ParsedQuery) -> _Constant | None:
-    """Return the constant for `projection`, or None unless it would match DuckDB's exactly."""
+    """Evaluate `projection`, or return None if the result might differ from DuckDB's."""
     node = projection.this if isinstance(projection, exp.Alias) else projection
     span = SplicedText(parsed, ()).span(node)
     constant = _literal(node) or (_session_function(parsed.text[slice(*span)]) if span else None)

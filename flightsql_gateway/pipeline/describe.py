@@ -35,11 +35,11 @@ class Descriptions:
         self._schemas = TenantLocal(tenants, lambda _: BoundedCache[Hashable, pa.Schema](budget))
 
     def check(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryPlan | None:
-        """Validate `query` without running it. Return its plan, or None if it has none now.
+        """Validate `query` without running it. Return its plan, or None if no plan is available.
 
         Raises:
-            QueryError: If the gate rejects the query, or it names an unknown table.
-            NotResident: If one of its datasets has never been loaded.
+            QueryError: If the gate rejects the query, or the query names an unknown table.
+            NotResident: If one of the query's datasets has never been loaded.
         """
         table = self._planner.routing.current()
         if flavor_of(query) is not None:
@@ -50,7 +50,7 @@ class Descriptions:
         try:
             return self._planner.plan(query, is_cancelled=is_cancelled)
         except (RoutingError, LimitExceeded, UnsupportedQuery):
-            pass  # A fallback engine or an executor that is starting may still run it.
+            pass  # The query may still run on a fallback engine or a starting executor.
         try:
             self._planner.check(query, is_cancelled)
         except NotResident as error:

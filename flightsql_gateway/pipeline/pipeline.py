@@ -45,7 +45,7 @@ D = TypeVar("D")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PipelineParts:
-    """The components that the gateway creates and closes, and the pipeline uses."""
+    """The components that the pipeline uses. The gateway creates and closes them."""
 
     routing: RoutingCache
     admission: AdmissionController
@@ -65,8 +65,8 @@ class Pipeline:
     """Runs the statements of all protocols. Thread-safe.
 
     A statement runs on the caller's thread from start to finish. In every method, `is_cancelled`
-    reports whether the client has canceled the statement or disconnected, and an AccelError
-    leaves a receipt with the client's own SQL text.
+    reports whether the client has canceled the statement or disconnected. If a statement fails with
+    an AccelError, a receipt is written with the SQL text that the client sent.
     """
 
     def __init__(self, parts: PipelineParts) -> None:
@@ -117,7 +117,10 @@ class Pipeline:
             return running.result(self._fall_back(running, fallback))
 
     def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
-        """Run only the first stage. Return the query and the dialect's description of its result.
+        """Translate a request without running it.
+
+        Return the query in DuckDB's SQL, and the result columns as the client's dialect describes
+        them.
 
         Raises:
             AccelError: If the statement is invalid or not supported.
@@ -147,9 +150,9 @@ class Pipeline:
             return self._descriptions.describe(query, is_cancelled)
 
     def issue_ticket(self, request: Request[Any]) -> tuple[QueryPlan, bytes]:
-        """Return the plan of a statement and a signed ticket that a client takes to an executor.
+        """Return a statement's plan and a signed ticket for running it directly on an executor.
 
-        The executor applies the usual limits. The query takes no slot of the gateway.
+        The executor applies the usual limits. The query does not use a slot in the gateway.
 
         Raises:
             AccelError: If the statement cannot be planned.
@@ -173,7 +176,7 @@ class Pipeline:
     def record_error(
         self, principal: Principal, dialect: str, text: str, error: AccelError
     ) -> None:
-        """Write a receipt for a rejected statement, unless `error` has one already."""
+        """Write a receipt for a rejected statement, unless one was already written for `error`."""
         if not error.query_id:
             sql = text if dialect == "duckdb" else ""
             query = Query(sql=sql, principal=principal, text=text, dialect=dialect)
@@ -228,8 +231,12 @@ class Pipeline:
     def _fallback_for(
         self, running: RunningQuery, error: AccelError | None
     ) -> FallbackRequest | None:
-        """Decide whether the query falls back, before the attempt in memory or after its error."""
-        # The error can be the deadline itself, so only the client can end the wait after an error.
+        """Return the request for a fallback engine, or None if the query does not fall back.
+
+        `error` is None before the in-memory attempt, and is that attempt's error afterward.
+        """
+        # After an error, the deadline may already have passed. Ignore it, and stop waiting to parse
+        # the statement only if the client cancels.
         is_cancelled = running.raise_if_ended if error is None else running.scope.is_cancelled
         statement_of = partial(self.planner.statement, is_cancelled=is_cancelled)
         return fallback_request(running.query, self.routing.current(), error, statement_of)
@@ -243,7 +250,8 @@ class Pipeline:
             table = self.routing.current()
             engine = self.fallback.of(query.principal.tenant)
             record.stream = stream = engine.start(request, table, running.quota, running.scope)
-            # Fallback engines read the serving epochs, which must be those of the transaction.
+            # A fallback engine reads the serving epochs, so they must match the epochs that the
+            # transaction has pinned.
             if query.transaction is not None and not query.transaction.pin(stream.plan, table):
                 raise StaleEpoch(
                     "A dataset was refreshed while its fallback engine ran the query. Run the "

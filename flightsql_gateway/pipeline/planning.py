@@ -54,7 +54,7 @@ class Planner:
         self._caches = TenantLocal(tenants, lambda _: PlanCache(budget))
 
     def plan_before_admission(self, running: RunningQuery) -> QueryPlan | None:
-        """Return the plan, or None if there is none now but an executor may yet become available.
+        """Return the query's plan, or None if the query must wait for an available executor.
 
         Raises:
             QueryError, NotResident: If waiting cannot make the query succeed.
@@ -63,7 +63,7 @@ class Planner:
         try:
             return self.plan(query, record, running.table, is_cancelled=is_cancelled)
         except QueryCancelled:
-            running.scope.check()  # the wait for a turn may have ended at the deadline
+            running.scope.check()  # Report a timeout as such, not as a cancellation.
             raise
         except QueryError:
             raise
@@ -146,13 +146,13 @@ class Planner:
         self._caches[context.tenant].check(query.sql, context, turn)
 
     def statement(self, query: Query, is_cancelled: Callable[[], bool]) -> ParsedQuery:
-        """Return the gated statement of `query`; see `PlanCache.statement`."""
+        """Return the parsed and validated statement of `query`; see `PlanCache.statement`."""
         context = self._context(query.principal, query.options.limits)
         turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         return self._caches[context.tenant].statement(query.sql, context, turn)
 
     def form_key(self, query: Query, is_cancelled: Callable[[], bool]) -> Hashable:
-        """Return a key that is equal for queries that differ only in the values of conditions."""
+        """Return a key shared by queries that differ only in the literals of their conditions."""
         context = self._context(query.principal, query.options.limits)
         turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         return self._caches[context.tenant].form_key(query.sql, context, turn)

@@ -107,7 +107,10 @@ class QueryRecord:
         )
 
     def finish(self, error: BaseException | None) -> None:
-        """Record the outcome, once. The receipt is built later, so the client does not wait."""
+        """Record the outcome, unless it is already recorded.
+
+        The receipt is built later, so that the client does not wait for it.
+        """
         if self._outcome:
             return
         self._total_ms = (time.monotonic() - self._started) * 1000
@@ -231,7 +234,7 @@ def _measured(plan: QueryPlan | None, measured: Measured | None) -> dict[str, An
 
 
 def _parts(plan: QueryPlan) -> list[Part]:
-    """Return the parts of the plan's fragment, which its executor requests from its peers."""
+    """Return the parts that the coordinating executor requests from other executors."""
     return [part for source in plan.fragments[0].inputs for part in source.parts]
 
 

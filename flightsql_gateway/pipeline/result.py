@@ -25,7 +25,7 @@ class QueryResult:
         self._slot = slot
         self._record = record
         self._is_closed = False
-        # If the client stops reading, its timeout frees the slot and aborts the stream.
+        # If the client stops reading, a timeout frees the slot and aborts the stream.
         scope.on_end(self._stop)
 
     @property
@@ -69,7 +69,7 @@ class QueryResult:
             yield batch
 
     def _cause_of(self, error: BaseException) -> BaseException:
-        """Return the scope's error if the scope has ended, otherwise `error`."""
+        """Return the cancellation or timeout error if there is one, and otherwise `error`."""
         try:
             self._scope.check()
         except AccelError as ended:

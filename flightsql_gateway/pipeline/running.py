@@ -1,4 +1,4 @@
-"""A query in progress: its deadline, the slot and the stream that it holds, and its record."""
+"""A query in progress, with its deadline, slot, result stream and record."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from flightsql_gateway.pipeline.result import QueryResult
 class RunningQuery:
     """The state that the stages of one query share.
 
-    As a context manager, it releases everything and writes the receipt if a stage raises.
-    Otherwise `result` passes that duty to the result.
+    Use it as a context manager. If a stage raises an error, it releases the query's resources and
+    writes the receipt. Otherwise the `QueryResult` returned by `result` does both later.
     """
 
     def __init__(
@@ -50,10 +50,10 @@ class RunningQuery:
         )
 
     def raise_if_ended(self) -> bool:
-        """Raise the scope's error if it has ended, and return False otherwise.
+        """Raise an error if the query was canceled or timed out, and otherwise return False.
 
-        As the `is_cancelled` of a turn, this ends the wait with the true cause, which can be the
-        deadline.
+        Pass this method as `is_cancelled` when waiting to compile. A timeout is then reported as a
+        timeout rather than as a cancellation.
         """
         self.scope.check()
         return False

@@ -19,12 +19,13 @@ from flightsql_gateway.routing.last_known import LastKnown
 log = logging.getLogger(__name__)
 
 _HUNG_SECONDS: Final = 30.0
-"""An update that lasts this long is considered hung. It takes milliseconds, or seconds under load.
+"""A routing update is considered hung after this time. Updates normally take milliseconds, or
+seconds under load.
 """
 
 
 class RoutingCache:
-    """Builds a routing table for each cluster view. The last table outlives a metastore outage."""
+    """Builds a routing table from each cluster view, and retains it during a metastore outage."""
 
     def __init__(
         self,
@@ -33,7 +34,7 @@ class RoutingCache:
         frozen_serving_seconds: float,
         on_applied: Callable[[ClusterView], None] | None = None,
     ) -> None:
-        """Call `on_applied` with each view as soon as all new queries are routed by it."""
+        """Create the cache. `on_applied` is called with each view once new queries use it."""
         self._frozen_serving_seconds = frozen_serving_seconds
         self._on_applied = on_applied
         self._changed = threading.Condition()

@@ -1,8 +1,9 @@
-"""Tracks executors whose records have expired but which may still be running.
+"""Tracks executors that may still be running although their metastore records have expired.
 
-A slow metastore can let leases expire repeatedly. An executor continues to serve for a while
-without a lease, and validates every ticket itself. As long as its executor plan exists, it is
-therefore still used for shards that no other executor has, until it stops responding.
+A slow metastore can let leases expire repeatedly. An executor keeps serving for a while without a
+lease, and it validates every ticket itself. The gateway therefore still uses such an executor for
+shards that no other executor has. This ends after `GRACE_SECONDS`, or earlier if the executor stops
+responding or the master no longer plans to run it.
 """
 
 from __future__ import annotations

@@ -72,7 +72,9 @@ def check_names(table: RoutingTable, tenant: TenantId, pins: Pins) -> None:
 def seen_by(
     table: RoutingTable, tenant: TenantId, pins: Pins, transaction: Transaction | None
 ) -> tuple[RoutingTable, Wanted]:
-    """Return `table` at the epochs of `pins` and `transaction`, and the resolved pins.
+    """Apply the epochs pinned by `pins` and by `transaction` to `table`.
+
+    Return the resulting routing table and the resolved pins.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.
@@ -87,7 +89,8 @@ def seen_by(
 def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
     """Resolve `pins` and extend them to whole epoch sets.
 
-    The other members of a pinned dataset's set are pinned to the epochs that were served with it.
+    If a pinned dataset belongs to a set, each other dataset in the set is pinned to the epoch that
+    was served together with the pinned epoch.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.

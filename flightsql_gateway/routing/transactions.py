@@ -1,7 +1,9 @@
-"""Read-only transactions, which pin a dataset's epoch when they first read it or its set.
+"""Read-only transactions, which keep reading the same epoch of each dataset.
 
-The gateway's record lists the replaced epochs that transactions still use, and the master retains
-them for up to the tenant's `transaction_hold_ms`. After that, queries that need them fail.
+A transaction pins a dataset's epoch when it first reads that dataset or another in the same epoch
+set. If a pinned epoch is replaced, the gateway lists it in its metastore record. The master then
+retains the epoch for up to the tenant's `transaction_hold_ms`. After that, queries that need the
+epoch fail.
 """
 
 from __future__ import annotations
@@ -32,8 +34,7 @@ class Transaction:
         """Pin the epochs of `plan` for the rest of the transaction.
 
         Datasets in `apart` are skipped, because the query names their epochs explicitly. Return
-        False if an epoch that was not yet pinned was replaced during planning. The caller must then
-        replan.
+        False if an epoch was replaced before it could be pinned. The caller must then plan again.
 
         Raises:
             EpochRetired: If the transaction has already read a dataset at a different epoch.
@@ -43,8 +44,8 @@ class Transaction:
         }
         others = {other for dataset in read for other in planned_on.set_of(dataset)}
         read = {key: planned_on.datasets[key].epoch for key in others - self.epochs.keys()} | read
-        # Hold the lock, so that a currently served epoch appears in `held` before the gateway
-        # acknowledges its replacement to the master.
+        # The lock ensures that the pin is visible to `held` before the gateway reports to the
+        # master that it has switched to a newer epoch.
         with self._lock:
             table = self._routing.current()
             for dataset, epoch in read.items():

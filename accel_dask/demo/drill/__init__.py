@@ -1,4 +1,4 @@
-"""Measure one tenant's latency while another tenant overloads the cluster.
+"""Measure the latency of one tenant (the *victim*) while a *noisy* tenant overloads the cluster.
 
-Start reading at `drill`.
+Each way of overloading the cluster is called an *attack*. Start reading at `drill`.
 """

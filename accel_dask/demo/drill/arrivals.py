@@ -28,5 +28,5 @@ def fill_template(statements: Sequence[str], number: int, rng: random.Random) ->
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """Return the `share` quantile of `values`, where `share` is 0 to 1, or 0 if there are none."""
+    """Return a quantile of `values`, or 0 if there are no values. `share` is between 0 and 1."""
     return quantile(sorted(values), share)

@@ -15,8 +15,8 @@ from accel_dask.demo.drill.verdicts import Measurement
 from accel_dask.demo.drill.workload import Attack
 
 _LEAD_SECONDS = 2.0
-"""An attack's head start on the victim's queries. The victim's clients need about one second of
-this time to start.
+"""How long an attack runs before the victim's queries begin. The victim's clients use about one
+second of this time to start.
 """
 _WARM_SECONDS = 2.0
 

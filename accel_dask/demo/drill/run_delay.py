@@ -1,7 +1,7 @@
 """Measure how long each process of a cluster waited for a CPU core, from scheduler statistics.
 
-These statistics attribute latency to processes. Unrelated load on the machine delays every process,
-whereas a process with the wrong CPU weight is delayed only during an attack.
+The statistics show which processes contribute to latency. Unrelated load on the machine delays
+every process, whereas a process with the wrong CPU weight is delayed only during an attack.
 """
 
 from __future__ import annotations

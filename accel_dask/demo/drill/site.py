@@ -207,7 +207,7 @@ class DrillSite:
         admin.wait_published(self.target.mirror, requested, timeout_seconds)
 
     def executors(self) -> Mapping[int, str]:
-        """Return a role name for each executor, by process ID, including those of other tenants."""
+        """Return the role name of every executor by process ID, for all tenants of the cluster."""
         names = {VICTIM: "victim's executor", NOISY: "noisy executor"}
         return {
             executor.pid: names.get(executor.tenant, "other executors")

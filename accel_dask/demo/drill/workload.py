@@ -33,7 +33,10 @@ class Attack(StrEnum):
 
     @property
     def is_measured_alone(self) -> bool:
-        """Whether the attack's throughput is meaningful because most of its queries succeed."""
+        """Whether the attack is also run without the victim, to compare its throughput.
+
+        This is useful only for attacks whose queries mostly succeed.
+        """
         return self is Attack.HEAVY
 
 

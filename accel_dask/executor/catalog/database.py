@@ -31,8 +31,8 @@ _TABLE_FUNCTIONS: Final = re.compile(
     r"(?:duckdb|pragma)_\w+|generate_series|range|unnest|json_each|json_tree|pg_timezone_names"
     r"|icu_calendar_names|seq_scan"
 )
-"""The permitted table functions. Other functions can run SQL that does not appear in the plan, or
-change DuckDB's state for the tenant's next user.
+"""The permitted table functions. Other table functions could run SQL that does not appear in the
+plan, or leave changes in DuckDB that affect the tenant's next user.
 """
 
 

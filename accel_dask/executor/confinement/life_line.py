@@ -1,8 +1,9 @@
-"""Terminate a process when its parent exits, using a pipe whose write end only the parent has.
+"""Terminate a process when its parent exits, by means of a pipe.
 
-The kernel sends SIGKILL when the write end closes. This works however the parent exited, whichever
-of its threads started the child, and even if the child is stopped. Because the host owns the pipe,
-an executor can outlive the zygote that forked it.
+Only the parent has the pipe's write end, and the kernel sends SIGKILL to the child when that end
+closes. This works regardless of how the parent exited or which of its threads started the child,
+and even if the child is stopped. For an executor, the host has the write end, so the executor can
+outlive the zygote that forked it.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ def die_with(read_end: int) -> int:
     relies on noticing that its control socket has closed.
     """
     try:
-        # The signal and the process that receives it are stored with the open file, which forked
-        # processes share. Each process therefore opens the pipe again.
+        # The kernel stores the signal and its recipient per open file, and forked processes share
+        # open files. Each process must therefore reopen the pipe.
         own = os.open(f"/proc/self/fd/{read_end}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         fcntl.fcntl(own, fcntl.F_SETOWN, os.getpid())
         fcntl.fcntl(own, fcntl.F_SETSIG, signal.SIGKILL)

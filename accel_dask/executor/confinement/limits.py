@@ -48,8 +48,8 @@ class Limits:
 def apply_limits(memory_bytes: int, slack_bytes: int) -> Limits:
     """Limit the address space to its current size plus `memory_bytes` and `slack_bytes`.
 
-    DuckDB's own memory limit does not cover string functions, lists or plans. With an address space
-    limit, these cause out-of-memory errors instead of killing the process.
+    DuckDB's own memory limit does not cover string functions, lists or plans. If they use too much
+    memory, this limit makes the query fail, so that the kernel does not kill the process.
     """
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     wanted = virtual_bytes() + memory_bytes + slack_bytes
@@ -99,7 +99,7 @@ def _prefer_as_oom_victim() -> int | None:
 
 
 def _has_autogroup() -> bool:
-    """Return whether this session has its own scheduling group, which requires `setsid`."""
+    """Return whether the kernel schedules this process in its own group (see `setsid`)."""
     with contextlib.suppress(OSError):
         enabled = Path("/proc/sys/kernel/sched_autogroup_enabled").read_text().strip() == "1"
         return enabled and Path("/proc/self/autogroup").read_text().startswith("/autogroup-")

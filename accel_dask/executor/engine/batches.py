@@ -59,7 +59,9 @@ class SentSchemas:
         """Keyed by the serialized source schema and the positions of its 128-bit columns."""
 
     def of(self, schema: pa.Schema, wide: tuple[int, ...] = ()) -> SentSchema:
-        """Return the schema to send for `schema`, whose columns at `wide` are 128-bit integers.
+        """Return the schema to send in place of `schema`.
+
+        `wide` contains the positions of the 128-bit integer columns.
 
         Raises:
             UnsupportedQuery: If the schema cannot be sent.
@@ -122,8 +124,8 @@ def _has_interval(kind: pa.DataType) -> bool:
 def _has_overflowed(column: pa.Array) -> bool:
     """Return whether an interval overflowed in the conversion to Arrow's nanoseconds.
 
-    DuckDB stores microseconds, so a correct value is a multiple of 1,000. For intervals of up to
-    72,000 years, an overflowed value is not.
+    DuckDB stores microseconds, so a correct value is a multiple of 1,000 nanoseconds. An overflowed
+    value is never such a multiple, provided that the interval is at most 72,000 years.
     """
     if pa.types.is_interval(column.type):
         valid = column.drop_null()

@@ -64,9 +64,9 @@ _LOCK_POLL_SECONDS: Final = 0.02
 _REHEARSAL_SECONDS: Final = 10.0
 """The time allowed for reading footers at startup. An executor must be READY within 30 seconds."""
 _SAMPLING_SECONDS: Final = 3.0
-"""The time after which an inspection starts reading no further sample files."""
+"""An inspection opens no more sample files after this time."""
 _CHECKING_SECONDS: Final = 8.0
-"""The time after which an inspection stops reading data only to verify statistics."""
+"""After this time, an inspection trusts statistics instead of reading data to verify them."""
 _INSPECTION_SECONDS: Final = 25.0
 """The time allowed from the creation of the `ColdEngine` until all inspections have finished."""
 _MAY_BE_FILE: Final = re.compile(
@@ -74,7 +74,9 @@ _MAY_BE_FILE: Final = re.compile(
     r"""(?:'((?:[^']|'')*)'|"((?:[^"]|"")*)")""",
     re.IGNORECASE,
 )
-"""Matches the places where a file name can appear. `check_select` has already rejected comments."""
+"""Matches the parts of a statement that can contain a file name. Comments are not matched, because
+`check_select` rejects them.
+"""
 _PYTHON_TRACEBACK: Final = "Traceback"
 _UNRESPONSIVE_STORE: Final = re.compile(
     rf"the object store of (\S.*?) {NOT_RESPONDING} ([^\s\"']+)"
@@ -85,7 +87,7 @@ _FILE_SCHEME: Final = re.compile(r"^file:(//(localhost)?)?(?=/)")
 
 
 class ColdEngine(Engine):
-    """An `Engine` over source files, which are checked for changes before and after each query."""
+    """An `Engine` that reads source files and checks them for changes around each query."""
 
     _store: LinkedFiles | None = None
     """The files that are in an object store, or None if there are none."""
@@ -310,7 +312,7 @@ class ColdEngine(Engine):
         kind, text = kind_of(error)
         if kind == "":  # The Parquet reader reports malformed data without an error kind.
             return isinstance(error, duckdb.Error | OSError) and "bad_alloc" not in text
-        if kind == "invalid":  # A Python exception in an open result comes from the object store.
+        if kind == "invalid":  # While streaming, a Python exception means an object store error.
             return _PYTHON_TRACEBACK in text
         # A mistake in the query can also cause an "invalid input" error, so check the message for
         # signs of a file.

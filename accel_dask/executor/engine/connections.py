@@ -23,8 +23,9 @@ from accel_dask.errors import InvariantViolated
 from accel_dask.executor.parts.part_types import typed_columns, types_to_cast
 
 SMALL_ROWS: Final = 10_000
-"""The maximum number of input rows for a reusable connection. DuckDB does not know the row count of
-a reusable view, and it needs the count to plan queries over larger inputs."""
+"""A connection is reusable only if its inputs have at most this many rows. DuckDB needs row counts
+to plan queries over larger inputs, and a reusable view does not provide them.
+"""
 _MAX_IDLE: Final = 32
 
 _Key = tuple[tuple[str, bytes], ...]
@@ -32,7 +33,7 @@ _Key = tuple[tuple[str, bytes], ...]
 
 
 class _TableSlot:
-    """The source of a view: a table that can be replaced by another with the same schema."""
+    """The table behind a view. It can be replaced by another table with the same schema."""
 
     def __init__(self, schema: pa.Schema) -> None:
         self.table: pa.Table | None = None
@@ -98,8 +99,8 @@ class ConnectionPool:
     def release(self, connection: PooledConnection) -> None:
         """Return a connection to the pool.
 
-        Its query must have succeeded without changing the connection's state, and no other thread
-        may still interrupt it.
+        The last query must have succeeded without changing the connection's state. The caller must
+        also ensure that no other thread will interrupt the connection.
         """
         if connection.key is None:
             connection.close()

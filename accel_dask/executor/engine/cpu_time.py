@@ -37,9 +37,9 @@ class CpuMeter:
         self._open: list[CpuAccount] = []
         self._seen_ns = time.process_time_ns()
         self._ahead_ns = 0
-        """The CPU time that was charged too early, as a negative number or zero. The thread clocks
-        are read after the process clock, so they can include time that it does not. The next update
-        subtracts that time from the shared time.
+        """A correction, zero or negative, that the next update adds to the shared CPU time. It is
+        needed because the thread clocks are read after the process clock, so they can include time
+        that the process clock has not counted yet.
         """
 
     def begin(self, account: CpuAccount, clock: int | None) -> None:

@@ -43,7 +43,8 @@ SETTINGS: Final = (
 )
 LOCK: Final = (
     "enable_external_access=false",
-    # The executor sets these to profile a query. Tenants cannot, as they may only run SELECT.
+    # The executor changes these settings to profile a query. Tenants cannot change them, because
+    # tenants may only run SELECT.
     "allowed_configs=['enable_profiling', 'tracked_metrics']",
     "lock_configuration=true",
 )
@@ -83,9 +84,9 @@ class Engine:
         self._hook = pkgutil.resolve_name(spec.statement_hook) if spec.statement_hook else None
         quota = spec.quota
         self.threads = EngineThreads(spec.tenant, "queries", quota.concurrency, quota.queue_length)
-        # Parts, which this executor computes for other executors' queries, have their own thread
-        # pool. Otherwise two executors could deadlock, each with all of its threads waiting for a
-        # part from the other.
+        # Parts (partial results for other executors) run in a separate thread pool. With a single
+        # pool, two executors could deadlock, each using all of its threads to wait for parts from
+        # the other.
         self.part_threads = EngineThreads(spec.tenant, "query parts", quota.concurrency, None)
         self.peers = Peers(spec.tenant, quota, bytes.fromhex(spec.ticket_key))
         self.connections = ConnectionPool(self.cursor)
@@ -118,7 +119,7 @@ class Engine:
             self._hook(ticket.sql)
 
     def verify(self, ticket: Ticket) -> None:
-        """Check the data after `ticket` has been read. Shard files never change."""
+        """Check that the data did not change during the query. Shard files need no check."""
 
     def ended(self, ticket: Ticket, error: BaseException | None) -> None:
         """Record that `ticket` has produced its entire result, or has failed with `error`."""

@@ -39,9 +39,7 @@ from accel_dask.readers.source_rows import SourceRows, open_rows
 log = logging.getLogger(__name__)
 
 ROWS_READ_REGARDLESS: Final = 20_000_000
-"""The number of rows that are read to measure the watermark before statistics are trusted to skip
-shards.
-"""
+"""The number of rows to read for the watermark before using statistics to skip shards."""
 _INTERRUPT_SECONDS: Final = 0.05
 _GROUPS_SQL: Final = (
     "SELECT path_in_schema, row_group_num_rows, stats_null_count, "
@@ -80,7 +78,7 @@ def check_sample(
         select = source.select({column.name for column in sample.columns})
         (found,) = measure(cursor, select, column_values(sample.columns))
         in_footer = tuple(_check_footer(cursor, source))
-    except (LoadError, duckdb.Error) as error:  # A query that needs these rows will report it.
+    except (LoadError, duckdb.Error) as error:  # Queries that read the file will report it.
         log.warning("Could not verify the statistics of shard %s: %s", sample.shard_id, error)
         return ()
     claimed_rows = sum(file.record_count for file in sample.files)
@@ -106,8 +104,8 @@ def _check_footer(cursor: duckdb.DuckDBPyConnection, source: SourceRows) -> Iter
     values, claims = {}, []
     for column, reading in zip(columns, readings_of(columns, file, footer), strict=True):
         stored = next((one for one in footer.columns if reading.reads(one)), None)
-        # DuckDB never skips row groups by a floating-point column, because the shard's view
-        # replaces NaN in it before any filter applies.
+        # DuckDB never uses a floating-point column to skip row groups, because the shard's view
+        # replaces that column's NaN values before any filter applies.
         if stored is None or stored.parts or stored.type in FLOATS:
             continue
         values[replace(column, type=stored.type)] = f"TRY({quoted(stored.name)})"

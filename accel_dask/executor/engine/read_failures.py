@@ -30,8 +30,8 @@ class _Failure:
     failed_at: float
     is_probed: bool = False
     broken_shard: ShardId | None = None
-    """The shard whose files the last probe could not open. None after a probe means that all files
-    can be opened: either the problem is gone, or the damage is inside a file.
+    """The shard whose files the last probe could not open. If this is None after a probe, all files
+    could be opened, so either the problem is gone or a file's contents are damaged.
     """
 
 
@@ -75,7 +75,7 @@ class ReadFailures:
                 del self._failures[_key(token)]
 
     def probe_in_background(self) -> None:
-        """Run `probe` in a thread if there are failures and no probe is running or ran recently."""
+        """Start `probe` in a thread if there are failures, unless it is running or ran recently."""
         is_probing = self._prober is not None and self._prober.is_alive()
         if self._failures and not is_probing and self._clock() >= self._next_probe_at:
             self._next_probe_at = self._clock() + _PROBE_SECONDS

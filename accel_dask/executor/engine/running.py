@@ -439,8 +439,8 @@ class RunningQuery:
                 reader.close()
         if connection is not None:
             # Do not reuse the connection of a stopped query, because `stop` may be about to
-            # interrupt it. This test is safe because `stop` sets the reason before it reads
-            # `_connection`.
+            # interrupt the connection. There is no race here, because `stop` records its reason
+            # before it reads `_connection`.
             if succeeded and not self._changes_connection and self._stop_reason is None:
                 self._engine.connections.release(connection)
             else:

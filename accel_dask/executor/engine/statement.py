@@ -13,9 +13,9 @@ from accel_dask.errors import AccelError, InvalidQuery, ReadOnly, TextLimit, Uns
 from accel_dask.model.tenant import MIB
 
 MAX_TEXT: Final = MIB // 2
-"""The maximum length of the SQL in a ticket. The planner lists every shard in that SQL, so this is
-much higher than the gateway's limit on a user's statement. Parsing this much holds the GIL for a
-quarter of a second, and must finish before a ping times out.
+"""The maximum length of the SQL in a ticket. It is much higher than the limit on a user's
+statement, because the planner lists every shard in the SQL. Parsing SQL of this length holds the
+GIL for a quarter of a second, which must stay below the ping timeout.
 """
 
 # Functions and views that expose the process's internals or read files. DuckDB itself denies access
@@ -54,7 +54,7 @@ class Select:
     parameters: int
     """The number of parameters to bind."""
     changes_connection: bool
-    """Whether it may change its connection's state, so that the connection must not be reused."""
+    """Whether the statement may change the connection's state, which prevents its reuse."""
 
 
 def check_select(sql: str) -> Select:
@@ -70,12 +70,14 @@ def check_select(sql: str) -> Select:
     if len(sql) > _MAX_CACHED_LENGTH:
         return _check(sql)
     if "$" in sql or "\\" in sql or "\0" in sql or "duckdb" in sql.lower():
-        return _check_cached(sql)  # The contents of its strings may affect the result of the check.
-    # The result is cached for the statement with its strings emptied and its digits replaced by 0.
-    # That is safe because no keyword contains a digit. It can make two names equal that the parser
-    # requires to be unique, such as `t1` and `t2`, so the second attempt replaces only numbers. If
-    # both attempts fail, the original statement is checked, so that the error quotes the right
-    # text. This deliberately does not use the gateway's lexer: one bug must not defeat both checks.
+        return _check_cached(sql)  # Here, string contents may affect the check.
+    # Check a normalized statement, so that similar statements share a cache entry. The first
+    # attempt empties all strings and replaces all digits with 0, which is safe because no keyword
+    # contains a digit. However, names such as `t1` and `t2` then collide, which the parser may
+    # reject. The second attempt therefore replaces only numbers. If both attempts fail, the
+    # original statement is checked, so that the error quotes the right text. The gateway's lexer is
+    # deliberately not used here, so that one bug cannot defeat both the gateway's check and this
+    # check.
     form = _without_strings(sql)
     if "?" in form:  # Digits may be parameter numbers.
         return _check_cached(sql)

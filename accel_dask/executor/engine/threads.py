@@ -106,9 +106,9 @@ class EngineThread:
 
 
 class Reservation:
-    """A claim on a query thread, so that a query that starts on the thread can also run on it.
+    """A claim on a query thread, which lets the thread run a query that it starts itself.
 
-    The next call of `acquire` from that thread returns the thread itself.
+    When the reserved thread next calls `acquire`, it receives itself rather than another thread.
     """
 
     def __init__(self, thread: EngineThread) -> None:
@@ -147,8 +147,8 @@ class EngineThreads:
     def acquire(self, query: Waiting) -> EngineThread:
         """Return a thread for the exclusive use of `query`.
 
-        This is the calling thread if it is reserved. Otherwise, threads are assigned in order of
-        arrival.
+        If the calling thread is reserved, return that thread. Otherwise, waiting queries receive
+        threads in order of arrival.
 
         Raises:
             ResourceExhausted: If the queue is full, or no thread became free before the deadline.
@@ -201,7 +201,7 @@ class EngineThreads:
             self.release(reservation.thread)
 
     def park(self, thread: EngineThread, connection: socket.socket) -> Reservation | None:
-        """Wait on the idle `thread` for data on `connection`. Call this on the thread itself.
+        """Make the idle `thread` wait for data on `connection`. Call this from that thread.
 
         Return a reservation once data has arrived, or None if the thread is needed elsewhere.
         """

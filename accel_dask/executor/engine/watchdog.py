@@ -20,7 +20,7 @@ FROZEN_SECONDS = 5
 
 
 STARVED_TIMES = 10
-"""Multiplies the time that an interrupted query has to exit, if it receives little CPU time."""
+"""An interrupted query that gets little CPU time may take this many times longer to stop."""
 
 
 class StopReason(Enum):
@@ -30,7 +30,10 @@ class StopReason(Enum):
 
 
 class Watched(Protocol):
-    """The watchdog's view of a query. `stop` never blocks, and only the first reason counts."""
+    """A query that the watchdog monitors.
+
+    `stop` must never block. If it is called more than once, the first reason is kept.
+    """
 
     deadline: float
     stopped_at: float | None
@@ -133,8 +136,8 @@ class Watchdog:
 
     def _arm(self, seconds: float) -> None:
         # If the alarm is not reset in time, SIGALRM terminates the process, even while another
-        # thread holds the GIL. This also ends a process whose watchdog has crashed, in which
-        # queries would otherwise have no deadline.
+        # thread holds the GIL. The alarm also fires if the watchdog crashes, so queries never run
+        # without a deadline.
         if self._die_frozen:
             signal.setitimer(signal.ITIMER_REAL, seconds)
 

@@ -52,8 +52,8 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.1
 _GRACE_SECONDS: Final = 0.02
-"""How long parts that are no longer needed may keep running. A part that finishes in this time
-leaves its connection reusable, whereas canceling it closes the connection.
+"""How long an unneeded part may keep running before it is canceled. Canceling a part closes its
+connection, whereas the connection of a finished part can be reused.
 """
 _THREADS_PER_QUERY: Final = 16
 _SPARE_THREADS: Final = 16
@@ -120,7 +120,8 @@ class _PieceFetch:
         self.attempts = 0
         """The number of executors that have been tried."""
         self.hung_up: Source | None = None
-        """The source that closed its connection without responding, and is being retried once."""
+        """The peer that is being retried once because it closed its connection without responding.
+        """
 
     def measured(self, call: PartCall) -> MeasuredPart:
         """Return the measurements of the call that delivered the complete part."""

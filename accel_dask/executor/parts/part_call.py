@@ -56,7 +56,7 @@ class PartCall:
         """The monotonic time at which data was last received from the peer."""
         self._connections: Final = connections
         self.has_more = False
-        """Whether frames may be buffered that `advance` has not processed yet."""
+        """Whether the buffer may contain frames that `advance` has not processed yet."""
         self._lock = threading.Lock()
         self._call: TicketCall | None = None
         self._is_sending = False
@@ -119,7 +119,7 @@ class PartCall:
         return self._call.fileno()
 
     def admit_by(self, admit: Callable[[int], None]) -> None:
-        """Set the size check for large frames (see `TicketCall`), after the ticket was sent."""
+        """Set the size check for large frames (see `TicketCall`). Send the ticket first."""
         assert self._call is not None
         self._call.admit_by(admit)
 
@@ -164,7 +164,7 @@ class PartCall:
         return False
 
     def _failed(self, error: AccelError) -> AccelError:
-        """Log `error` and return an error for the client that omits the address of the peer."""
+        """Log `error`, and return a version without the peer's address for the client."""
         if not self._response.has_error_frame:  # The connection cannot be reused.
             assert self._call is not None
             self._call.cancel()

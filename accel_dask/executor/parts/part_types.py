@@ -25,7 +25,7 @@ _LOST: Final = re.compile(r"\b(?:UHUGEINT|BIT|TIME WITH TIME ZONE)\b")
 
 
 def with_types(schema: pa.Schema, types: Sequence[object]) -> pa.Schema:
-    """Return `schema` with metadata for those of DuckDB's `types` that Arrow does not preserve.
+    """Return `schema` with metadata that records the DuckDB `types` that Arrow would lose.
 
     Raises:
         UnsupportedQuery: If the values of a type cannot be transferred without loss.

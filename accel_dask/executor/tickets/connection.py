@@ -1,8 +1,8 @@
 """A connection from a gateway or a peer executor, which carries one ticket at a time.
 
-Passing work between two threads costs as much as a small query. If a query thread is free, it
-therefore handles the entire ticket, and then waits for the connection's next ticket until it is
-needed elsewhere.
+Passing work between two threads costs as much as a small query. A free query thread therefore
+handles a ticket from start to finish. That thread then waits for the connection's next ticket,
+unless it is needed elsewhere.
 
 The connection's own thread, which has a small stack, handles only the slow cases that do not
 involve DuckDB: waiting for a query thread, and sending to a caller that reads slowly.
@@ -72,7 +72,7 @@ class ConnectionTracker(Protocol):
 
 @dataclass(slots=True)
 class _Reply:
-    """The response to a ticket that remains to be sent."""
+    """The unsent part of the response to a ticket."""
 
     pending: Sequence[Payload]
     query: RunningQuery | None
@@ -214,7 +214,7 @@ class TicketConnection:
         try:
             received = self._reader.poll()
         except AccelError:
-            received = None  # The connection's own thread will hit the error again and close it.
+            received = None  # The connection's own thread will handle the same error.
         if received is not None and received.kind is not kind:
             self._unread, received = received, None
         if received is None or not self._tracker.try_mark_busy(self._connection):

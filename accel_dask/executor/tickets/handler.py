@@ -17,8 +17,8 @@ from accel_dask.model.serving.ticket import Ticket, check_inputs, fence, verify,
 class LeaseStatus:
     """Whether this executor may still accept tickets.
 
-    It may not if it is being replaced, or if its host's lease in the metastore expired too long
-    ago.
+    An executor stops accepting tickets when it is being replaced, or when its host's metastore
+    lease has been expired for longer than the grace period.
     """
 
     def __init__(self, lease_deadline: float, grace_seconds: float) -> None:
@@ -39,9 +39,9 @@ class LeaseStatus:
     def check_metastore_lost(self) -> None:
         """Check a ticket from a gateway that has lost its connection to the metastore.
 
-        The ticket is accepted only if this host has lost its connection too. The host renews its
-        lease well before half of the lease's lifetime has passed, so an older lease shows that the
-        connection is lost.
+        The ticket is accepted only if this host has lost its connection too. The host counts as
+        disconnected if half of its lease has elapsed, because it normally renews the lease much
+        earlier.
 
         Raises:
             StoreUnavailable: If this host can reach the metastore.

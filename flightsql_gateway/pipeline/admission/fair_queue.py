@@ -26,7 +26,7 @@ W = TypeVar("W")
 _INITIAL_SECONDS: Final = 0.01
 """The assumed duration of a tenant's first query."""
 _SMOOTHING: Final = 0.1
-"""The weight of one query in its tenant's moving average duration."""
+"""The weight of the latest query in the moving average of a tenant's query durations."""
 _MIN_SAMPLES: Final = 5
 """The number of queries that must finish before waits are predicted."""
 
@@ -91,7 +91,7 @@ class FairQueue(Generic[W]):
         """The current virtual time, which is the start time of the most recently started query."""
 
     def line(self, tenant: TenantId, quota: Quota) -> Line[W]:
-        """Return the tenant's line, creating it if necessary and updating its quota."""
+        """Return the tenant's slots and queue, created on first use, and set their quota."""
         line = self.lines.get(tenant)
         if line is None:
             line = self.lines[tenant] = Line(tenant)
@@ -127,7 +127,10 @@ class FairQueue(Generic[W]):
         return True
 
     def next(self) -> tuple[W, float] | None:
-        """Assign a free slot to the next query, if any. Return it and its predicted seconds."""
+        """Assign a free slot to the next waiting query.
+
+        Return the query and its predicted duration in seconds, or None if no query can start.
+        """
         if not self._waiting or self.running >= self.slots:
             return None
         first: Line[W] | None = None

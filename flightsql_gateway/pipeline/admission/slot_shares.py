@@ -1,13 +1,14 @@
 """Maintains this gateway's share of each tenant's concurrency, on a background thread.
 
-`model/slot_shares.py` defines how the shares are divided. A query only reads a number in memory and
-checks the lease's expiry time.
+A *share* is the number of a tenant's queries that one gateway may run at a time.
+`model/slot_shares.py` defines how the shares are divided. To admit a query, the gateway only reads
+the share from memory and checks that its lease has not expired.
 
 Once the lease may have expired, the gateway admits no queries, with one exception. If the metastore
-does not respond to renewals, the gateway continues with its last shares, because the metastore may
-be down for the whole cluster. Its tickets are then flagged, and an executor whose host can reach
-the metastore rejects them: in that case only this gateway is partitioned, and other gateways may
-have taken over its shares.
+does not respond to renewals, it may be down for the whole cluster. The gateway then continues with
+its last shares and sets a flag in its tickets. An executor rejects flagged tickets if its own host
+can reach the metastore. In that case only this gateway is cut off, and other gateways may have
+taken over its shares.
 """
 
 from __future__ import annotations
@@ -41,9 +42,9 @@ _TICK_SECONDS: Final = 1.0
 _DRAIN_SECONDS: Final = 0.05
 """The interval between counts of running queries while a share is shrinking."""
 _PAUSE_SECONDS: Final = 0.02
-"""The minimum pause between two rounds."""
+"""The minimum pause between two rounds of rebalancing."""
 _PAUSE_FACTOR: Final = 10
-"""The pause also lasts at least this multiple of the CPU time of the last round."""
+"""The minimum pause after a round of rebalancing, as a multiple of that round's CPU time."""
 _PEAK_SECONDS: Final = 2.0
 """How long a tenant's peak concurrency counts as its demand."""
 
@@ -69,10 +70,11 @@ class Shares:
         self._gateway = GatewayId("")
         self._admission: AdmissionController | None = None
         self._lock = threading.Lock()
-        """Keeps the lease consistent with the slots that are held under it."""
+        """Ensures that the lease and the slots acquired under it change together."""
         self._lease: Lease | None = None
         self._held: dict[TenantId, int] = {}
-        """The slots that the metastore confirmed under the current lease, less any released."""
+        """The slots that the metastore granted under the current lease and that are not released.
+        """
         self._written: dict[TenantId, Revision] = {}
         self._recent_peaks: dict[TenantId, _RecentPeak] = {}
         self._unsettled: set[TenantId] = set()
@@ -164,12 +166,12 @@ class Shares:
         if view.revision == 0 or lease is None or lease.is_lost():
             return False
         if view.find(Gateway, (Gateway.KIND, self._gateway)) is None:
-            # The mirror can lag by seconds after an outage.
+            # The cached view can be seconds out of date after an outage, so read the metastore.
             view = read_view(self._store, Share, Tenant, Gateway)
             if view.find(Gateway, (Gateway.KIND, self._gateway)) is None:
                 return True
         self._follow(view, lease)
-        self._admission.limits_changed()  # The lease may have been renewed late.
+        self._admission.limits_changed()  # A late lease renewal may unblock queries.
         has_failed = False
         self._unsettled |= self._admission.busy() | self._recent_peaks.keys()
         for tenant in sorted(self._unsettled):
@@ -227,7 +229,8 @@ class Shares:
         demand = self._admission.demand(tenant)
         concurrency = concurrency_of(view, tenant)
         if concurrency < len(view.of(Gateway)):
-            # With fewer slots than gateways, only current demand counts.
+            # There are fewer slots than gateways, so ignore recent peaks and use the current
+            # demand.
             return min(demand.present, concurrency)
         recent = self._recent_peaks.setdefault(tenant, _RecentPeak())
         if not recent.update(demand.peak, time.monotonic()):

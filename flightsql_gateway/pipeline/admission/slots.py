@@ -1,7 +1,7 @@
 """Admission control: limits concurrent queries per tenant and per gateway, and queues the rest.
 
-A query whose predicted wait exceeds its limit is rejected immediately. Every rejection is a
-`ResourceExhausted` error that includes a retry delay.
+A query is rejected immediately if it is predicted to wait longer than it is allowed to. Every
+rejection is a `ResourceExhausted` error that includes a retry delay.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 _MIN_RETRY_MS: Final = 50
 _MAX_RETRY_MS: Final = 60_000
 _POLL_SECONDS: Final = 0.1
-"""How often a waiting query checks for a change of its limit that was not signaled."""
+"""How often a waiting query rechecks its tenant's limit, which can change without notice."""
 DEFAULT_SLOTS: Final = 64
 
 
@@ -226,7 +226,7 @@ class AdmissionController:
             waiter.turn.set()
 
     def keep_only(self, tenants: Iterable[TenantId]) -> None:
-        """Remove all tenants except `tenants`, and fail their waiting queries."""
+        """Remove every tenant that is not in `tenants`, and fail that tenant's waiting queries."""
         existing = set(tenants)
         with self._lock:
             for tenant in self._queue.lines.keys() - existing:
@@ -237,8 +237,8 @@ class AdmissionController:
     def demand(self, tenant: TenantId) -> Demand:
         """Return the tenant's demand and reset its peak.
 
-        Queries admitted under an earlier limit are always counted, because checking the limit and
-        taking the slot happen under the same lock as this method.
+        The result includes every query that was admitted under an earlier limit. This holds because
+        a query checks the limit and takes its slot under the lock that this method also takes.
         """
         with self._lock:
             line = self._queue.lines.get(tenant)

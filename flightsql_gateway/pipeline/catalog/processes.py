@@ -36,7 +36,7 @@ _INHERITED: Final = ("PYTHONPATH", "PYTHONHOME", "PYTHONUSERBASE", "LD_LIBRARY_P
 _LEAN: Final = {
     "ARROW_DEFAULT_MEMORY_POOL": "system", "MALLOC_ARENA_MAX": "1", "OPENBLAS_NUM_THREADS": "1",
 }  # fmt: skip
-"""Settings that stop libraries from reserving address space, which is limited for the process."""
+"""Settings that stop libraries from reserving the process's limited address space."""
 
 
 class CatalogResult(NamedTuple):
@@ -68,7 +68,7 @@ class _Process:
     def execute(
         self, query: Query, flavor: CatalogFlavor, table: RoutingTable, scope: CancelScope
     ) -> Reply:
-        """Run `query` in the process. If `scope` ends, the process is killed.
+        """Run `query` in the process. Kill the process if the query is canceled or times out.
 
         Raises:
             EOFError, OSError: If the process has exited.

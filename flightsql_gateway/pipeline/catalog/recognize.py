@@ -1,4 +1,4 @@
-"""Distinguishes catalog queries from queries of datasets in DuckDB's SQL."""
+"""Determines whether a statement in DuckDB's SQL reads the catalog or reads datasets."""
 
 from __future__ import annotations
 

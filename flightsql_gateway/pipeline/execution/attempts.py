@@ -1,7 +1,7 @@
-"""Hedged requests: sends a query to one or more executors and uses the first to return a batch.
+"""Hedged requests: sends a query to one or more executors and uses the first that returns a batch.
 
 One thread waits for all attempts at once. An executor that hangs therefore cannot block an attempt
-on another executor or delay the query's deadline.
+on another executor or keep the query running past its deadline.
 """
 
 from __future__ import annotations

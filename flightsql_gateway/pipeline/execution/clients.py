@@ -1,4 +1,4 @@
-"""A gateway's connections to executors, and its number of queries in flight on each."""
+"""A gateway's connections to executors, and the number of queries in flight on each executor."""
 
 from __future__ import annotations
 

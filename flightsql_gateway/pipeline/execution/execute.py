@@ -1,8 +1,9 @@
 """Runs a plan on an executor, retrying on other executors until the first batch arrives.
 
-Before the first batch, an executor's failure is retried on another executor or with a newer plan,
-and the query is also sent to another executor if the first is unresponsive. After the first batch,
-failures are reported to the client, because results from different attempts are never combined.
+If an executor fails before the first batch, the query is retried on another executor or with a
+newer plan. If an executor is unresponsive, the query is also sent to a second executor. A failure
+after the first batch is reported to the client, because results from different attempts are never
+combined.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ class Order:
     parameters: bytes
     describe_only: bool
     plan: QueryPlan | None
-    """The plan on the routing table `planned_on`, or None if there was none."""
+    """The plan that was made with the routing table `planned_on`, or None if planning failed."""
     planned_on: RoutingTable
     replan: Callable[[RoutingTable, frozenset[str]], QueryPlan]
     """Plans the query on a routing table, avoiding the given executor addresses if possible."""
@@ -114,7 +115,7 @@ class Execution:
 
 
 class _Run:
-    """The state of one order until its first batch arrives."""
+    """The state of one query's execution until its first batch arrives."""
 
     def __init__(
         self,
@@ -226,7 +227,8 @@ class _Run:
                 seen.add(route.address)
                 yield plan, route
             if not fragment.inputs and not any(used.rollup for used in plan.datasets):
-                # Replanning helps only distributed queries and rollups, which cold executors lack.
+                # Replanning finds more candidates only if the query is distributed or reads a
+                # rollup. Cold executors have no rollups, so they need a different plan.
                 return
             try:
                 plan = self._order.replan(table, self._avoid | seen)

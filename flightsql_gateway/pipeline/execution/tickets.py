@@ -1,4 +1,4 @@
-"""Builds the signed tickets of a plan: one for the fragment and one for each of its parts."""
+"""Builds the signed tickets of a plan: one for the coordinating executor and one for each part."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from accel_dask.query_planner.plan import Fragment, Part, PartInput, QueryPlan
 
 TICKET_VERSION: Final = 1
 COUNTED_ROWS: Final = 5_000_000
-"""The estimated number of rows per executor from which DuckDB counts the rows it scans."""
+"""DuckDB counts scanned rows if at least this many rows are estimated per executor."""
 _SPARE_MS: Final = 1000
 
 

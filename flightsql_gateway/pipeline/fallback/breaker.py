@@ -13,9 +13,10 @@ MAX_REST_SECONDS: Final = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Breaker:
-    """A circuit breaker, which is closed while `rest_until` is None.
+    """A circuit breaker, which stops queries to a fallback engine that keeps failing.
 
-    Otherwise, it is open until that time and then admits one probe query at a time.
+    If `rest_until` is None, the breaker is closed and admits all queries. Otherwise it rejects
+    queries until that time, and then admits one probe query at a time.
     """
 
     failures: int = 0
@@ -52,9 +53,7 @@ class Breaker:
         return Breaker()
 
     def inconclusive(self) -> Breaker:
-        """Return the state after an outcome, such as cancellation, that is neither success nor
-        failure.
-        """
+        """Return the state after a query that neither succeeded nor failed (a cancellation)."""
         return replace(self, probe_until=None)
 
     def failed(self, now: float, because: str) -> Breaker:

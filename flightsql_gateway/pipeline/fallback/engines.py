@@ -1,7 +1,7 @@
 """Manages a gateway's connections to fallback engines.
 
-Each fallback engine is opened once and caches its tables' column types. Each tenant has its own
-handle on it, with a separate circuit breaker and metrics.
+Each fallback engine is opened once, and the column types of its tables are cached. Each tenant uses
+a fallback engine through its own handle, which has a separate circuit breaker and metrics.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class Engine:
                         is_pinned=table.snapshot is not None, renamed=dict(table.renamed),
                     )  # fmt: skip
                 except EngineDisagrees:
-                    # so that a corrected table is noticed immediately
+                    # Drop the cached columns, so that a corrected table is noticed immediately.
                     self._columns.pop(quoted, None)
                     raise
 

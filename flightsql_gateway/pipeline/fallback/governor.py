@@ -97,7 +97,7 @@ class FallbackStream:
 
 
 class Fallback:
-    """The fallback engines of one gateway and its tenants' state. This class is thread-safe."""
+    """A gateway's fallback engines and each tenant's fallback state. Thread-safe."""
 
     def __init__(self, tenants: TenantStates | None = None) -> None:
         self.pool: Final = Engines()
@@ -110,7 +110,7 @@ class Fallback:
         return self._tenants[tenant]
 
     def engines(self) -> tuple[TenantEngine, ...]:
-        """Return each tenant's handle on each fallback engine that it has used."""
+        """Return all tenants' handles on the fallback engines that they have used."""
         return self.pool.engines()
 
     def close(self) -> None:
@@ -261,7 +261,8 @@ def _forbidden(memory: AccelError | None) -> FallbackForbidden:
 def _breaker_error(error: AccelError | None, ends_at: float) -> AccelError | None:
     """Return the error to record in the circuit breaker.
 
-    Readers that time out cancel the query just before its own deadline, which counts as a timeout.
+    A cancellation shortly before the deadline `ends_at` is recorded as a timeout, because readers
+    cancel the query when they time out.
     """
     if isinstance(error, QueryCancelled) and time.monotonic() >= ends_at - _LATE_SECONDS:
         return DeadlineExceeded(
@@ -282,7 +283,7 @@ def combine_errors(memory: AccelError | None, engine: BaseException) -> BaseExce
 
 
 def _plan_of(query: Query, target: Target, quota: Quota, note: FallbackNote) -> QueryPlan:
-    """Return the plan that describes a fallback query in receipts and to the protocols."""
+    """Return a plan for a fallback query, for use by receipts and protocol servers."""
     parts = target.query
     because = f", because {note.because}" if note.because else ""
     return QueryPlan(

@@ -18,11 +18,11 @@ from flightsql_gateway.pipeline.requests.query import Query
 
 @dataclass(frozen=True, slots=True)
 class FallbackRequest:
-    """A query that the policies of its datasets send to a fallback engine."""
+    """A query that must run on a fallback engine, according to its datasets' policies."""
 
     query: Query
     statement: ParsedQuery
-    """The statement as it passed the gate. The fallback never parses the SQL text itself."""
+    """The parsed statement that the gate accepted. The SQL text is never parsed again."""
     reason: FallbackReason
     error: AccelError | None
     """The error of the in-memory attempt, or None if the policy skips that attempt."""

@@ -1,4 +1,4 @@
-"""Compiles a gated statement into one query for its datasets' fallback engine, without I/O."""
+"""Compiles a validated statement into one query for a fallback engine. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -44,14 +44,15 @@ class Target:
     schema: pa.Schema
     query: PortableQuery
     tables: tuple[tuple[FallbackRoute, EngineTable, str], ...]
-    """Each dataset's route, its table at the fallback engine, and the table's SQL in the dialect.
+    """One entry per dataset: its route, its table in the fallback engine, and the SQL that refers
+    to that table.
     """
     is_pinned: bool
-    """Whether every table is read as of the snapshot that memory serves."""
+    """Whether the fallback engine reads the same snapshot of every table as the executors do."""
 
     @property
     def key(self) -> tuple[object, ...]:
-        """A key that is equal for queries that have the same result."""
+        """A key that identifies the query. Queries with equal keys have the same result."""
         return (
             self.tenant,
             self.settings,

@@ -1,9 +1,12 @@
-"""Detects client disconnects and expired deadlines while the threads of queries are blocked.
+"""Detects client disconnects and expired deadlines while a query's thread is blocked.
 
-Flight notifies a handler of neither event. One thread therefore polls every open scope every few
-milliseconds, and runs the scope's callback when it ends. Checking with Flight whether a client is
-still connected takes 0.1 ms, so older scopes are checked less often. Otherwise many long queries of
-one tenant would slow down the short queries of another.
+Flight does not notify a handler of either event. Each query therefore has a *scope*, which *ends*
+when the query is canceled or times out. One thread polls all open scopes every few milliseconds,
+and runs the callback of any scope that has ended.
+
+Checking whether a Flight client is still connected takes 0.1 ms, so the clients of older queries
+are checked less often. Otherwise one tenant's many long queries would slow down another tenant's
+short queries.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ _POLL_SECONDS: Final = 0.01
 _MAX_CHECK_SECONDS: Final = 0.05
 """The maximum interval between two checks of a client's connection."""
 _CHECKS_PER_AGE: Final = 8
-"""Below that maximum, the interval is the age of the scope divided by this number."""
+"""A query's age is divided by this number to get the interval between connection checks."""
 _LINGER_SECONDS: Final = 1.0
 """How long the thread keeps polling after the last scope closes, to avoid a wake-up per query."""
 
@@ -164,7 +167,7 @@ class CancelScope:
 
 
 def client_check_interval(age_seconds: float) -> float:
-    """Return the seconds until the next check of the client, for a scope of the given age."""
+    """Return the seconds between connection checks for a query that is `age_seconds` old."""
     return min(max(age_seconds / _CHECKS_PER_AGE, _POLL_SECONDS), _MAX_CHECK_SECONDS)
 
 
@@ -239,7 +242,7 @@ class CancelMonitor:
 
 
 class _Flag:
-    """Whether a query was canceled by name."""
+    """Whether a user has canceled the query by its request name."""
 
     is_set = False
 
@@ -256,9 +259,10 @@ class NamedQueries:
     def watched(
         self, principal: Principal, name: str, is_cancelled: Callable[[], bool]
     ) -> Callable[[], bool]:
-        """Return a function like `is_cancelled` that is also true after `cancel` of `name`.
+        """Return a function that reports whether the query named `name` is canceled.
 
-        The name stays registered as long as the returned function is referenced.
+        The function returns True if `is_cancelled` does, or if `cancel` was called with `name`. The
+        name stays registered as long as the function is referenced.
         """
         if not name:
             return is_cancelled

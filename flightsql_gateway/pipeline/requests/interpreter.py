@@ -1,4 +1,4 @@
-"""Interpreter settings that shorten the delays of other threads during a long compilation."""
+"""Tunes the Python interpreter, so that compiling a large statement delays other threads less."""
 
 from __future__ import annotations
 
@@ -10,19 +10,20 @@ from typing import Final
 
 _SWITCH_SECONDS: Final = 1e-5
 FULL_COLLECTION_INTERVAL: Final = 64
-"""The number of long compilations after which all generations are collected."""
+"""The number of long compilations between two full garbage collections."""
 
 
 class LongCompilations:
-    """Counts the long compilations in progress, and tunes the interpreter while there are any.
+    """Tunes the interpreter while at least one long compilation is in progress.
 
-    A query acquires the GIL dozens of times, and each time waits one switch interval for a thread
-    that is computing. The interval is therefore shortened.
+    The thread switch interval is shortened. A query acquires the GIL dozens of times, and must wait
+    one interval each time if another thread is compiling.
 
-    A large syntax tree triggers full garbage collections, which stop all threads for tens of
-    milliseconds. Instead, only young objects are collected, before and after each compilation.
-    That also keeps Python from ever starting a full collection, which is the only way to free the
-    trees that caches have evicted. One is therefore run every `FULL_COLLECTION_INTERVAL` times.
+    Automatic garbage collection is disabled, because a large syntax tree triggers full collections,
+    which stop all threads for tens of milliseconds. Young objects are collected before and after
+    each compilation instead. As a side effect, Python never starts a full collection, although only
+    a full collection frees the trees that caches have evicted. This class therefore runs a full
+    collection once every `FULL_COLLECTION_INTERVAL` compilations.
     """
 
     def __init__(self) -> None:
@@ -47,7 +48,7 @@ class LongCompilations:
             self._count -= 1
             if not self._count:
                 interval, was_collecting = self._saved
-                sys.setswitchinterval(interval + 1e-7)  # It is rounded down to microseconds.
+                sys.setswitchinterval(interval + 1e-7)  # Python rounds down to microseconds.
                 if was_collecting:
                     gc.enable()
 

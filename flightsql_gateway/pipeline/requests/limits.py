@@ -63,7 +63,7 @@ def lowered(quota: Quota, requested: RequestedLimits) -> Quota:
 
 
 def lowered_at_engine(quota: Quota, requested: RequestedLimits) -> Quota:
-    """Return `quota` with the fallback result limits reduced to the requested result limits."""
+    """Return `quota` with the client's result limits also applied to fallback queries."""
     wanted, rows, size = dict(requested), quota.fallback_max_rows, quota.fallback_max_bytes
     return replace(
         quota,
@@ -73,7 +73,10 @@ def lowered_at_engine(quota: Quota, requested: RequestedLimits) -> Quota:
 
 
 def limit_origin(quota: Quota, requested: RequestedLimits, name: str, tenant: str) -> str:
-    """Describe who set the limit `name`, as the end of an error message with its full stop."""
+    """Return the end of an error message, which states who set the limit `name`.
+
+    The string includes the final period.
+    """
     value = dict(requested).get(name)
     if value is not None and value < getattr(quota, name):
         return f"the limit that the client set ({PREFIX}{name.replace('_', '-')})."

@@ -44,7 +44,7 @@ class Query:
     constants: pa.RecordBatch | None = None
     """The result, if the translation could already compute it."""
     verify: Callable[[QueryPlan], None] | None = None
-    """Raises an AccelError if the datasets of a plan differ from those the translation assumed."""
+    """Checks a plan, and raises an AccelError if its datasets have changed since translation."""
     text: str = ""
     """The statement as the client sent it. If empty, it equals `sql`."""
     dialect: str = "duckdb"

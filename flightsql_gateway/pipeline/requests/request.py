@@ -35,7 +35,7 @@ class TranslationContext(NamedTuple):
 
     principal: Principal
     routing: Callable[[], RoutingTable]
-    """Returns the routing table at the epochs that the statement would read now."""
+    """Returns the routing table with the statement's pinned epochs applied."""
     check_dataset: Callable[[str], None]
     """Raises the planner's error for a dataset name that cannot be queried."""
     translators: Translators
@@ -48,14 +48,14 @@ class Translation(Generic[D_co]):
 
     sql: str
     description: D_co
-    """The result columns in the terms of the dialect."""
+    """The result columns, as the client's dialect describes them."""
     catalog: CatalogFlavor | None = None
     constants: pa.RecordBatch | None = None
     verify: Callable[[QueryPlan], None] | None = None
 
 
 class Dialect(Protocol[D_co]):
-    """An SQL dialect, with the session settings and parameters that a translation depends on."""
+    """An SQL dialect, with the session settings and parameters needed for translation."""
 
     @property
     def name(self) -> str:

@@ -1,11 +1,12 @@
-"""Limits the parsing, translating and planning of new statements, which holds Python's GIL.
+"""Limits the compilation (parsing, translation and planning) of statements, which holds the GIL.
 
-A tenant compiles one statement at a time, so opening more connections gives it no larger share of
-the gateway. Statements that are found in a cache need no turn.
+A *turn* is a tenant's permission to compile one statement. Each tenant has one turn at a time, so
+opening more connections does not give it more of the gateway's CPU time. Cached statements need no
+turn.
 
-A large statement takes hundreds of milliseconds, during which the queries of other tenants wait for
-the GIL and for the garbage collector. While other tenants are active, a tenant's large statements
-are therefore also limited to a share of the time.
+Compiling a large statement takes hundreds of milliseconds. Meanwhile, other tenants' queries wait
+for the GIL and for the garbage collector. While other tenants are active, a tenant may therefore
+spend only a fixed fraction of the time (its *share*) on large statements.
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_CPU_SECONDS: Final = 5.0
-"""The CPU time limit of one turn. The longest plain list that fits into a statement takes 1 s."""
+"""The CPU time limit for compiling one statement. The longest possible plain list takes 1 s."""
 MAX_WAIT_SECONDS: Final = 60.0
 LARGE_STATEMENT: Final = 2048
-"""The length in characters from which a statement is subject to its tenant's share."""
+"""Statements with at least this many characters are throttled to their tenant's share."""
 FREE_SECONDS: Final = 0.05
 """The CPU time of each turn that does not count against the share."""
 BURST_SECONDS: Final = 0.5
-"""The CPU time that a tenant may use in advance of its share."""
+"""The CPU time by which a tenant may exceed its share before it is throttled."""
 ACTIVE_SECONDS: Final = 1.0
 """How long a tenant counts as active after one of its statements."""
 _POLL_SECONDS: Final = 0.05
@@ -42,7 +43,7 @@ class _Account:
 
     lock: threading.RLock = field(default_factory=threading.RLock)
     paid_at: float = 0.0
-    """The monotonic time at which the tenant's share has covered the CPU time that it used."""
+    """The monotonic time at which the tenant's CPU usage will be back within its share."""
 
 
 class Turns:
@@ -69,7 +70,7 @@ class Turns:
         return Turn(self, tenant, is_cancelled, length >= LARGE_STATEMENT)
 
     def try_acquire(self, tenant: TenantId, *, is_large: bool) -> threading.RLock | None:
-        """Return the tenant's acquired lock, or None after waiting briefly without success."""
+        """Acquire and return the tenant's lock. Return None if that fails after a brief wait."""
         account = self._accounts[tenant]
         if not account.lock.acquire(timeout=_POLL_SECONDS):
             return None
@@ -93,7 +94,7 @@ class Turns:
 
 
 class Turn:
-    """A context manager that is held while a statement is compiled. It can be entered again.
+    """A reentrant context manager that grants permission to compile a statement.
 
     Entering it raises QueryCancelled if the client cancels during the wait, and ResourceExhausted
     if the wait exceeds `MAX_WAIT_SECONDS`.

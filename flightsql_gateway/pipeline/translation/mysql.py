@@ -55,7 +55,7 @@ class MySqlDialect(NamedTuple):
     """The values of the `?` parameters, or None if the statement is only described."""
     connection_id: int = 0
     session_rows: Callable[[str], Iterable[Row]] = lambda _: ()
-    """Returns the rows of an information_schema table that depend on the session."""
+    """Returns the session-specific rows of an information_schema table."""
 
     @property
     def name(self) -> str:
@@ -99,7 +99,7 @@ class Tables:
         return visible_routes(self._context.routing(), self._context.principal.tenant)
 
     def session_context(self) -> Context:
-        """Return the translator's view of the session, which resolves names through this object."""
+        """Return the session context for the translator, with this object as its name resolver."""
         dialect = self._dialect
         return Context(
             table=self.relation,
@@ -144,7 +144,7 @@ class Tables:
         )
 
     def catalog(self) -> CatalogFlavor | None:
-        """Return the catalog that evaluates the statement, or None if an executor does."""
+        """Return the catalog that runs the statement, or None if an executor runs it."""
         if self._reads_metadata and self._read:
             raise refused(
                 "a query of both information_schema and a dataset", "send two separate queries"

@@ -30,7 +30,7 @@ class PostgresDialect(NamedTuple):
 
     settings: Settings
     parameters: Parameters
-    """The translation fills in the parameter types that it infers."""
+    """The statement's parameters. The translation fills in the types that it infers."""
     process_id: int = 0
     explain: bool = False
     """Whether to return the plan of the query instead of its rows."""

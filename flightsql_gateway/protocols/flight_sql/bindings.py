@@ -18,7 +18,7 @@ MAX_BYTES: Final = 4 * 1024 * 1024
 
 
 class Bindings:
-    """The most recently bound values of each prepared statement, by its name. Thread-safe."""
+    """The latest bound values of each prepared statement, by statement name. Thread-safe."""
 
     def __init__(self, tenants: TenantStates | None = None) -> None:
         self._lock = threading.Lock()

@@ -46,7 +46,7 @@ class FlightCall:
 
     @property
     def pinned_table(self) -> RoutingTable:
-        """The routing table at the epochs that the call's headers pin, if they are retained."""
+        """The routing table with the epochs pinned by the call's headers, if they still exist."""
         return seen_by(self.table, self.principal.tenant, self.options.pins, None)[0]
 
     def recording_errors(self, sql: str) -> AbstractContextManager[None]:

@@ -25,7 +25,7 @@ class StatementHandle:
     """The parameter values, as an Arrow IPC stream with one row."""
     parameter_count: int = 0
     name: str = ""
-    """A unique name for a statement with parameters, under which `Bindings` caches its values."""
+    """The unique key under which `Bindings` caches the values, if there are parameters."""
 
 
 def issue(handle: StatementHandle, key: bytes) -> bytes:

@@ -20,7 +20,10 @@ MIDDLEWARE = "accel"
 
 
 class NoHandshake(flight.ServerAuthHandler):  # type: ignore[misc]
-    """A no-op handler, which Flight requires for Handshake. The middleware authenticates."""
+    """A handler that does nothing. Flight needs a handler to accept Handshake calls.
+
+    The middleware performs the actual authentication.
+    """
 
     def authenticate(self, outgoing: object, incoming: object) -> None:
         """Do nothing, because the middleware returns the token in the response headers."""

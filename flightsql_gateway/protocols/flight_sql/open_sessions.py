@@ -26,7 +26,10 @@ class OpenSessions:
         )
 
     def find(self, principal: Principal, session_id: str) -> Session:
-        """Return the stored session, or a temporary one if it has never begun a transaction."""
+        """Return the stored session, or a temporary session if none is stored.
+
+        A session is stored once it begins a transaction.
+        """
         sessions = self._by_user[principal.tenant].get(principal.user)
         if sessions is None or (session := sessions.get(session_id)) is None:
             return Session(self._pipeline, principal)

@@ -1,8 +1,8 @@
-"""Converts errors so that clients see the message once, with a status that drivers report.
+"""Converts errors to Flight errors, so that drivers show the right status and no repeated message.
 
-Flight appends a "detail" to each message. The detail is one word for Flight's own exceptions, and a
-second copy of the message for all others. Go drivers prefer a gRPC status trailer to both the
-message and the detail, so this module sets that trailer for them.
+Flight appends a "detail" to each message. For Flight's own exceptions the detail is one word, but
+for other exceptions it repeats the message. Go drivers ignore both message and detail if there is a
+gRPC status trailer, so this module sends that trailer to them.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ _RETRY_TRAILER: Final = "x-accel-retry-after-ms"
 """With `RESOURCE_EXHAUSTED`, this trailer contains the milliseconds to wait before retrying."""
 _STATUS_TRAILER: Final = "grpc-status-details-bin"
 _READS_STATUS: Final = "grpc-go"
-"""The user agent substring of clients that read the status trailer. Arrow's own client treats any
-error with this trailer as internal, unless Arrow's server wrote the trailer.
+"""The user agent substring of clients that read the status trailer. Other clients must not receive
+the trailer, because Arrow's own client would report the error as an internal error.
 """
 _UNKNOWN: Final = 2
 _GRPC_CODES: Final[dict[type[Exception], int]] = {
@@ -70,7 +70,7 @@ def refusal(
 
 
 def without_repetition(raised: Exception) -> Exception:
-    """Return a copy of `raised`, a result of `to_flight`, whose message is sent only once."""
+    """Return a copy of the Flight exception `raised` that does not repeat its message."""
     extra = (
         [_status(raised, _GRPC_CODES[type(raised)])]
         if isinstance(raised, flight.FlightError)

@@ -25,7 +25,9 @@ _SMALL_BYTES: Final = 256 * 1024
 _RECEIPT_TRAILER: Final = "x-accel-receipt"
 """With a complete result, this trailer contains the query's receipt as JSON."""
 _TRAILER_PARTS: Final = 16
-"""A receipt with more parts than this is sent without its parts. `accel.receipts` returns them."""
+"""The maximum number of parts in a trailer's receipt. If there are more, all are omitted, and
+clients must fetch them with `accel.receipts`.
+"""
 
 
 def stream_of(result: QueryResult, context: flight.ServerCallContext) -> flight.FlightDataStream:

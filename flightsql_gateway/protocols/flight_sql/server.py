@@ -382,9 +382,9 @@ def _query_info(
         return _info(descriptor, _DONE, _NO_ROWS)
     ticket = statement_query.ticket(handle, call)
     if _ADBC in call.user_agent:
-        # Without a schema here, the ADBC driver waits for the schema of the stream. As a result,
-        # `execute` raises the query's errors, and a refresh that changes a column between
-        # GetFlightInfo and DoGet does not fail the query.
+        # Omit the schema, so that the ADBC driver waits for the result stream to get it. This has
+        # two benefits. The driver's `execute` raises the query's errors, and the query does not
+        # fail if a refresh changes a column between GetFlightInfo and DoGet.
         return _info(descriptor, ticket, None)
     return _info(descriptor, ticket, statement_query.describe(handle, call)[1])
 

@@ -36,7 +36,7 @@ def describe(handle: StatementHandle, call: FlightCall) -> tuple[QueryPlan, pa.S
 
 
 def annotated_schema(handle: StatementHandle, call: FlightCall) -> pa.Schema:
-    """Return the schema of the result, with the metadata of the dataset columns that it copies."""
+    """Return the result's schema, with column metadata copied from the datasets."""
     _, schema = describe(handle, call)
     query, _ = call.pipeline.translate(_request(handle, call), call.is_cancelled)
     return annotated(schema, call.pipeline.planner.lineage(query, call.is_cancelled))

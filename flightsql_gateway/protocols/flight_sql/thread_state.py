@@ -42,7 +42,7 @@ def _find_thread_atexit() -> Any:
 
 _at_exit: Final = _find_thread_atexit()
 _library_address: Final = ctypes.cast(ctypes.pythonapi.PyGILState_Release, ctypes.c_void_p)
-"""An address inside the library that must stay loaded until the thread exits."""
+"""An address in Python's library. It tells glibc which library to keep loaded for the callback."""
 
 
 def allow_pinning() -> None:

@@ -20,7 +20,9 @@ MAX_STATEMENTS: Final = 1024
 _MAX_CHARACTERS: Final = 1 << 20
 """Maximum total length of a connection's prepared statements."""
 _LAST: Final = 0xFFFFFFFF
-"""MariaDB drivers send this ID to refer to the last statement before they have received its ID."""
+"""The ID that means "the statement prepared last". MariaDB drivers use it so that they need not
+wait for the real ID.
+"""
 _UNSIGNED: Final = 0x80
 _WIDTHS: Final = {
     ColumnType.TINY: 1, ColumnType.SHORT: 2, ColumnType.YEAR: 2, ColumnType.LONG: 4,
@@ -54,7 +56,11 @@ class PreparedStatements:
         self._last = 0
 
     def next_id(self) -> int:
-        """Allocate an ID. A failed prepare uses one too, so no older statement runs instead."""
+        """Allocate an ID for a new statement.
+
+        A statement that fails to prepare also uses an ID. Otherwise a client that executes "the
+        statement prepared last" would run an older statement.
+        """
         self._last = self._last % (_LAST - 1) + 1
         return self._last
 
@@ -77,7 +83,10 @@ class PreparedStatements:
         self._reset(self._id(fields))
 
     def append(self, fields: Fields) -> None:
-        """Handle COM_STMT_SEND_LONG_DATA. It has no response, so `bind` reports an overflow."""
+        """Append the data of a COM_STMT_SEND_LONG_DATA packet to a parameter.
+
+        This command has no response, so if the data is too large, `bind` reports the error later.
+        """
         statement, index = self._statements[self._id(fields)], fields.integer(2)
         size = fields.remaining + 16
         if (

@@ -100,7 +100,10 @@ class Statements:
         return _declared(tables.relation("", table).columns)
 
     def describe(self, statement: str) -> tuple[int, Columns]:
-        """Return the parameter count and the result columns. Execution sends the types again."""
+        """Return the statement's parameter count and result columns.
+
+        The column types are sent to the client again when the statement is executed.
+        """
         if not returns_rows(statement):
             return 0, ()
         _, description = self._translate(statement, None)
@@ -121,7 +124,7 @@ class Statements:
             with self._session.run(query, self._process.is_cancelled) as result:
                 yield Result(_typed(description.columns, result.schema.types), result.batches())
         except EpochRetired:
-            self._session.end()  # Clients see a deadlock error, which implies a rollback.
+            self._session.end()  # Clients treat this error as a deadlock and assume a rollback.
             raise
         finally:
             self._process.statement = None

@@ -14,7 +14,9 @@ from accel_dask.sql_dialects.postgres.types import Field, PgType
 
 STALE_STATEMENT: Final = "cached plan must not change result type; prepare it again"
 _RAISED: Final = re.compile(r"Could not convert string ['\"]error: ([^'\"]+)")
-"""Matches DuckDB's message for an error raised by the SQL from `translate.values.raising`."""
+"""Extracts the message of an error that translated SQL raises on purpose. See
+`translate.values.raising`.
+"""
 
 
 class Body:
@@ -95,7 +97,7 @@ def command_complete(tag: str) -> bytes:
 
 
 def error_response(error: AccelError, severity: str = "ERROR") -> bytes:
-    """Build an ErrorResponse. Its detail field is the code listed in the error reference."""
+    """Build an ErrorResponse, with the code of `error` in the detail field."""
     raised = _RAISED.search(str(error))
     text = raised[1] if raised else str(error)[:4000]
     # This routine name makes asyncpg and PgJDBC prepare the statement again.

@@ -72,15 +72,17 @@ class Portal:
     """A statement with bound parameters that is ready to run."""
 
     command: Statement | None
-    """The command, or None for a query (`rows` is set) or an empty statement (`rows` is None)."""
+    """The session command to run. None for a query, which has `rows`, and for an empty statement,
+    which has no `rows`.
+    """
     columns: tuple[Field, ...] = ()
     rows: Rows | None = None
     declared: Portal | None = None
     """For DECLARE, the cursor that the statement opens."""
     held_from: int | None = None
-    """For a cursor WITH HOLD, the number of transactions that had ended when it was declared."""
+    """For a cursor WITH HOLD, the session's count of ended transactions at the time of DECLARE."""
     sql: str = ""
-    """The SQL text of the prepared statement, for the receipt of an error."""
+    """The SQL text of the prepared statement, which the receipt shows if the statement fails."""
 
     def close(self) -> None:
         if self.rows is not None:

@@ -111,7 +111,10 @@ class Runner:
                 return Portal(statement)
 
     def complete(self, portal: Portal, rows: int) -> str:
-        """Apply the side effects of `portal`, which returned `rows` rows, and return its tag."""
+        """Apply the side effects of a finished `portal`, and return its command tag.
+
+        `rows` is the number of rows that the portal returned.
+        """
         match command := portal.command:
             case TransactionControl():
                 tag = self.transaction.control(command)

@@ -30,7 +30,7 @@ class TransactionState:
         self._session = session
         self._at_login = settings
         self._committed = settings
-        """The settings that remain after COMMIT, which excludes those from SET LOCAL."""
+        """The settings that remain after COMMIT. Values from SET LOCAL are not included."""
         self._marks: list[_Mark] = []
 
     @property

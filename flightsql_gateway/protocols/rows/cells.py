@@ -24,7 +24,10 @@ def is_small(batch: pa.RecordBatch) -> bool:
 
 
 def python_text(column: pa.Array) -> list[bytes | None] | None:
-    """Format each value with Python, or return None if a protocol formats the type differently."""
+    """Format each value of `column` as text in Python.
+
+    Return None if the column's type needs protocol-specific formatting.
+    """
     kind = column.type
     if kind.id in _PLAIN_TYPES:
         return [None if value is None else str(value).encode() for value in column.to_pylist()]
@@ -34,7 +37,7 @@ def python_text(column: pa.Array) -> list[bytes | None] | None:
 
 
 def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-    """Split `batch` into slices of about 1 MiB, so that encoding stays just ahead of the client."""
+    """Split `batch` into slices of about 1 MiB, so that rows are encoded as the client reads."""
     if batch.num_rows == 1:
         yield batch
         return

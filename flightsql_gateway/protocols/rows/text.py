@@ -90,7 +90,7 @@ def as_json(column: pa.Array) -> pa.Array:
     if pa.types.is_nested(kind):
         return concat("[", joined_items(column, _member(column.flatten())), "]")
     text = as_text(column)
-    if pa.types.is_timestamp(kind) and kind.tz:  # JSON has no column type that implies UTC.
+    if pa.types.is_timestamp(kind) and kind.tz:  # In JSON, UTC must be stated explicitly.
         text = pc.replace_substring_regex(text, r"(\d)$", r"\1+00")
     if pa.types.is_floating(kind):
         return pc.if_else(pc.is_finite(column), text, _quoted(text))

@@ -45,7 +45,8 @@ class Link:
         self.write_limit = _DEFAULT_WRITE_LIMIT
         """How long a write may make no progress before the connection counts as stalled."""
         self.read_deadline = NO_DEADLINE
-        """The monotonic time after which a read that has to wait fails."""
+        """The deadline for reads, in monotonic seconds. After it, a read fails instead of waiting.
+        """
         self._socket = connected
         self._closing = threading.Lock()
         self._readable = select.poll()
@@ -81,7 +82,7 @@ class Link:
         self._tls = tls
 
     def wait_readable(self, seconds: float) -> bool:
-        """Return whether a read would make progress, or fail, within `seconds`."""
+        """Wait up to `seconds` for data or a disconnect, and return whether either occurred."""
         if self._unread or (
             self._tls is not None and (self._tls.pending() or self._incoming.pending)
         ):
@@ -137,7 +138,7 @@ class Link:
             self._socket.close()
 
     def begin_idle(self) -> None:
-        """Mark the start of the wait for a command, during which `drain` closes the connection."""
+        """Mark the connection as waiting for a command, which allows `drain` to close it."""
         self._is_idle = True
         if self._is_draining:
             raise ConnectionAbortedError("The gateway is shutting down.")

@@ -30,8 +30,9 @@ from flightsql_gateway.protocols.tcp.link import Link
 log = logging.getLogger(__name__)
 
 Conversation = Callable[[Link, ConnectionLimiter], Generator[None]]
-"""Serves one connection, and yields before it reads each command. It is never canceled, but its
-reads and writes fail when the connection is to end."""
+"""A generator function that serves one connection and yields before it reads each command. The
+listener never cancels the generator. To end the connection, it makes reads and writes fail.
+"""
 
 LINGER_SECONDS: Final = 2.0
 _SWEEP_SECONDS: Final = 1.0
@@ -217,7 +218,7 @@ def _tls_context(settings: GatewaySettings) -> ssl.SSLContext | None:
 
 
 def _raise_open_file_limit() -> None:
-    """Raise the soft limit on open files, whose usual value of 1,024 is below `max_connections`."""
+    """Raise the soft limit on open files. The usual 1,024 is less than `max_connections`."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(ValueError, OSError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -1,6 +1,6 @@
 """CommandGetTables: the datasets that the tenant can query.
 
-A dataset is listed if it has a READY epoch, or a fallback engine that runs its queries until then.
+A dataset is listed if it has a READY epoch, or if a fallback engine can run its queries.
 """
 
 from __future__ import annotations
@@ -118,9 +118,10 @@ def _type_metadata(column: Column) -> dict[str, str]:
 
 
 def annotated(result: pa.Schema, lineage: Lineage) -> pa.Schema:
-    """Return the schema of a result with the metadata that its columns have in their datasets.
+    """Return the schema `result` with each column's metadata copied from its dataset.
 
-    Missing values and the declared order are only described for the rows of a single dataset.
+    Metadata about missing values and sort order is added only if the rows come from a single
+    dataset.
     """
     route, fields = lineage.rows_of, list(result)
     nulls = null_counts(route) if route is not None else []

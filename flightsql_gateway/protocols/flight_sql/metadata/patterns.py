@@ -28,8 +28,9 @@ def _compiled(pattern: str) -> re.Pattern[str]:
 
 
 def optional(message: object, field: str) -> str | None:
-    """Return an optional filter field, or None if it is absent, which means no filter.
+    """Return the filter in `field`, or None if the client did not set it.
 
-    An empty string is a filter that selects only objects without such a name.
+    An empty string is still a filter. For example, an empty catalog name selects only objects that
+    have no catalog.
     """
     return getattr(message, field) if message.HasField(field) else None  # type: ignore[attr-defined]

@@ -71,9 +71,10 @@ def _framed_by_value(columns: Sequence[Sequence[bytes | None]]) -> bytes:
 
 
 def _framed(cells: Sequence[pa.Array]) -> memoryview:
-    """Build the messages by joining the cells with four-byte gaps and filling in the lengths.
+    """Build the DataRow messages from the encoded cells.
 
-    Compared with joining the lengths as separate columns, this halves the number of pieces.
+    The cells are joined with four-byte gaps, and the lengths are then written into the gaps. This
+    joins half as many pieces as adding the lengths as separate columns would.
     """
     head = pa.scalar(b"D\0\0\0\0" + len(cells).to_bytes(2), pa.binary())
     columns = (column.view(pa.binary()) for column in cells)
