@@ -114,7 +114,7 @@ class Campaign:
                 self._end_term()
 
     def _one_term(self) -> None:
-        """Wait for the current leader's term to end or, if there is none, try to lead a term."""
+        """If there is a leader, wait for its term to end. Otherwise, try to become the leader."""
         if (leader := self._store.get(self._key)) is not None:
             self._follow(leader.create_revision)
             return

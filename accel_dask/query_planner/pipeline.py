@@ -97,7 +97,7 @@ def shards_to_read(sql: str, context: PlanContext) -> tuple[Scan, ...]:
 
 
 def result_lineage(sql: str, context: PlanContext) -> Lineage:
-    """Return the dataset columns that the result columns of `sql` are copies of.
+    """For each result column of `sql`, return the dataset columns that it is copied from.
 
     Raises:
         QueryError, NotResident: See `plan_query`.

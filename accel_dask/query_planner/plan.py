@@ -271,8 +271,8 @@ class ParsedQuery:
     """
     places: tuple[ValuePlace, ...] = ()
     fixed: tuple[tuple[int, str], ...] = ()
-    """The literals that cannot be substituted, such as a LIMIT count, as (index, SQL text). Another
-    statement can reuse this parse only if it has the same ones.
+    """The literals that cannot be substituted, such as a LIMIT count, as (index, SQL text). The
+    tree can be reused only for statements in which these literals are identical.
     """
     facts: FormFacts = field(default_factory=FormFacts, repr=False, compare=False)
 

@@ -109,7 +109,7 @@ class Dataset:
     """
     merged_shard_bytes: int = 256 * 1024 * 1024
     """The maximum size of a merged shard, in bytes of source files. Shards are merged as they age.
-    Merging is disabled by 0 and by `cold=allow`.
+    A value of 0 disables merging, as does `cold=allow`.
     """
     rollups: tuple[Rollup, ...] = ()
     """Pre-aggregated tables that are built with each shard."""

@@ -92,7 +92,8 @@ class FormPruning:
         determined.
 
         Some conditions can be evaluated only by writing the literals into the shared syntax tree.
-        `has_tree` states that the caller has exclusive use of the tree, which allows this.
+        `has_tree` states that the caller has exclusive use of the tree, which is required to
+        evaluate them.
         """
         masks = self._constant_masks.copy()
         for condition in self._conditions:

@@ -30,7 +30,7 @@ _AGGREGATED: Final = ("group", "having", "qualify", "limit", "offset")
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """A condition that holds for every row of a table that contributes to the result."""
+    """A condition that a table's rows must satisfy to contribute to the result."""
 
     sql: str
     reads: tuple[Scan, ...] = ()

@@ -102,7 +102,7 @@ def _column(epoch: Epoch, name: str) -> Column | None:
 
 
 def _comparable(column: Column, value: str) -> BoundKey | None:
-    """Return a key for `value` that is equal for the same number or time in any column type."""
+    """Return a comparison key. Equal numbers or times have equal keys, whatever their type."""
     key = Decimal(value) if column.type in FLOATS else bound_key(column.type, value)
     is_timestamp = column.type.startswith("TIMESTAMP")
     return str(key).removesuffix(" 00:00:00") if is_timestamp else key

@@ -17,7 +17,7 @@ from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 VERSION: Final = 80036
 """The emulated MySQL version, in the notation of `/*!80036 ... */` comments."""
 WRITTEN: Final = "written"
-"""The `meta` key for the source text of a selected expression, which MySQL uses as its name."""
+"""The `meta` key for the original text of a select item. MySQL names the column after it."""
 OFFSET: Final = "offset"
 """The `meta` key for the offset of a `?` in the SQL text."""
 
