@@ -57,7 +57,7 @@ class MasterSettings:
     """The master, which decides which shards are loaded on which hosts."""
 
     lease_seconds: float = 5.0
-    """Time after the leading master exits until another master takes over. If the leader hangs
+    """How long it takes another master to take over after the leader exits. If the leader hangs
     instead of exiting, the takeover takes 30 seconds longer.
     """
     tick_seconds: float = 1.0
@@ -65,10 +65,11 @@ class MasterSettings:
     load_attempts: int = 3
     """Number of attempts to load a shard on a host before the epoch fails."""
     idle_host_seconds: float = 600.0
-    """An epoch fails if a host that has free threads starts none of its loads for this long."""
+    """An epoch fails if a host has free threads but starts none of the epoch's loads for this
+    long."""
     plan_seconds: float = 600.0
-    """Time limit for listing and planning a snapshot of a source, after which the publish fails.
-    Database sources are limited by their option `seconds` instead."""
+    """Time limit for listing and planning a source's snapshot. If it is exceeded, the publish
+    fails. Database sources use their own `seconds` option instead."""
     validate_seconds: float = 60.0
     """An epoch fails if its executors do not start within this time."""
     retire_grace_seconds: float = 0.0
@@ -84,10 +85,11 @@ class MasterSettings:
     shards of datasets with `cold=allow`. With 0, shards stay as they were published.
     """
     turnover_per_hour: float = 1.0
-    """Maximum fraction of a tenant's shard memory that more useful shards may replace per hour."""
+    """Maximum fraction of a tenant's shard memory that is reassigned to more useful shards per
+    hour."""
     pin_snapshots: bool = True
-    """Whether to tag a snapshot at its source while an epoch uses it, which protects its files from
-    expiry.
+    """Whether to tag snapshots at the source while they are in use. A tag protects the snapshot's
+    files from expiry.
     """
     extract_dir: str = ""
     """Location for data extracted from source databases: a directory, or an object store URL such
@@ -101,8 +103,8 @@ class HostSettings:
     """A worker host, which stores shards and runs executors."""
 
     shard_dir: str = ""
-    """Directory for shard files. If empty, a directory under /dev/shm is used or, failing that, a
-    directory on disk with a warning.
+    """Directory for shard files. If empty, a directory under /dev/shm is used. If that is not
+    possible, the host uses a directory on disk and issues a warning.
     """
     spill_dir: str = ""
     """Directory where loaders spill large sorts. If empty, the temporary directory is used."""
@@ -171,8 +173,8 @@ class GatewaySettings:
     cache_bytes_per_tenant: int = 32 * 1024 * 1024
     """Maximum estimated size of the translations and plans that a gateway caches for one tenant."""
     compile_cpu_percent: float = 5.0
-    """Percentage of the time that a gateway spends on parsing one tenant's large new statements
-    while other tenants are active. Further large statements of that tenant wait."""
+    """Maximum percentage of a gateway's time spent parsing one tenant's large new statements while
+    other tenants are active. Above this limit, the tenant's large statements wait."""
     retry_seconds: float = 5.0
     """How long a gateway retries a query while the executors that it needs are unavailable."""
     token_seconds: float = 0.0

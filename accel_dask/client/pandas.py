@@ -121,7 +121,7 @@ def read_table(name: str, /) -> DataFrame:
 
 @pandas_compatible_function("module", "read_sql")
 def read_sql(sql: str, con: Any = None) -> DataFrame:
-    """Return a SQL query or a dataset as a lazy frame.
+    """Read a SQL query or a dataset into a lazy frame.
 
     Args:
         sql: A query, or the name of a dataset.
@@ -138,7 +138,7 @@ def read_sql(sql: str, con: Any = None) -> DataFrame:
 
 @pandas_compatible_function("module", "read_sql_query")
 def read_sql_query(sql: str, con: Any = None) -> DataFrame:
-    """Return a SQL query as a lazy frame. See `read_sql` for `con`.
+    """Read a SQL query into a lazy frame. See `read_sql` for `con`.
 
     Examples:
         >>> pd.read_sql_query("SELECT count(*) AS n FROM orders", session).compute()
@@ -169,8 +169,8 @@ def read_sql_table(
 def concat(objs: Sequence[Any], *, ignore_index: bool = False, axis: Any = 0) -> Any:
     """Stack the rows of several frames or series, or combine their columns if `axis` is 1.
 
-    Unlike in pandas, stacked rows are unordered. With `axis=1`, the objects must share their rows
-    or have an index.
+    Unlike in pandas, stacked rows are unordered. With `axis=1`, the objects must either have the
+    same rows or have an index.
 
     Examples:
         >>> pd.concat([orders.head(1), orders.tail(1)]).sort_values("id").compute()
@@ -241,9 +241,10 @@ def crosstab(
     index: Series, columns: Series, *, normalize: Any = False, margins: bool = False,
     margins_name: str = "All",
 ) -> DataFrame:  # fmt: skip
-    """Count each pair of values of two series over the same rows.
+    """Count how often each combination of values occurs in two series.
 
-    `margins` adds totals, and `normalize` converts the counts to proportions.
+    The series must have the same rows. `margins` adds totals, and `normalize` converts the counts
+    to proportions.
 
     Examples:
         >>> pd.crosstab(orders.city, orders.placed.dt.month).compute()

@@ -53,15 +53,15 @@ def connect(url: str | None = None, *, user: str | None = None, token: str | Non
             tls_ca_file: str | None = None, **options: Any) -> Session:  # fmt: skip
     """Connect to a gateway and return a session.
 
-    If the URL or the token is neither passed nor set in the environment, it is read from the
-    connection file of the local cluster that `accel-dask up` started.
+    If the URL or the token is neither passed nor set in the environment, it is read from the local
+    cluster's connection file, which `accel-dask up` writes.
 
     Args:
         url: The gateway, as `grpc://host:port` or `grpc+tls://host:port`. Defaults to `ACCEL_URL`.
         user: The user name. Defaults to `ACCEL_USER`.
         token: The user's token. Defaults to `ACCEL_TOKEN`.
-        tls_ca_file: The certificate of the authority that signed the gateway's certificate, if this
-            machine does not already trust it. Defaults to `ACCEL_TLS_CA_FILE`.
+        tls_ca_file: The CA certificate used to verify the gateway. It is needed only if this
+            machine does not already trust that CA. Defaults to `ACCEL_TLS_CA_FILE`.
         **options: Initial values for the fields of `Options`.
 
     Raises:
@@ -165,7 +165,7 @@ def _local(url: str | None, user: str | None, token: str | None) -> tuple[str, s
 
 
 class Session:
-    """One user's connection to a gateway, on which the session's frames run.
+    """A user's connection to a gateway, which runs the queries of the session's frames.
 
     `options` holds the session's options, and `last_query` describes where the last result came
     from. A session is a context manager.
@@ -243,7 +243,7 @@ class Session:
         return self._frame(known)
 
     def sql(self, text: str) -> DataFrame:
-        """Return the result of a query in DuckDB's SQL as a lazy frame.
+        """Return a lazy frame for a query written in DuckDB's SQL dialect.
 
         The gateway checks the query immediately, and runs it when the frame is computed.
 
@@ -369,7 +369,7 @@ class Session:
         )
 
     def receipts(self, last: int = 10) -> list[dict[str, Any]]:
-        """Return the gateway's receipts for the tenant's `last` queries, newest first.
+        """Return up to `last` receipts for the tenant's most recent queries, newest first.
 
         Examples:
             >>> len(orders)
@@ -472,8 +472,8 @@ class Session:
 
         The context manager yields a mapping from dataset names to epoch numbers.
 
-        A query fails rather than read a different epoch. The snapshot also applies to other
-        threads, unless they have opened their own.
+        If a pinned epoch is no longer available, the query fails instead of reading another. The
+        snapshot also applies to other threads, unless they have opened their own.
 
         Examples:
             >>> with session.snapshot() as epochs:

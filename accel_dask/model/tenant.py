@@ -26,7 +26,8 @@ class Quota:
     threads: int = 2
     """The number of DuckDB threads in each executor."""
     concurrency: int = 4
-    """The maximum number of concurrent queries across all gateways, and in each executor."""
+    """The maximum number of concurrent queries across all gateways. Each executor enforces the same
+    limit."""
     queue_length: int = 64
     """The maximum number of queries that can wait for a slot in each gateway."""
     queue_wait_ms: int = 2_000
@@ -52,14 +53,15 @@ class Quota:
     max_result_bytes: int = 512 * MIB
     """The maximum size of a result, measured in Arrow buffers."""
     max_scan_rows: int = 200_000_000
-    """The maximum number of rows in the shards that a query reads. It is checked against the
-    statistics before the query runs.
+    """The maximum total number of rows in the shards that a query reads. The limit is checked
+    before the query runs, using the shards' statistics.
     """
     max_scan_bytes: int = 8 * 1024 * MIB
-    """The maximum size of the shards that a query reads, measured by their source files."""
+    """The maximum total size of the shards that a query reads, in bytes of source files."""
     max_gather_rows: int = 4_000_000
-    """The maximum number of rows that a query's coordinator can fetch from other executors. The
-    default is about the number of three-column numeric rows that fit in `max_gather_bytes`.
+    """The maximum number of rows that a query's coordinator can fetch from other executors. With
+    the defaults, rows of three numeric columns reach this limit and `max_gather_bytes` at about the
+    same point.
     """
     max_gather_bytes: int = 96 * MIB
     """The maximum amount of data that a query's coordinator can fetch from other executors,
@@ -88,8 +90,8 @@ class Quota:
     cpu_guarantee_percent: int = 5
     """The CPU that is guaranteed to the tenant on each host, in percent of one core."""
     cpu_limit_percent: int = 0
-    """The maximum CPU that the tenant can use on each host, even an idle one, in percent of one
-    core. 0 means no limit.
+    """The maximum CPU that the tenant can use on each host, in percent of one core. The limit
+    applies even if the host is idle. 0 means no limit.
     """
     cold_memory_bytes: int = 384 * MIB
     """The memory limit of each cold executor. It is in addition to `memory_bytes_per_host`, and
@@ -102,7 +104,7 @@ class Quota:
     queries are counted separately and have the same limit.
     """
     max_cold_scan_bytes: int = 512 * MIB
-    """The maximum size of the cold shards that a query reads, measured by their source files."""
+    """The maximum total size of the cold shards that a query reads, in bytes of source files."""
 
     def for_cold(self) -> Quota:
         """Return the quota of a cold executor, whose memory limit also covers process overhead."""

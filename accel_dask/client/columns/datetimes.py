@@ -74,7 +74,7 @@ class DateTimes(ReadOnlyAttributes):
 
     @property
     def second(self) -> Series:
-        """The second of the minute, from 0 to 59.
+        """The seconds component of each timestamp, from 0 to 59.
 
         Examples:
             >>> orders.placed.head(2).dt.second.compute()
@@ -87,7 +87,7 @@ class DateTimes(ReadOnlyAttributes):
 
     @property
     def microsecond(self) -> Series:
-        """The microsecond of the second, from 0 to 999,999.
+        """The microseconds component of each timestamp, from 0 to 999,999.
 
         Examples:
             >>> (orders.placed.head(1) + pd.Timedelta("250ms")).dt.microsecond.compute()
@@ -100,7 +100,7 @@ class DateTimes(ReadOnlyAttributes):
 
     @property
     def nanosecond(self) -> Series:
-        """The nanosecond of the microsecond, which is 0 unless the column stores nanoseconds.
+        """The nanoseconds component of each timestamp, or 0 if the column has a coarser unit.
 
         Examples:
             >>> orders.placed.head(1).dt.nanosecond.compute()
@@ -396,7 +396,7 @@ class DateTimes(ReadOnlyAttributes):
 
     @property
     def seconds(self) -> Series:
-        """The seconds of each duration that remain after whole days, from 0 to 86,399.
+        """The number of seconds in each duration, excluding whole days (0 to 86,399).
 
         Examples:
             >>> (orders.placed.tail(2) - pd.Timestamp("2025-02-01")).dt.seconds.compute()

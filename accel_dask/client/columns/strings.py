@@ -41,9 +41,9 @@ _REGEX_SYNTAX: Final = frozenset(".^$*+?{}[]\\|()")
 class Strings(ReadOnlyAttributes):
     """The `str` accessor of a string column.
 
-    As in pandas 3, a missing string stays missing. Tests such as `contains` return False for it, or
-    `pd.NA` if the column has the nullable `string` dtype. Patterns use Python's regular expression
-    syntax, without look-around or back-references.
+    As in pandas 3, a missing string stays missing. For a missing string, methods such as `contains`
+    return False, or `pd.NA` if the column has the nullable `string` dtype. Patterns use Python's
+    regular expression syntax, without look-around or back-references.
     """
 
     def __init__(self, series: Series) -> None:
@@ -207,7 +207,7 @@ class Strings(ReadOnlyAttributes):
         return self._test("regexp_matches", pattern, na, edges_of=pat)
 
     def fullmatch(self, pat: str, case: bool = True, na: Any = None) -> Series:
-        """Return whether the regular expression `pat` matches each whole string.
+        """Return whether each string entirely matches the regular expression `pat`.
 
         Examples:
             >>> cities.code.str.fullmatch("[A-Z]+-[0-9]+").compute()
@@ -287,7 +287,7 @@ class Strings(ReadOnlyAttributes):
         return self._test("regexp_full_match", r"\p{L}+")
 
     def zfill(self, width: int) -> Series:
-        """Pad each string with leading zeros to `width` characters, after any sign.
+        """Pad each string to `width` characters with leading zeros, keeping any sign in front.
 
         Examples:
             >>> cities.code.str[3:].str.zfill(4).compute()
@@ -460,10 +460,11 @@ class Strings(ReadOnlyAttributes):
         return self._series._with(self._at_end(pat, _function("len", dtypes.INT, result)))
 
     def extract(self, pat: str, *, expand: bool = True) -> Any:
-        """Extract the groups of the regular expression `pat`, one column per group.
+        """Extract the capture groups of the regular expression `pat` as columns.
 
-        Named groups name their columns. A value is missing if the pattern or the group does not
-        match. With `expand=False`, the pattern must have one group and the result is a series.
+        The name of a group becomes the name of its column. A value is missing if the pattern or the
+        group does not match. With `expand=False`, the pattern must have one group and the result is
+        a series.
 
         Examples:
             >>> cities.code.str.extract("(?P<country>[A-Z]+)-(?P<region>[0-9]+)").compute()
@@ -531,7 +532,7 @@ class Strings(ReadOnlyAttributes):
         return operations.fail_if_matches(expr, self._expr, in_range, message)
 
     def cat(self, others: Any = None, sep: str = "", na_rep: str | None = None) -> Series:
-        """Concatenate each string with the string in the same row of the series `others`.
+        """Concatenate the strings row by row with those of the series `others`.
 
         The result is missing if either string is missing, unless `na_rep` gives a replacement.
         Unlike pandas, the client requires exactly one other series.

@@ -44,9 +44,9 @@ class DaskCollection:
         """Return a Dask DataFrame or Series with one partition per shard.
 
         The result is pinned to the current epoch. A task reads its shard locally if its host has a
-        replica. Dtypes are those of `compute()`, except that an integer or boolean column is
-        widened if any shard may have missing values in it. Divisions are known if the index is a
-        column whose ranges do not overlap between shards.
+        replica. The dtypes are the same as with `compute()`, except that an integer or boolean
+        column is widened if it may contain missing values in any shard. Divisions are known if the
+        index is a column whose ranges do not overlap between shards.
 
         Raises:
             UnsupportedOperation: If the frame is not a row-wise selection from a single dataset.

@@ -91,8 +91,8 @@ def connect(
 ) -> Connection:
     """Connect to the gateway at `grpc://host:port` or `grpc+tls://host:port`.
 
-    `timeout_ms` limits each query, as does the tenant's own timeout. With `fallback="forbid"`,
-    queries never run on a fallback engine.
+    `timeout_ms` is the timeout for each query. The tenant's own timeout also applies. With
+    `fallback="forbid"`, queries never run on a fallback engine.
 
     Raises:
         OperationalError: If the gateway is unreachable or untrusted, or rejects the login.
@@ -122,7 +122,8 @@ class Connection:
         """End the current transaction, if there is one.
 
         Raises:
-            ProgrammingError: If the gateway lost the transaction, whose reads may then span epochs.
+            ProgrammingError: If the gateway lost the transaction. Its queries may then have read
+                different epochs.
         """
         if self._in_transaction:
             try:
@@ -152,7 +153,7 @@ class Connection:
     def cancel(self, request: str) -> bool:
         """Cancel the query with the name `request`, and return whether it was running.
 
-        The query may belong to any connection of this user to this gateway.
+        The query may be running on any of the user's connections to this gateway.
         """
         with self._gateway() as gateway:
             return bool(gateway.action("accel.cancel", {"request": request}))

@@ -139,7 +139,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
     isnull, notnull = isna, notna
 
     def isin(self, values: Any) -> Self:
-        """Return whether each value is in `values`, which is a list or a dict of lists by column.
+        """Return whether each value is in `values`: a list, or a dict with a list per column.
 
         Examples:
             >>> orders[["id", "city"]].isin({"id": [1, 2], "city": ["Rome"]}).compute()
@@ -165,7 +165,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         )
 
     def round(self, decimals: Any = 0) -> Self:
-        """Round the numeric columns to `decimals` places, given as a number or a dict by column.
+        """Round the numeric columns to `decimals` places. Pass a dict to set places per column.
 
         Examples:
             >>> (orders[["id", "amount"]] / 3).round({"id": 1, "amount": 2}).compute()
@@ -200,7 +200,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._each("clip", lambda column, _: column.clip(lower, upper))
 
     def astype(self, dtype: Any) -> Self:
-        """Convert all columns to `dtype`, or some columns according to a dict.
+        """Convert the columns to `dtype`. Pass a dict to give a dtype per column.
 
         See `Series.astype` for the supported types.
 
@@ -223,7 +223,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._each("astype", change)
 
     def fillna(self, value: Any, *, inplace: bool = False) -> Self:
-        """Replace missing values with `value`, given as a scalar or a dict by column.
+        """Fill missing values with `value`: a scalar, or a dict with a value per column.
 
         Examples:
             >>> orders[["id", "amount"]].fillna({"amount": 0}).compute()
@@ -249,8 +249,8 @@ class ColumnWise(Operators, WindowMethods, Lazy):
     def replace(self, to_replace: Any, value: Any = None) -> Self:
         """Replace values in all columns.
 
-        Pass a dict from old to new values, or pass `to_replace` and `value` as scalars or lists. A
-        dict by column is not supported.
+        Pass a dict that maps old values to new values, or pass `to_replace` and `value` as scalars
+        or lists. Different replacements for each column are not supported.
 
         Examples:
             >>> orders[["city"]].replace({"Rome": "Roma"}).compute()
@@ -288,7 +288,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         )
 
     def mask(self, cond: Any, other: Any = None) -> Self:
-        """Replace the values with `other` where `cond` (a series or frame) is true.
+        """Where `cond` (a series or frame) is true, replace the value with `other`.
 
         Examples:
             >>> orders[["id", "amount"]].mask(orders.city == "Rome", 0).compute()

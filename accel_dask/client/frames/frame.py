@@ -83,8 +83,8 @@ class DataFrame(Aggregates, ColumnWise):
     """A lazy table with the methods of `pandas.DataFrame`.
 
     `Session.table` and `Session.sql` return frames. Methods build up one SQL query, which runs when
-    you call `compute()`. Rows have no index unless you group them or call `set_index`, and no order
-    unless you sort them or the dataset declares `sort_by`.
+    you call `compute()`. A frame has no index unless you group it or call `set_index`. Its rows are
+    unordered unless you sort them or the dataset declares `sort_by`.
 
     Examples:
         >>> large = orders[orders.amount > 12]
@@ -311,7 +311,7 @@ class DataFrame(Aggregates, ColumnWise):
         """Return a frame with added or replaced columns.
 
         Args:
-            **columns: A series over the same rows, a scalar, or a function that takes the frame.
+            **columns: A series with the same rows, a scalar, or a function of the frame.
 
         Raises:
             AlignmentError: If a series comes from different rows.
@@ -506,8 +506,8 @@ class DataFrame(Aggregates, ColumnWise):
 
         Args:
             items: The labels to keep.
-            like: A substring that the label must contain.
-            regex: A regular expression that the label must match.
+            like: Keep the labels that contain this substring.
+            regex: Keep the labels that match this regular expression.
 
         Examples:
             >>> cities.filter(regex="^c").compute()
@@ -528,7 +528,7 @@ class DataFrame(Aggregates, ColumnWise):
         return self._like(view.with_columns(selected))
 
     def select_dtypes(self, include: Any = None, exclude: Any = None) -> DataFrame:
-        """Return the columns of certain dtypes, such as `number`, `bool`, `str` or `datetime`.
+        """Select columns by dtype, such as `number`, `bool`, `str` or `datetime`.
 
         Examples:
             >>> orders.select_dtypes("number").head(2).compute()
@@ -587,7 +587,7 @@ class DataFrame(Aggregates, ColumnWise):
     at = loc
 
     def xs(self, key: Any, axis: Any = 0, level: Any = None) -> Any:
-        """Return the rows with the label `key` in the first index level, or in `level`.
+        """Return the rows labeled `key` in the index level `level`, by default the first.
 
         Examples:
             >>> orders.set_index(["city", "id"])[["amount"]].xs("Rome").compute()
@@ -640,8 +640,8 @@ class DataFrame(Aggregates, ColumnWise):
                     inplace: bool = False, kind: str | None = None) -> DataFrame:  # fmt: skip
         """Sort the rows by one or more columns.
 
-        Ties keep the order of any earlier sort. With `kind="stable"`, the remaining ties follow the
-        dataset's declared order.
+        Rows with equal values keep their order from any earlier sort. With `kind="stable"`, rows
+        that are still tied follow the dataset's declared order.
 
         Raises:
             OrderRequired: If a stable sort is requested for unordered rows.
@@ -702,8 +702,8 @@ class DataFrame(Aggregates, ColumnWise):
     def head(self, n: int = 5) -> DataFrame:
         """Return the first `n` rows, or arbitrary rows if the frame is unordered.
 
-        Ties at the cutoff are resolved by any earlier sort and then by the dataset's declared
-        order.
+        If several rows tie for the last place, any earlier sort decides which are returned,
+        followed by the dataset's declared order.
 
         Examples:
             >>> orders.head(2).compute()
@@ -772,7 +772,7 @@ class DataFrame(Aggregates, ColumnWise):
             keep: Which duplicate to keep: `"first"`, `"last"`, or False to drop all duplicates.
 
         Raises:
-            OrderRequired: If the choice of row depends on order and the rows are unordered.
+            OrderRequired: If the rows are unordered and their order decides which row is kept.
 
         Examples:
             >>> orders.drop_duplicates("city", keep="last").compute()
@@ -783,7 +783,7 @@ class DataFrame(Aggregates, ColumnWise):
         return self._like(distinct(self._sql_view("drop_duplicates"), subset, keep))
 
     def duplicated(self, subset: Any = None, *, keep: Any = "first") -> Series:
-        """Return whether each row duplicates another row.
+        """Return a boolean series that marks duplicate rows.
 
         Args:
             subset: The columns to compare. The default is all columns.
@@ -804,8 +804,8 @@ class DataFrame(Aggregates, ColumnWise):
     def sample(self, n: int = 1, *, random_state: int | None = None) -> DataFrame:
         """Return `n` pseudorandom rows.
 
-        The same data and `random_state` always select the same rows, also when `random_state` is
-        None. They are not the rows that pandas would select.
+        The sample depends only on the data and `random_state`, so it is repeatable even if
+        `random_state` is None. It differs from the sample that pandas would draw.
 
         Examples:
             >>> len(orders.sample(3, random_state=1))
@@ -817,9 +817,9 @@ class DataFrame(Aggregates, ColumnWise):
         return self._like(view.sorted([Key(row_hash)]).limited(row_count(n, "sample")))
 
     def reset_index(self, level: Any = None, *, drop: bool = False) -> DataFrame:
-        """Move the index, or the given levels, into columns. With `drop`, discard them instead.
+        """Move the index, or the given levels, into columns, or discard them if `drop` is true.
 
-        Unlike pandas, the client adds no column of row numbers to a frame without an index.
+        Unlike in pandas, a frame that has no index does not gain a column of row numbers.
 
         Examples:
             >>> orders.groupby("city")[["amount"]].sum().reset_index().compute()
@@ -905,7 +905,7 @@ class DataFrame(Aggregates, ColumnWise):
 
         Args:
             window: A number of rows, or a duration such as `"7D"`.
-            min_periods: The number of values that a window needs to produce a result.
+            min_periods: The minimum number of values in a window required for a result.
             center: Whether to center a window of rows on the current row.
             on: The timestamp column for a duration window. The default is the index.
             closed: Only `"right"` is supported.
@@ -923,7 +923,7 @@ class DataFrame(Aggregates, ColumnWise):
         return self._moving(span, self._view.get(on) if on is not None else None)
 
     def expanding(self, min_periods: int = 1) -> MovingFrame:
-        """Return a window that extends from the first row to each row.
+        """Return an expanding window, which covers all rows up to the current row.
 
         Examples:
             >>> orders[["id", "amount"]].expanding().max().compute()
@@ -953,8 +953,8 @@ class DataFrame(Aggregates, ColumnWise):
     def resample(self, rule: Any, *, on: Hashable = None) -> DataFrameGroupBy:
         """Group the rows into time bins, including empty bins.
 
-        Bins such as `"2W"` or `"14D"` start at the earliest row. A query finds that row
-        immediately, and the result is pinned to the epoch that the query read.
+        Bins such as `"2W"` or `"14D"` start at the earliest row. In that case, a query runs
+        immediately to find this row, and the result is pinned to the epoch that the query read.
 
         Args:
             rule: A frequency such as `"h"`, `"D"`, `"W"` or `"MS"`.
@@ -992,7 +992,7 @@ class DataFrame(Aggregates, ColumnWise):
             right: A lazy frame of the same session, or a pandas frame that fits in 48 KiB of SQL.
             how: `"inner"`, `"left"`, `"right"` or `"outer"`. Cross joins are not supported.
             on: The key columns. The default is all columns that the frames have in common.
-            indicator: Whether to add a column `_merge` that shows which sides each row came from.
+            indicator: Whether to add a `_merge` column that shows the source of each row.
             validate: A check such as `"many_to_one"`. It runs now, and not again on `compute()`.
 
         Raises:
@@ -1022,7 +1022,7 @@ class DataFrame(Aggregates, ColumnWise):
     def join(self, other: Any, on: Any = None, how: str = "left", lsuffix: str = "",
              rsuffix: str = "", *, suffixes: tuple[str, str] | None = None,
              validate: str | None = None) -> DataFrame:  # fmt: skip
-        """Join this frame's index, or its columns `on`, with the index of `other`.
+        """Join with `other` by matching its index to this frame's index or `on` columns.
 
         Examples:
             >>> orders.join(cities.set_index("city"), on="city")[["id", "code"]].head(2).compute()
@@ -1038,7 +1038,7 @@ class DataFrame(Aggregates, ColumnWise):
         )  # fmt: skip
 
     def explode(self, column: Any) -> DataFrame:
-        """Return one row per element of the lists in `column`, repeating the other columns.
+        """Turn each element of the lists in `column` into a row, repeating the other columns.
 
         An empty or missing list gives one row with a missing value. Only one column can be exploded
         at a time.
@@ -1083,10 +1083,11 @@ class DataFrame(Aggregates, ColumnWise):
     def pivot_table(self, values: Any = None, index: Any = None, columns: Any = None,
                     aggfunc: Any = "mean", *, fill_value: Any = None, dropna: bool = True,
                     margins: bool = False, margins_name: str = "All") -> DataFrame:  # fmt: skip
-        """Aggregate `values` into a table with `index` as rows and `columns` as columns.
+        """Create a spreadsheet-style pivot table that aggregates `values`.
 
-        One query computes the groups, and pandas arranges the result. `margins` adds totals. A list
-        of aggregates in `aggfunc` is not supported.
+        `index` gives the row keys and `columns` the column keys. One query computes the groups, and
+        pandas arranges the result. `margins` adds totals. A list of aggregates in `aggfunc` is not
+        supported.
 
         Examples:
             >>> df = orders.assign(month=orders.placed.dt.month)
@@ -1105,7 +1106,7 @@ class DataFrame(Aggregates, ColumnWise):
 
     def value_counts(self, subset: Any = None, *, normalize: bool = False, sort: bool = True,
                      ascending: bool = False, dropna: bool = True) -> Series:  # fmt: skip
-        """Count each distinct combination of values, most frequent first.
+        """Count how often each distinct row occurs, most frequent first.
 
         With `normalize`, return proportions instead of counts. Ties are sorted by value.
 
@@ -1133,8 +1134,8 @@ class DataFrame(Aggregates, ColumnWise):
     def agg(self, func: Any) -> Any:
         """Aggregate the columns.
 
-        `func` is the name of an aggregate, a list of names, or a dict of either by column. The
-        result is a frame if any list is given, and a series otherwise.
+        `func` is the name of an aggregate, a list of names, or a dict that maps columns to names or
+        lists of names. The result is a frame if any list is given, and a series otherwise.
 
         Examples:
             >>> orders[["id", "amount"]].agg(["min", "max"]).compute()

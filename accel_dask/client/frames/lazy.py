@@ -62,7 +62,7 @@ class Lazy(DaskCollection):
         return self._compiled().sql
 
     def explain(self) -> str:
-        """Return the SQL, the columns that it reads, its row limit and the gateway's plan.
+        """Describe the query: its SQL, the columns it reads, its row limit and its plan.
 
         Examples:
             >>> print(session.table("orders").city.explain())  # doctest: +ELLIPSIS

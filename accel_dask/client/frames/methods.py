@@ -320,7 +320,8 @@ class NestedParts:
 class Aggregates:
     """Aggregates of a series, of each column of a frame, or of each group.
 
-    An aggregate of a series runs a query immediately and returns a scalar. The others are lazy.
+    An aggregate of a series runs a query immediately and returns a scalar. Aggregates of frames and
+    groups are lazy.
     """
 
     def _reduce(self, func: str, *, numeric_only: bool = False, **options: Any) -> Any:
@@ -329,7 +330,8 @@ class Aggregates:
     def sum(self, *, numeric_only: bool = False, min_count: int = 0) -> Any:
         """Return the sum, ignoring missing values.
 
-        The sum is 0 if there are no values. It is missing if there are fewer than `min_count`.
+        The sum is 0 if there are no values. If there are fewer than `min_count` non-missing values,
+        the result is a missing value.
 
         Examples:
             >>> orders.amount.sum()
@@ -419,7 +421,7 @@ class Aggregates:
     def prod(self, *, numeric_only: bool = False) -> Any:
         """Return the product of the values.
 
-        The product is 1 if there are no values. Unlike in pandas, it is always a float.
+        The product is 1 if there are no values. Unlike in pandas, the result is always a float.
 
         Examples:
             >>> orders.id.prod()
@@ -451,7 +453,7 @@ class Aggregates:
         return self._reduce("max", numeric_only=numeric_only)
 
     def count(self) -> Any:
-        """Return the number of values that are not missing.
+        """Return the number of non-missing values.
 
         Examples:
             >>> orders.amount.count()
@@ -466,7 +468,7 @@ class Aggregates:
         return self._reduce("count")
 
     def nunique(self, dropna: bool = True) -> Any:
-        """Return the number of distinct values. With `dropna=False`, missing counts as a value.
+        """Return the number of distinct values, ignoring missing values if `dropna` is true.
 
         Examples:
             >>> orders.city.nunique()
@@ -504,9 +506,9 @@ class WindowMethods:
         raise NotImplementedError
 
     def shift(self, periods: int = 1, fill_value: Any = None) -> Any:
-        """Return the value from `periods` rows earlier, or `fill_value` if there is no such row.
+        """Shift the values down by `periods` rows, filling the vacated rows with `fill_value`.
 
-        The rows must be ordered. A negative `periods` selects later rows.
+        The rows must be ordered. A negative `periods` shifts the values up.
 
         Examples:
             >>> orders.amount.shift().compute()
@@ -520,7 +522,7 @@ class WindowMethods:
         return self._window("shift", lambda over, expr: over.shift(expr, periods, fill_value))
 
     def ffill(self) -> Any:
-        """Replace each missing value with the previous value. The rows must be ordered.
+        """Fill missing values with the last non-missing value. The rows must be ordered.
 
         Examples:
             >>> orders.amount.ffill().compute()
@@ -534,7 +536,7 @@ class WindowMethods:
         return self._window("ffill", lambda over, expr: over.filled(expr, backwards=False))
 
     def bfill(self) -> Any:
-        """Replace each missing value with the next value. The rows must be ordered.
+        """Fill missing values with the next non-missing value. The rows must be ordered.
 
         Examples:
             >>> orders.amount.bfill().compute()
@@ -548,7 +550,7 @@ class WindowMethods:
         return self._window("bfill", lambda over, expr: over.filled(expr, backwards=True))
 
     def diff(self, periods: int = 1) -> Any:
-        """Return the difference from the value `periods` rows earlier. The rows must be ordered.
+        """Return each value minus the value `periods` rows earlier. The rows must be ordered.
 
         Examples:
             >>> orders.amount.diff().compute()
@@ -562,7 +564,7 @@ class WindowMethods:
         return self._window("diff", lambda over, expr: over.diff(expr, periods))
 
     def pct_change(self, periods: int = 1) -> Any:
-        """Return the relative change from `periods` rows earlier. The rows must be ordered.
+        """Return the fractional change since `periods` rows earlier. The rows must be ordered.
 
         Examples:
             >>> orders.amount.pct_change().compute()

@@ -63,8 +63,9 @@ Word = str  # Inside the class below, `str` names the accessor.
 class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     """A lazy column with the methods of `pandas.Series`.
 
-    Operators combine a series with a scalar or with another series over the same rows. Series over
-    different rows raise `AlignmentError`, unless both are indexed by group keys.
+    Operators combine a series with a scalar or with another series that has the same rows, such as
+    a column of the same frame. Combining series that have different rows raises `AlignmentError`,
+    unless both are indexed by group keys.
 
     Examples:
         >>> (orders.amount * 2 + orders.id).compute()
@@ -92,7 +93,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     @property
     def name(self) -> Hashable:
-        """The name of the series. It can be assigned.
+        """The name of the series. Assign to this attribute to rename the series.
 
         Examples:
             >>> orders.amount.name
@@ -128,7 +129,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     @property
     def dtype(self) -> Any:
-        """The pandas dtype that the result will have. See `DataFrame.dtypes` for missing values.
+        """The pandas dtype that the result will have. See `DataFrame.dtypes` for details.
 
         Examples:
             >>> orders.amount.dtype
@@ -275,7 +276,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._with(call("abs", self._expr.dtype, self._expr))
 
     def round(self, decimals: int = 0) -> Series:
-        """Round each value to `decimals` places. Halves round to the even neighbor.
+        """Round each value to `decimals` places. Halfway cases round to the nearest even digit.
 
         Examples:
             >>> (orders.amount / 10).round().compute()
@@ -346,7 +347,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     isnull, notnull = isna, notna
 
     def fillna(self, value: Any, *, inplace: bool = False) -> Series:
-        """Replace missing values with `value`, which is a scalar or a series over the same rows.
+        """Fill missing values with `value`, which is a scalar or a series with the same rows.
 
         Examples:
             >>> orders.amount.fillna(0).compute()
@@ -363,7 +364,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._combine(value, "fillna", filled).rename(self.name)
 
     def combine_first(self, other: Series) -> Series:
-        """Replace missing values with the values of `other`, a series over the same rows.
+        """Fill missing values from `other`, which must be a series with the same rows.
 
         Examples:
             >>> orders.amount.combine_first(orders.id).compute()
@@ -433,7 +434,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._chosen(cond, other, keep=True)
 
     def mask(self, cond: Series, other: Any = None) -> Series:
-        """Replace the values with `other` where `cond` is true or `pd.NA`.
+        """Where `cond` is true or `pd.NA`, replace the value with `other`.
 
         Examples:
             >>> orders.amount.mask(orders.city == "Rome", 0).compute()
@@ -476,9 +477,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return result
 
     def replace(self, to_replace: Any, value: Any = None) -> Series:
-        """Replace values, and leave all other values unchanged.
+        """Replace the values given in `to_replace` with `value`.
 
-        Pass a dict from old to new values, or pass `to_replace` and `value` as scalars or lists.
+        Both can be scalars or lists. Alternatively, pass one dict that maps old values to new
+        values.
 
         Examples:
             >>> cities.city.replace({"Rome": "Roma"}).compute()
@@ -577,8 +579,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def rename(self, index: Any = None) -> Series:
         """Return the series with a new name.
 
-        Pass a dict or function to rename the index labels instead. This requires an index and a
-        defined row order, which the result of a `groupby` aggregation has.
+        Pass a dict or function to rename the index labels instead. Labels can be renamed only if
+        the series has an index and a defined row order, like the result of a `groupby` aggregation.
 
         Examples:
             >>> orders.amount.rename("total").name
@@ -705,7 +707,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     at = loc
 
     def xs(self, key: Any, axis: Any = 0, level: Any = None) -> Any:
-        """Return the rows with the label `key` in the first index level, or in `level`.
+        """Return the rows labeled `key` in the index level `level`, by default the first.
 
         Examples:
             >>> orders.set_index(["city", "id"]).amount.xs("Rome").compute()
@@ -850,7 +852,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._of_frame(lambda df: df.drop_duplicates())
 
     def duplicated(self, *, keep: Any = "first") -> Series:
-        """Return whether each value duplicates another value.
+        """Return a boolean series that marks duplicate values.
 
         Args:
             keep: Which duplicate to leave unmarked: `"first"`, `"last"`, or False to mark all.
@@ -870,7 +872,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return series.rename(self.name)
 
     def unique(self) -> Any:
-        """Run a query and return the distinct values as an array, ordered as by `drop_duplicates`.
+        """Run a query and return an array of the distinct values, in `drop_duplicates` order.
 
         Examples:
             >>> list(orders.city.unique())
@@ -922,7 +924,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return quantiles(self, [float(one) for one in q])
 
     def corr(self, other: Series) -> Any:
-        """Return the Pearson correlation with `other`, a series over the same rows.
+        """Return the Pearson correlation with the series `other`, which must have the same rows.
 
         Examples:
             >>> orders.amount.corr(orders.id).round(2)
@@ -931,7 +933,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._paired("corr", other)
 
     def cov(self, other: Series) -> Any:
-        """Return the sample covariance with `other`, a series over the same rows.
+        """Return the sample covariance with the series `other`, which must have the same rows.
 
         Examples:
             >>> orders.amount.cov(orders.id).round(2)
@@ -1052,10 +1054,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         self, *, normalize: bool = False, sort: bool = True, ascending: bool = False,
         dropna: bool = True,
     ) -> Series:  # fmt: skip
-        """Count each distinct value, most frequent first.
+        """Count how often each distinct value occurs, most frequent first.
 
-        With `normalize`, return proportions instead of counts. Unlike in pandas, ties are sorted by
-        value, as are all rows if `sort` is false.
+        With `normalize`, return proportions instead of counts. Unlike in pandas, rows with equal
+        counts are sorted by value. If `sort` is false, the whole result is sorted by value.
 
         Examples:
             >>> orders.city.value_counts().compute()
@@ -1072,7 +1074,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     def groupby(self, by: Any = None, *, level: Any = None, sort: bool = True,
                 dropna: bool = True) -> Any:  # fmt: skip
-        """Group the values by other series over the same rows, or by index levels.
+        """Group the values by index levels, or by other series that have the same rows.
 
         Examples:
             >>> orders.amount.groupby(orders.city).sum().compute()
@@ -1118,7 +1120,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._moving(rolling_span(window, min_periods, center=center, closed=closed))
 
     def expanding(self, min_periods: int = 1) -> Moving:
-        """Return a window that extends from the first row to each row.
+        """Return an expanding window, which covers all rows up to the current row.
 
         Examples:
             >>> orders.amount.expanding().sum().compute()

@@ -32,8 +32,9 @@ def cut(
 
     Args:
         x: A lazy series of numbers, timestamps or durations.
-        bins: A list of edges, or a number of equal-width bins. For a number, a query finds the
-            range immediately, and the result is pinned to the epoch that the query read.
+        bins: A list of edges, or a number of equal-width bins. Given a number, a query runs
+            immediately to find the range of `x`, and the result is pinned to the epoch that the
+            query read.
         right: Whether each bin includes its right edge rather than its left edge.
         labels: The names of the bins, or False for bin numbers.
 
@@ -89,7 +90,7 @@ def qcut(x: Series, q: Any, *, labels: Any = None, precision: int = 3,
     Args:
         x: A lazy series.
         q: A number of bins, or a list of quantiles.
-        duplicates: `"raise"` or `"drop"`, for edges that are not unique.
+        duplicates: What to do if the bin edges are not unique: `"raise"` or `"drop"`.
 
     Examples:
         >>> pd.qcut(orders.amount, 2, labels=["low", "high"]).compute()

@@ -100,8 +100,8 @@ class SeriesGroupBy(Groups):
     def agg(self, func: Any = None, **named: Any) -> Any:
         """Aggregate each group.
 
-        One name returns a series. A list of names, or keywords such as `total="sum"`, return a
-        frame.
+        Pass the name of one aggregate to get a series. Pass a list of names, or keywords such as
+        `total="sum"`, to get a frame.
 
         Examples:
             >>> orders.groupby("city").amount.agg(total="sum", largest="max").compute()
@@ -126,7 +126,7 @@ class SeriesGroupBy(Groups):
     aggregate = agg
 
     def transform(self, func: Any) -> Series:
-        """Return, for each row, the aggregate `func` of the row's group.
+        """Compute the aggregate `func` for each group, and repeat it on every row of the group.
 
         Examples:
             >>> orders.groupby("city").amount.transform("sum").compute()
@@ -164,7 +164,7 @@ class SeriesGroupBy(Groups):
         return result._with(retyped(result._expr, has_na))
 
     def cumcount(self, ascending: bool = True) -> Series:
-        """Return each row's position in its group, from 0. The rows must be ordered.
+        """Return each row's zero-based position within its group. The rows must be ordered.
 
         Examples:
             >>> orders.groupby("city").amount.cumcount().compute()
@@ -243,8 +243,8 @@ class SeriesGroupBy(Groups):
                 closed: str | None = None) -> Moving:  # fmt: skip
         """Return a moving window within each group.
 
-        `window` is a number of rows, or a duration if the index is a timestamp. Unlike in pandas,
-        the result's index does not include the original row numbers.
+        `window` is a number of rows or a duration. A duration requires a timestamp index. Unlike in
+        pandas, the result's index does not include the original row numbers.
 
         Examples:
             >>> orders.groupby("city").id.rolling(2).sum().compute()
@@ -259,7 +259,7 @@ class SeriesGroupBy(Groups):
         return self._moving(rolling_span(window, min_periods, center=center, closed=closed))
 
     def expanding(self, min_periods: int = 1) -> Moving:
-        """Return a window that extends from the first row of its group to each row.
+        """Return an expanding window, which covers the group's rows up to the current row.
 
         Examples:
             >>> orders.groupby("city").amount.expanding().sum().compute()
@@ -340,7 +340,8 @@ class DataFrameGroupBy(Groups):
         """Aggregate each group.
 
         Args:
-            func: The name of an aggregate, a list of names, or a dict of either by column.
+            func: The name of an aggregate, a list of names, or a dict that maps columns to names or
+                lists of names.
             **named: Output columns, each given as `name=(column, aggregate)`.
 
         Raises:
@@ -441,7 +442,7 @@ class DataFrameGroupBy(Groups):
         return moving.of_groups(self, self._values(), self._view.index, span, item)
 
     def expanding(self, min_periods: int = 1) -> MovingFrame:
-        """Return a window that extends from the first row of its group to each row.
+        """Return an expanding window, which covers the group's rows up to the current row.
 
         Examples:
             >>> orders.groupby("city")[["id", "amount"]].expanding().sum().compute()
@@ -469,7 +470,7 @@ class DataFrameGroupBy(Groups):
         return size_of(self, None)
 
     def cumcount(self, ascending: bool = True) -> Series:
-        """Return each row's position in its group, from 0. The rows must be ordered.
+        """Return each row's zero-based position within its group. The rows must be ordered.
 
         Examples:
             >>> orders.groupby("city").cumcount().compute()

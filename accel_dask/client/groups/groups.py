@@ -64,7 +64,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         return len(size_of(self, None))
 
     def quantile(self, q: Any = 0.5, *, numeric_only: bool = False) -> Any:
-        """Return the quantile `q` of each group. A list of quantiles adds a last index level.
+        """Return the quantile `q` of each group. If `q` is a list, it forms the last index level.
 
         Examples:
             >>> orders.groupby("city").amount.quantile(0.5).compute()
@@ -82,7 +82,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         return self._reduce("quantile", numeric_only=numeric_only, q=float(q))
 
     def first(self, *, numeric_only: bool = False) -> Any:
-        """Return the first value of each group that is not missing. The rows must be ordered.
+        """Return the first non-missing value in each group. The rows must be ordered.
 
         Examples:
             >>> orders.groupby("city").amount.first().compute()
@@ -94,7 +94,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         return self._reduce("first", numeric_only=numeric_only)
 
     def last(self, *, numeric_only: bool = False) -> Any:
-        """Return the last value of each group that is not missing. The rows must be ordered.
+        """Return the last non-missing value in each group. The rows must be ordered.
 
         Examples:
             >>> orders.groupby("city").amount.last().compute()
@@ -157,10 +157,10 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         self, *, normalize: bool = False, sort: bool = True, ascending: bool = False,
         dropna: bool = True,
     ) -> Any:  # fmt: skip
-        """Count each distinct value within each group, most frequent first.
+        """Count how often each distinct value occurs in each group, most frequent first.
 
-        With `normalize`, return proportions of the group. Unlike in pandas, ties are sorted by
-        value.
+        With `normalize`, return proportions within each group instead of counts. Unlike in pandas,
+        ties are sorted by value.
 
         Examples:
             >>> orders.placed.dt.month.groupby(orders.city).value_counts().compute()

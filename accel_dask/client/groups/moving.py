@@ -212,7 +212,7 @@ class Aggregates(ReadOnlyAttributes):
         return self._apply("max")
 
     def count(self) -> Any:
-        """Return the number of values in each window that are not missing.
+        """Return the number of non-missing values in each window.
 
         Examples:
             >>> orders.amount.expanding().count().compute()
@@ -282,7 +282,7 @@ class Aggregates(ReadOnlyAttributes):
         return self._apply("quantile", q=q)
 
     def agg(self, func: Any) -> Any:
-        """Return the aggregate named `func` of each window. Lists and dicts are not supported.
+        """Apply the aggregate named `func` to each window. Lists and dicts are not supported.
 
         Examples:
             >>> orders.id.rolling(3).agg("sum").compute()
@@ -332,7 +332,7 @@ class Moving(Aggregates):
 
 
 class MovingFrame(Aggregates):
-    """A moving window over a frame. Index it with labels to select columns."""
+    """A moving window over a frame. Use `window[labels]` to select columns."""
 
     def __init__(
         self,

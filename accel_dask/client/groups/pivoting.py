@@ -105,7 +105,7 @@ def _is_label(values: Any) -> bool:
 
 
 def crosstab(index: Any, columns: Any, normalize: Any, margins: str | None) -> DataFrame:
-    """Count each pair of values of two series."""
+    """Count how often each combination of values occurs in two series."""
     for one in (index, columns):
         if isinstance(one, Lazy):
             one._sql_view("crosstab")

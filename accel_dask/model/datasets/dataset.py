@@ -95,8 +95,8 @@ class Dataset:
     row_filter: str | None = None
     """A SQL condition on the loaded columns. Only rows that satisfy it are loaded."""
     sort_by: tuple[str, ...] = ()
-    """The columns to sort rows by. The default is the source's sort order, or else its partition
-    columns.
+    """The columns to sort rows by. The default is the source's sort order or, if it has none, its
+    partition columns.
     """
     replicas: int = 1
     """The number of hosts that store each shard. It is capped at the number of hosts."""
@@ -114,28 +114,26 @@ class Dataset:
     rollups: tuple[Rollup, ...] = ()
     """Pre-aggregated tables that are built with each shard."""
     cold: ColdPolicy = ColdPolicy.REFUSE
-    """Whether queries may read shards that are not in memory from the source's files."""
+    """Whether queries may read the source's files when a shard is not in memory."""
     hot_shards: int | None = None
     """The number of shards to load into memory, taken from the end of the sort order. By default,
-    as many as fit are loaded, preferring those that save the most query time. Requires
-    `cold=allow`.
+    memory is filled with the shards that save the most query time. Requires `cold=allow`.
     """
     pin_where: str | None = None
-    """A SQL condition. Shards that a query with this condition would read always stay in memory,
-    even if they are not queried. `true` pins all shards. Requires `cold=allow`.
+    """A SQL condition that pins shards in memory. Every shard that may contain matching rows stays
+    loaded, even if it is never queried. `true` pins all shards. Requires `cold=allow`.
     """
     guaranteed_bytes: int = 0
-    """The bytes of shards, not counting replicas, that stay in memory even if the tenant's other
-    datasets would benefit more from that memory. Requires `cold=allow`.
+    """The memory guaranteed to this dataset's shards, not counting replicas. The dataset keeps this
+    memory even if the tenant's other datasets would benefit more from it. Requires `cold=allow`.
     """
     poll_seconds: float = 0.0
     """How often the master polls the source for a new snapshot. With 0, snapshots are published
     only on request.
     """
     max_staleness_seconds: float = 300.0
-    """The target time between a publish request or poll that detects new data and serving that
-    data. Loads get more CPU as this deadline approaches. After it passes, the dataset is reported
-    as late.
+    """How soon new data should be served after a publish request or a poll detects it. Loads get
+    more CPU as this deadline approaches. After it passes, the dataset is reported as late.
     """
     fallback: FallbackSpec | None = None
     """The fallback engine, which runs queries that cannot be served from memory. By default there
@@ -150,8 +148,8 @@ class Dataset:
     switch to their new epochs atomically.
     """
     watermark: str = ""
-    """A column, such as a date. An epoch set switches only if all members that have a watermark
-    column have the same maximum value in it.
+    """A column, such as a date. An epoch set switches to new epochs only if the watermark columns
+    of its datasets all have the same maximum value.
     """
     retain_epochs: int = 0
     """The number of replaced epochs that stay in memory for `AS OF` queries and rollbacks."""
