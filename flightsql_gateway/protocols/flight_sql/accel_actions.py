@@ -13,7 +13,7 @@ from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 
 def receipts(body: bytes, call: FlightCall) -> bytes:
-    """Return a list of receipts, by `{"last": 10}`, `{"query_id": ...}` or `{"request": ...}`.
+    """Return receipts. The body is `{"last": 10}`, `{"query_id": ...}` or `{"request": ...}`.
 
     `last` selects the tenant's newest receipts, or only the caller's with `"mine": true`.
     `query_id` selects one query by its ID, and `request` by the name that the caller sent in the
@@ -37,13 +37,13 @@ def receipts(body: bytes, call: FlightCall) -> bytes:
 
 
 def history(body: bytes, call: FlightCall) -> bytes:
-    """Return the tenant's query history on this gateway, grouped by shape. Ignore the body."""
+    """Return the tenant's query history on this gateway, grouped by shape. Takes no body."""
     del body
     return encode(call.receipts.history.shapes(call.principal.tenant))
 
 
 def datasets(body: bytes, call: FlightCall) -> bytes:
-    """Return the tenant's datasets and their serving epochs. Ignore the body."""
+    """Return the tenant's datasets and their serving epochs. Takes no body."""
     del body
     listed = [
         {"dataset": route.dataset_id.name, "epoch": route.epoch, "same_rows_as": route.same_rows_as}
@@ -53,7 +53,7 @@ def datasets(body: bytes, call: FlightCall) -> bytes:
 
 
 def temporary_token(body: bytes, call: FlightCall) -> bytes:
-    """Return an expiring bearer token for the caller's Dask tasks. Ignore the body."""
+    """Return an expiring bearer token for the caller's Dask tasks. Takes no body."""
     del body
     return json.dumps(call.temporary_token()).encode()
 
