@@ -33,7 +33,7 @@ class SourceRows:
     count: int | None
     """The number of rows before the row filter, or None if there are equality deletes."""
     contradictions: tuple[Contradiction, ...]
-    """The first row count on which the table's metadata and a footer disagree, if any."""
+    """The first mismatch between the row counts in the table's metadata and a footer, if any."""
     footers: Mapping[str, Footer]
     path_of: PathOf
     deleted_rows: str

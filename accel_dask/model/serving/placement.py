@@ -65,7 +65,7 @@ class Placement:
 
     @cached_property
     def by_host(self) -> Mapping[WorkerId, tuple[ShardId, ...]]:
-        """The shards on each host that has any."""
+        """The shards on each host. Hosts without shards are omitted."""
         by_host: dict[WorkerId, tuple[ShardId, ...]] = {}
         for workers, shards in self.groups.items():
             for worker in workers:

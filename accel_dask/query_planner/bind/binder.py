@@ -69,7 +69,7 @@ _MAX_QUERIES: Final = 400
 not pruned.
 """
 _MAX_COLUMNS: Final = 100_000
-"""The maximum number of output columns of all queries together. Larger statements are not pruned.
+"""Pruning is skipped if a statement and its subqueries have more output columns than this.
 """
 
 

@@ -159,7 +159,7 @@ class FormPlans:
         """Identifies this form in `templates` without keeping its syntax tree in memory."""
         self._is_analyzed = False
         self._pruning: FormPruning | None = None
-        """The cached pruning analysis, or None if the literals may affect more than pruning."""
+        """The cached pruning analysis, or None if literals may affect the rest of the plan."""
 
     def find(
         self, sql: str, values: Values, context: PlanContext, *, has_tree: bool = False

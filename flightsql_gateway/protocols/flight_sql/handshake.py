@@ -41,7 +41,7 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
         self.session_id = login.session_id
         self.headers = headers
         self.on_end: Callable[[], None] | None = None
-        """Called when the call ends for any reason, while its context still exists."""
+        """Runs when the RPC ends for any reason, before the RPC's context is destroyed."""
         self._bearer = login.bearer
 
     @property
