@@ -15,8 +15,8 @@ from docs_site.text import entries, first_line, named, paragraph, sentence
 
 def errors() -> str:
     """Return all errors, grouped by base class."""
-    families = sorted(code.errors.AccelError.__subclasses__(), key=lambda one: one.__name__)
-    alone = [family for family in families if not family.__subclasses__()]
+    families = sorted(_subclasses(code.errors.AccelError), key=lambda one: one.__name__)
+    alone = [family for family in families if not _subclasses(family)]
     parts = []
     for family in families:
         if family not in alone:
@@ -27,9 +27,13 @@ def errors() -> str:
 def _tree(error: type) -> Iterator[type]:
     """Yield `error` and all of its subclasses."""
     yield error
-    for inner in error.__subclasses__():
-        if inner.__module__ == code.errors.__name__:
-            yield from _tree(inner)
+    for inner in _subclasses(error):
+        yield from _tree(inner)
+
+
+def _subclasses(error: type) -> list[type]:
+    """Return the direct subclasses in `accel_dask.errors`, whichever other modules are imported."""
+    return [one for one in error.__subclasses__() if one.__module__ == code.errors.__name__]
 
 
 def _error(error: Any) -> str:
