@@ -131,7 +131,12 @@ def test_the_architecture_names_every_folder() -> None:
 def test_packages_name_an_existing_entry_module() -> None:
     files = [file for root in CODE for file in (ROOT / root).rglob("__init__.py")]
     entries = [
-        (file, re.search(r"(?:Start\s+reading\s+at|Start at|Start with|Begin at)\s+`(\w+)", file.read_text()))
+        (
+            file,
+            re.search(
+                r"(?:Start\s+reading\s+at|Start at|Start with|Begin at)\s+`(\w+)", file.read_text()
+            ),
+        )
         for file in files
     ]
     named = [(file, entry[1]) for file, entry in entries if entry]
