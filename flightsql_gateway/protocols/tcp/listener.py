@@ -35,6 +35,9 @@ listener never cancels the generator. To end the connection, it makes reads and 
 """
 
 LINGER_SECONDS: Final = 2.0
+_MAX_LINGERING: Final = 64
+"""Beyond this many idle threads, further ones exit sooner, because each thread retains memory."""
+_CROWDED_LINGER_SECONDS: Final = 0.02
 _SWEEP_SECONDS: Final = 1.0
 _ACCEPT_RETRY_SECONDS: Final = 0.1
 _KEEPALIVE_SECONDS: Final = 120
@@ -75,6 +78,7 @@ class Listener:
         self._waker.setblocking(False)
         self._to_park: deque[tuple[Link, Generator[None]]] = deque()
         self._open: set[Link] = set()
+        self._lingering: set[Link] = set()
         self._is_stopping = False
         self._thread = threading.Thread(target=self._run, name="listener", daemon=True)
         self._thread.start()
@@ -170,7 +174,7 @@ class Listener:
     def _serve(self, link: Link, conversation: Generator[None]) -> None:
         try:
             for _ in conversation:
-                if not link.wait_readable(LINGER_SECONDS):
+                if not self._linger(link):
                     self._to_park.append((link, conversation))
                     self._wake()
                     return
@@ -179,6 +183,15 @@ class Listener:
         except Exception:
             log.exception("A connection failed unexpectedly.")
         self._close(link)
+
+    def _linger(self, link: Link) -> bool:
+        """Wait for the next command on this thread, and return whether it arrived."""
+        self._lingering.add(link)
+        try:
+            is_crowded = len(self._lingering) > _MAX_LINGERING
+            return link.wait_readable(_CROWDED_LINGER_SECONDS if is_crowded else LINGER_SECONDS)
+        finally:
+            self._lingering.discard(link)
 
     def _close(self, link: Link) -> None:
         self._connections.remove(link)
