@@ -59,13 +59,10 @@ class Planner:
         Raises:
             QueryError, NotResident: If waiting cannot make the query succeed.
         """
-        query, record, is_cancelled = running.query, running.record, running.scope.has_ended
+        query, record, is_cancelled = running.query, running.record, running.raise_if_ended
         try:
             return self.plan(query, record, running.table, is_cancelled=is_cancelled)
-        except QueryCancelled:
-            running.scope.check()  # Report a timeout as such, not as a cancellation.
-            raise
-        except QueryError:
+        except (QueryCancelled, QueryError):
             raise
         except AccelError as error:
             started = time.monotonic()

@@ -119,9 +119,6 @@ class CancelScope:
         self.deadline += now - self._paused_at
         self._client_until = None
 
-    def has_ended(self) -> bool:
-        return self._poll() is not None
-
     def on_end(self, action: Callable[[], None] | None) -> None:
         """Run `action` once, on the monitor's thread, if the scope ends before it is closed.
 
