@@ -238,7 +238,7 @@ def test_frozen_gateway_loses_its_share_and_rejoins(cluster: LocalAccelCluster, 
             os.kill(pid, signal.SIGCONT)
         cluster.mirror.wait_for(lambda _: len(slots(cluster, "acme")) == 3, 30)
         wait_more(log)
-    # A query accepted before the gateway saw its renewed lease is told to use another gateway.
+    # A query accepted before the gateway saw its renewed lease fails with StoreUnavailable.
     assert {type(error) for error in log.errors} <= {StoreUnavailable}
     assert len(log.errors) <= 3
     assert check_history(cluster, "acme") > 10

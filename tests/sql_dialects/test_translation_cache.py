@@ -193,8 +193,8 @@ def test_postgres_parameters() -> None:
     )
     for _ in range(200):
         kinds = [rng.choice([types.INT2, types.INT8, types.NUMERIC, types.UNKNOWN]), types.TEXT]
-        texts = (rng.choice([*NUMBERS, None, "-1", "x"]), rng.choice([*STRINGS, None]))
-        parameters = Parameters(kinds, texts if rng.random() < 0.9 else None)
+        strings = (rng.choice([*NUMBERS, None, "-1", "x"]), rng.choice([*STRINGS, None]))
+        parameters = Parameters(kinds, strings if rng.random() < 0.9 else None)
         context = replace(postgres_context(), parameters=parameters)
         assert_same_in_postgres(translator, rng.choice(statements), context)
 

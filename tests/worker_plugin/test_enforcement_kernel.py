@@ -188,7 +188,7 @@ def test_greedy_tenant_is_demoted_under_contention(enforcement: str) -> None:
         with a_child(enforcer, CALM, threads=1, duty=0.05):
             wait_for("the noisy tenant is demoted", lambda: is_demoted(enforcer, NOISY))
             if enforcement == "cgroup":
-                wait_for("it gives way at once", lambda: yields_cpu(noisy.confinement))
+                wait_for("the tenant yields the CPU", lambda: yields_cpu(noisy.confinement))
             else:
                 wait_for("its nice value says so", lambda: nice_of(noisy) >= 10)
             # Starting an interpreter can exceed the entitlement, but that debt is soon repaid.
@@ -199,7 +199,9 @@ def test_greedy_tenant_is_demoted_under_contention(enforcement: str) -> None:
         noisy.process.kill()
         wait_for("its debt is paid", lambda: not is_demoted(enforcer, NOISY))
         if enforcement == "cgroup":
-            wait_for("it gives way no longer", lambda: not yields_cpu(noisy.confinement))
+            wait_for(
+                "the tenant no longer yields the CPU", lambda: not yields_cpu(noisy.confinement)
+            )
             assert not enforcer._accounts[NOISY].yields_cpu
 
 
@@ -214,11 +216,11 @@ def test_background_work_yields_until_it_falls_behind(
         for confinement in (loader, worker):
             child = Child(confinement, threads=1)
             try:
-                wait_for("it gives way", partial(yields_cpu, confinement))
+                wait_for("the process yields the CPU", partial(yields_cpu, confinement))
                 child.process.send_signal(signal.SIGSTOP)
                 wait_for("it competes", partial(competes, confinement))
                 child.process.send_signal(signal.SIGCONT)
-                wait_for("it gives way again", partial(yields_cpu, confinement))
+                wait_for("the process yields the CPU again", partial(yields_cpu, confinement))
             finally:
                 child.process.kill()
                 child.process.communicate()
@@ -242,7 +244,7 @@ def test_an_urgent_load_has_the_weight_of_queries(
 
         try:
             enforcer.pace_load(loader, child.process.pid, 0.0)
-            wait_for("it gives way", is_behind)
+            wait_for("the process yields the CPU", is_behind)
             enforcer.pace_load(loader, child.process.pid, 1.0)
             wait_for("it competes", lambda: not is_behind())
         finally:

@@ -177,7 +177,7 @@ def test_unusable_rollup_column_is_named(text: str, why: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("texts", "why"),
+    ("definitions", "why"),
     [
         (["r s; count(*)"], "name: date_trunc"),
         (["r: s, count(*)"], "name: date_trunc"),
@@ -194,9 +194,9 @@ def test_unusable_rollup_column_is_named(text: str, why: str) -> None:
         ([f"r{i}: s; count(*)" for i in range(9)], "limit is 8"),
     ],
 )
-def test_invalid_rollup_definition_is_rejected(texts: list[str], why: str) -> None:
+def test_invalid_rollup_definition_is_rejected(definitions: list[str], why: str) -> None:
     with pytest.raises(ConfigError, match=why):
-        check_rollups(TRIPS, [parse_rollup(text) for text in texts])
+        check_rollups(TRIPS, [parse_rollup(text) for text in definitions])
 
 
 def test_rollup_identity_ignores_spelling() -> None:
