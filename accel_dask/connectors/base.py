@@ -29,14 +29,14 @@ class PlanMonitor:
     """Callbacks with which a source reports progress and detects cancellation during `plan`."""
 
     is_wanted: Callable[[], bool] = lambda: True
-    """Returns whether the plan is still needed. If it is not, the plan may fail with any error."""
+    """Returns whether the plan is still needed. If it returns False, `plan` may raise any error."""
     report_rows: Callable[[int], None] = lambda _: None
     """Called periodically with the number of rows read so far."""
 
 
 @contextmanager
 def errors_prefixed(dataset: Dataset) -> Iterator[None]:
-    """Prefix error messages with the dataset's name, which object store errors lack."""
+    """Add the dataset's name to the start of error messages, such as those from object stores."""
     try:
         yield
     except AccelError as error:
@@ -75,11 +75,16 @@ class SnapshotSource(Protocol):
         return
 
     def distrust_statistics(self) -> None:
-        """Stop `plan` from using statistics, which proved wrong, to skip delete files."""
+        """Make `plan` apply all delete files, even if the statistics show that they match no rows.
+
+        This is called after the source's statistics have been found to be wrong.
+        """
         return
 
     def preview(self, snapshot: str | None) -> SourceSnapshot:
-        """Return the same as `plan`, but omit the files if finding them requires reading all data.
+        """Return a cheaper version of the result of `plan`, for showing a snapshot to the user.
+
+        The list of files may be left empty if it can be found only by reading all the data.
 
         Raises:
             SnapshotGone, NotAcceleratable, SchemaUnsupported: See `plan`.
@@ -87,7 +92,10 @@ class SnapshotSource(Protocol):
         return self.plan(snapshot)
 
     def history(self) -> tuple[SnapshotInfo, ...]:
-        """Return the available snapshots, newest first, or nothing if the source has no history."""
+        """Return the available snapshots, newest first.
+
+        The result is empty if the source keeps no history.
+        """
         return ()
 
     def pin(self, planned: SourceSnapshot, label: str) -> None:  # noqa: ARG002
@@ -102,14 +110,14 @@ class SnapshotSource(Protocol):
         return
 
     def pinned_labels(self, prefix: str) -> tuple[str, ...]:  # noqa: ARG002
-        """Return the labels of all pins that begin with `prefix`, from any cluster."""
+        """Return the pin labels that begin with `prefix`, including those of other clusters."""
         return ()
 
     def renew_pins(self, labels: Collection[str]) -> None:  # noqa: ARG002
         """Renew the pins with the given labels, and remove all expired pins.
 
-        A pin lasts for several days. One that has not been renewed belongs to a cluster that no
-        longer exists.
+        A pin expires if it is not renewed for several days. The cluster that created such a pin is
+        assumed to no longer exist.
         """
         return
 

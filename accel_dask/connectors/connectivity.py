@@ -36,9 +36,10 @@ class ConnectivityResult:
 
 
 def check_connectivity(dataset: Dataset, file: ObjectRef | None = None) -> ConnectivityResult:
-    """Run the connector's checks, then read the footer of one data file.
+    """Run the connector's connectivity checks, then read the footer of one data file.
 
-    If `file` is given, only read its footer, because hosts need access to nothing but the files.
+    If `file` is given, the connector's checks are skipped and only that file's footer is read. This
+    is how hosts are checked, because they need access only to the data files.
     """
     probe = Probe(dataset)
     with suppress(ProbeStopped):
@@ -54,7 +55,7 @@ def check_connectivity(dataset: Dataset, file: ObjectRef | None = None) -> Conne
 async def check_connectivity_async(
     dataset: Dataset, file: ObjectRef | None = None
 ) -> ConnectivityResult:
-    """Run `check_connectivity` in a thread, off the scheduler's or nanny's event loop."""
+    """Run `check_connectivity` in a thread, so that it does not block the event loop."""
     return await asyncio.to_thread(check_connectivity, dataset, file)
 
 
@@ -86,4 +87,7 @@ def _read_footer(dataset: Dataset, file: ObjectRef) -> None:
             "at the same path on every machine of the cluster."
         ) from error
     if end != _PARQUET_MAGIC:
-        raise NotAcceleratable(f"{path} is not a Parquet file.")
+        raise NotAcceleratable(
+            f"{path} is not a Parquet file. Check that the source's location contains only "
+            "Parquet files."
+        )

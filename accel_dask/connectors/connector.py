@@ -1,4 +1,4 @@
-"""The `Connector` class, through which a kind of source describes itself.
+"""The `Connector` base class, which defines the options and behavior of one kind of source.
 
 See docs/how-to/write-a-connector.md.
 """
@@ -23,7 +23,7 @@ EXTRACT_DIR: Final = "extract_dir"
 """The option that sets where a connector writes the rows that it copies from a database."""
 
 CredentialProvider = Callable[[], Mapping[str, str]]
-"""Returns current object store options, including credentials."""
+"""The type of a function that returns current object store options, including credentials."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,9 @@ class Option:
     is_path: bool = False
     """Whether the CLI makes a relative path absolute. URLs are left unchanged."""
     is_secret: bool = False
-    """Whether the value must be given indirectly, as `NAME_env` or `NAME_file`."""
+    """Whether the value is a secret. Users must supply a secret through an environment variable
+    (`NAME_env`) or a file (`NAME_file`).
+    """
 
     @property
     def spellings(self) -> tuple[str, ...]:
@@ -50,10 +52,15 @@ class Capabilities:
     """Properties of a connector that change how the cluster treats its datasets."""
 
     extracts: bool = False
-    """Whether planning copies the source's rows to Parquet files under `extract_dir`. The master
-    then always pins snapshots, and leaves it to the connector to time out a plan."""
+    """Whether the connector copies the source's rows to Parquet files under `extract_dir`.
+
+    For such a connector, the master always pins snapshots. The master also sets no timeout for
+    planning, so the connector must enforce its own.
+    """
     has_iceberg_snapshots: bool = False
-    """Whether snapshot IDs are Iceberg's, so that a fallback engine can read the same snapshot."""
+    """Whether the snapshot IDs are Iceberg snapshot IDs. If so, a fallback engine can read the same
+    snapshot.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,7 +88,7 @@ class Connector:
     option_prefixes: ClassVar[tuple[str, ...]] = ()
     """Prefixes of additional options that are accepted without being listed."""
     location_option: ClassVar[str] = "path"
-    """The option that `--location` sets."""
+    """The name of the connector option that receives the value of `--location`."""
     schemes: ClassVar[tuple[str, ...]] = ()
     """URI schemes that select this connector when `--connector` is omitted."""
     requirement: ClassVar[str] = ""
@@ -90,10 +97,12 @@ class Connector:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        """The name of the entry point, which datasets store."""
+        """The name of the connector's entry point. Datasets refer to the connector by this name."""
 
     def open(self, dataset: Dataset) -> SnapshotSource:
-        """Open the source of `dataset`, whose secrets are resolved and option names are valid.
+        """Open the source of `dataset`.
+
+        The caller has already resolved the dataset's secrets and validated its option names.
 
         Raises:
             ConfigError: If an option has an invalid value.
@@ -102,7 +111,10 @@ class Connector:
         raise NotImplementedError
 
     def detects(self, location: str, options: Mapping[str, str]) -> bool:  # noqa: ARG002
-        """Return whether this connector reads a source for which the user named no connector."""
+        """Return whether this connector can read `location`.
+
+        This is used to choose a connector when the user does not specify one.
+        """
         return scheme_of(location) in self.schemes
 
     def claim_directory(
@@ -110,7 +122,9 @@ class Connector:
         table_format: str,  # noqa: ARG002
         directory: str,  # noqa: ARG002
     ) -> Mapping[str, str] | None:
-        """Return the options that read a table found in a directory, or None if unsupported.
+        """Return the options with which this connector reads the table in `directory`.
+
+        Return None if the connector does not support the table's format.
 
         Args:
             table_format: The lower-case name of the detected format, such as `delta` or `hudi`.
@@ -118,11 +132,15 @@ class Connector:
         return None
 
     def missing_options(self, options: Mapping[str, str]) -> Sequence[str]:
-        """Return the names of the options that a dataset needs and `options` lacks."""
+        """Return the names of the required options that are not set in `options`."""
         return [one.name for one in self.options if one.is_required and not options.get(one.name)]
 
     def check_declaration(self, dataset: Dataset) -> None:  # noqa: ARG002
-        """Raise `ConfigError` for options that must not be stored. This must not perform I/O."""
+        """Validate the options of `dataset` before they are stored, without performing I/O.
+
+        Raises:
+            ConfigError: If an option must not be stored, such as a URI that contains a password.
+        """
         return
 
     def discover(
@@ -132,17 +150,22 @@ class Connector:
     ) -> Iterable[SourceTable]:
         """Return the tables at the location of `dataset`, sorted by label.
 
-        Secrets are not resolved, because the returned sources are stored. Use `with_secrets`.
+        The secrets of `dataset` are unresolved, because the returned sources are saved in the
+        metastore. Call `with_secrets` to get a copy with which to connect.
 
         Args:
             on_skip: Called with the reason for each table that cannot be declared.
         """
         raise ConfigError(
-            f"The {self.name} connector cannot list tables. Use `accel-dask dataset create`."
+            f"The {self.name} connector cannot list tables. Declare each table with `accel-dask "
+            "dataset create`."
         )
 
     def check_connectivity(self, probe: Probe) -> SourceFile | None:
-        """Run the steps of `accel-dask source test`, and return a data file for hosts to read."""
+        """Run the steps of `accel-dask source test`.
+
+        Return one of the source's data files, which each host then tries to read.
+        """
         return self.check_files(probe, probe.dataset.source.option(self.location_option) or "")
 
     def list_files(self, dataset: Dataset) -> Sequence[SourceFile]:
@@ -151,7 +174,10 @@ class Connector:
             return source.preview(None).files
 
     def credential_provider(self, dataset: Dataset) -> CredentialProvider | None:  # noqa: ARG002
-        """Return a provider of object store credentials that the source issues, or None."""
+        """Return a function that fetches object store credentials from the source.
+
+        Return None if the source does not issue credentials.
+        """
         return None
 
     # Subclasses call the methods below but do not override them.
@@ -164,7 +190,10 @@ class Connector:
             return self.open(dataset)
 
     def check_option_names(self, names: Iterable[str], prefix: str = "") -> None:
-        """Raise `ConfigError`, with a message that starts with `prefix`, for an unknown option."""
+        """Raise `ConfigError` if `names` contains an option that this connector does not accept.
+
+        The error message starts with `prefix`.
+        """
         known = STORAGE_OPTIONS | {option.name for option in self.options}
         for name in names:
             if name not in known and not name.startswith(self.option_prefixes):

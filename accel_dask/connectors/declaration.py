@@ -1,4 +1,4 @@
-"""Builds and validates the source of a dataset before it is stored, without contacting it."""
+"""Builds and validates a dataset's source settings, without connecting to the source."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 
 
 def detect_connector(location: str, options: Mapping[str, str]) -> Connector:
-    """Return the only connector that recognizes the location or the options.
+    """Return the connector that recognizes the given location or options.
 
     Raises:
-        ConfigError: If no connector or more than one does.
+        ConfigError: If no connector recognizes them, or if several do.
     """
     matches = [one for one in working_connectors() if one.detects(location, options)]
     if len(matches) == 1:
@@ -43,7 +43,11 @@ def detect_connector(location: str, options: Mapping[str, str]) -> Connector:
 
 
 def source_spec(connector: str, options: Mapping[str, str]) -> SourceSpec:
-    """Return a source with absolute paths, because the master has its own working directory."""
+    """Return the `SourceSpec` for a connector and its options, with paths made absolute.
+
+    The master opens the source later from a different working directory, where a relative path
+    would refer to the wrong location.
+    """
     paths = {option.name for option in connector_or_default(connector).options if option.is_path}
     absolute = {
         name: str(Path(value).absolute())
@@ -64,7 +68,8 @@ def check_source(dataset: Dataset) -> None:
     for name, value in dataset.source.options:
         if name.endswith(ENV_SUFFIX) and not value.startswith(VARIABLE_PREFIX):
             raise ConfigError(
-                f"{dataset.dataset_id}: The variable in {name} must begin with {VARIABLE_PREFIX}."
+                f"{dataset.dataset_id}: The name of the environment variable in option {name} "
+                f"must begin with {VARIABLE_PREFIX}."
             )
     connector.check_declaration(dataset)
     for name in plain_secrets(dataset):
@@ -77,7 +82,10 @@ def check_source(dataset: Dataset) -> None:
 
 
 def plain_secrets(dataset: Dataset) -> tuple[str, ...]:
-    """Return the options that contain a secret, as datasets from earlier versions may."""
+    """Return the names of the options that contain a secret in plain text.
+
+    Datasets that were created by earlier versions of accel-dask may have such options.
+    """
     options = connector_or_default(dataset.source.connector).options
     declared = {option.name for option in options if option.is_secret}
     return tuple(

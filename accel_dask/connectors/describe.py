@@ -21,7 +21,9 @@ class SourceDescription:
     rows: int
     """The total rows of all files, before deletes and the dataset's row filter are applied."""
     deleted_rows: int | None
-    """An upper bound on the deleted rows, or None if Iceberg equality deletes make it unknown."""
+    """An upper bound on the number of deleted rows. None if the table has Iceberg equality deletes,
+    because their row count is unknown.
+    """
     files: int
     size_bytes: int
     """The total size of the data files."""
@@ -56,7 +58,9 @@ def describe_source(dataset: Dataset, snapshot: str | None = None) -> SourceDesc
 
 
 def snapshots_of(dataset: Dataset) -> tuple[SnapshotInfo, ...]:
-    """Return the source's snapshots, newest first, or nothing if it has no history.
+    """Return the source's snapshots, newest first.
+
+    The result is empty if the source keeps no history.
 
     Raises:
         ConfigError, SourceUnavailable: See `describe_source`.

@@ -58,7 +58,11 @@ def discover(
 
 
 def _names(labels: Sequence[str]) -> list[str]:
-    """Derive dataset names from the last part of each label, or from all of it if ambiguous."""
+    """Return a dataset name for each table label.
+
+    The name is based on the last part of the label, such as `orders` for `sales.orders`. If several
+    labels have the same last part, the whole label is used.
+    """
     last = [_identifier(re.split(r"[./]", label)[-1]) for label in labels]
     counts = Counter(last)
     return [

@@ -22,7 +22,10 @@ KeyValues = tuple[tuple[str, str | None], ...]
 
 
 def ordered_text(value: Any) -> str:
-    """Format a partition value as a string that sorts in value order, with NULL first."""
+    """Format a partition value so that the strings sort in the same order as the values.
+
+    NULL sorts first.
+    """
     if value is None:
         return ""
     if isinstance(value, bool) or not isinstance(value, int):
@@ -33,7 +36,7 @@ def ordered_text(value: Any) -> str:
 
 
 def key_values(path: str, root: PurePath) -> KeyValues:
-    """Return the `key=value` directories between `root` and the file at `path`."""
+    """Parse the `key=value` directory names between `root` and the file at `path`."""
     pairs = (part.partition("=") for part in PurePath(path).parent.relative_to(root).parts)
     return tuple(
         (unquote(key), None if value == HIVE_NULL else unquote(value))
@@ -77,7 +80,7 @@ class PartitionKeys:
 
 
 def partition_text(values: KeyValues) -> str:
-    """Format a file's partition as a string that sorts in partition order."""
+    """Format a file's partition values as one string, by which files can be sorted by partition."""
     return "/".join(
         f"{key}{ordered_text(int(text) if text and _INTEGER.fullmatch(text) else text)}"
         for key, text in values
@@ -110,11 +113,12 @@ def partition_keys(
             raise SchemaUnsupported(
                 f"{where}: Some files are partitioned by {'/'.join(keys) or 'no key'} and "
                 f"others by {'/'.join(others) or 'no key'}. Use the same keys for all files, or "
-                "set hive=false."
+                "set hive=false to ignore directory names."
             )
     if len({folded(key) for key in keys}) < len(keys):
         raise SchemaUnsupported(
-            f"{where}: The partition keys {'/'.join(keys)} contain a duplicate. Set hive=false."
+            f"{where}: The partition keys {'/'.join(keys)} contain a duplicate. Rename the "
+            "directories, or set hive=false to ignore directory names."
         )
     types = {}
     for index, key in enumerate(keys):
@@ -135,8 +139,8 @@ def _type_of(
         invalid = sorted(text for text in strings if value_text(wanted, text) is None)
         if invalid:
             raise SchemaUnsupported(
-                f"{where}: The partition value {key}={invalid[0]} is not a {wanted}, as the "
-                "option schema declares. Declare it as VARCHAR."
+                f"{where}: The partition value {key}={invalid[0]} is not a {wanted}, which is "
+                "the type declared in the option schema. Declare it as VARCHAR instead."
             )
         return wanted
     in_files = next((kind for name, kind in stored.items() if folded(name) == folded(key)), "")

@@ -51,7 +51,7 @@ class Step:
 
 
 class ProbeStopped(Exception):
-    """Ends a check early, because a step failed or nothing is left to check."""
+    """Raised to end a connectivity check early, when a step fails or nothing is left to check."""
 
 
 class Probe:
@@ -68,11 +68,14 @@ class Probe:
     def step(
         self, label: str, run: Callable[[], T], describe: Callable[[T], str], credentials: str = ""
     ) -> T:
-        """Call `run`, record the outcome under `label`, and return the result.
+        """Run one step of the check by calling `run`, and return its result.
+
+        The outcome is recorded under `label`.
 
         Args:
             describe: Formats the result for the user.
-            credentials: The origin of the credentials, if this step is the first to use them.
+            credentials: A description of where the credentials come from. Pass it only for the
+                first step that uses them.
         """
         try:
             result = run()
@@ -101,7 +104,11 @@ class Probe:
         self.dataset = replace(self.dataset, source=source)
 
     def connect_store(self, location: str) -> str:
-        """Connect to the object store of `location` once, and return its credentials' origin."""
+        """Check the connection to the object store of `location`.
+
+        Return a description of where the credentials come from. If `location` is local or the store
+        has already been checked, do nothing and return an empty string.
+        """
         if self._is_connected or not is_remote(location):
             return ""
         self._is_connected = True
@@ -112,7 +119,10 @@ class Probe:
         return credentials_from(location, options)
 
     def connect(self, service: str, url: str) -> None:
-        """Resolve and connect to the first server that `url` names, if any."""
+        """Check that the host name in `url` resolves and that the server accepts connections.
+
+        If `url` lists several servers, only the first is checked.
+        """
         from urllib.request import getproxies, proxy_bypass  # slow to import
 
         address = urlsplit(url.partition(",")[0])

@@ -1,4 +1,4 @@
-"""Helpers with which connectors select the source columns that a dataset loads."""
+"""Helpers that connectors use to select which source columns a dataset loads."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ NAMELESS: Final = "has no name, so SQL cannot refer to it; give it a name"
 def select_columns(
     dataset: Dataset, available: Sequence[str], refused: Mapping[str, str], source: str
 ) -> tuple[str, ...]:
-    """Return the columns that the dataset lists, or else all supported columns.
+    """Return the names of the columns to load.
+
+    These are the columns that the dataset lists. If it lists none, all supported columns are
+    loaded.
 
     Args:
         refused: The source's unsupported columns, each with the reason.
@@ -54,18 +57,23 @@ def select_columns(
 
 
 def left_out_notices(dataset: Dataset, refused: Mapping[str, str]) -> tuple[str, ...]:
-    """Return a notice for each unsupported column, unless the dataset lists its columns."""
+    """Return a notice for each column that is omitted because it is not supported.
+
+    There are no notices if the dataset lists its columns explicitly.
+    """
     if dataset.columns:
         return ()
     return tuple(f"Column {name!r} is omitted because it {why}." for name, why in refused.items())
 
 
 def left_out_by_default(dataset: Dataset, caveats: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the columns that are omitted unless the dataset lists them, each with the reason.
+    """Return the columns that are omitted by default, each with the reason.
+
+    A column in `caveats` is loaded only if the dataset lists it explicitly.
 
     Args:
-        caveats: For each column that would behave differently than at its source, such as a string
-            with a collation, a description of the difference.
+        caveats: The columns that would behave differently than at the source, such as strings
+            with a collation. Each maps to a description of the difference.
     """
     return {
         name: f"{caveat}. To serve the stored values, list the column in --columns"

@@ -64,7 +64,7 @@ def load_connector(name: str) -> Connector:
 
 
 def working_connectors() -> Iterator[Connector]:
-    """Yield every connector that loads, so that a broken one does not affect the others."""
+    """Yield every installed connector, skipping any that fail to load."""
     for name in connector_names():
         with suppress(ConfigError):
             yield load_connector(name)
@@ -72,7 +72,7 @@ def working_connectors() -> Iterator[Connector]:
 
 @cache
 def connector_or_default(name: str) -> Connector:
-    """Return the connector called `name`, or one with only defaults if it cannot be loaded.
+    """Return the connector called `name`, or a default `Connector` if it cannot be loaded.
 
     This is for callers that must not fail, such as the master's loop. The load error is reported
     when the source is opened.
@@ -84,12 +84,12 @@ def connector_or_default(name: str) -> Connector:
 
 
 def capabilities_of(name: str) -> Capabilities:
-    """Return the capabilities of a connector; one that cannot be loaded has none."""
+    """Return the capabilities of the connector `name`, or the defaults if it cannot be loaded."""
     return connector_or_default(name).capabilities
 
 
 def connector_of(dataset: Dataset) -> Connector:
-    """Return the connector of `dataset`, as `load_connector` does."""
+    """Return the connector that reads the source of `dataset`. See `load_connector` for errors."""
     try:
         return load_connector(dataset.source.connector)
     except ConfigError as error:
@@ -100,8 +100,8 @@ def open_source(dataset: Dataset, extract_dir: str = "") -> SnapshotSource:
     """Open the source of `dataset`. The caller must close it.
 
     Args:
-        extract_dir: Where an extracting connector writes its files, unless the dataset sets its
-            own directory.
+        extract_dir: The default directory for connectors that copy rows to Parquet files. The
+            dataset's own `extract_dir` option takes precedence.
 
     Raises:
         ConfigError: If the connector is unknown or an option is invalid.

@@ -17,8 +17,8 @@ from accel_dask.errors import AccessRefused
 from accel_dask.model.datasets.dataset import Dataset
 
 VARIABLE_PREFIX: Final = "ACCEL_SOURCE_"
-"""The prefix that the name of a secret's environment variable must have. It prevents a dataset's
-options from reading unrelated variables.
+"""The required prefix for the names of environment variables that contain secrets. It prevents a
+dataset's options from reading unrelated variables.
 """
 
 _SECRET: Final = re.compile(
@@ -31,8 +31,8 @@ _LOGIN_IN_URI: Final = re.compile(r"://[^/@\s]*:[^/@\s]+@")
 ENV_SUFFIX: Final = "_env"
 FILE_SUFFIX: Final = "_file"
 _CA_FILE: Final = "tls_ca_file"
-"""An option that ends in `_file` but is not a secret. Drivers need the path, not the file's
-content.
+"""The one option that ends in `_file` but does not refer to a secret. Its path is passed to the
+driver unchanged.
 """
 
 
@@ -43,7 +43,7 @@ def looks_secret(name: str, value: str) -> bool:
 
 
 def base_name(name: str) -> str:
-    """Return the name of the option that `name` sets, without `_env` or `_file`."""
+    """Return the option name `name` without its `_env` or `_file` suffix."""
     return name.removesuffix(ENV_SUFFIX).removesuffix(FILE_SUFFIX)
 
 
@@ -72,10 +72,10 @@ def resolve_secrets(
             value = environ.get(reference) if reference.startswith(VARIABLE_PREFIX) else None
             if value is None:
                 raise AccessRefused(
-                    f"{where}: Environment variable {reference}, which {name} refers to, is not "
-                    "set. Set it both where you run this command and where the cluster is "
-                    "started. Then restart the cluster with `accel-dask down` and `accel-dask "
-                    "up`."
+                    f"{where}: Environment variable {reference} is not set, but the option "
+                    f"{name} refers to it. Set it both where you run this command and where the "
+                    "cluster is started. Then restart the cluster with `accel-dask down` and "
+                    "`accel-dask up`."
                 )
             values[name.removesuffix(ENV_SUFFIX)] = value
         elif name.endswith(FILE_SUFFIX) and name != _CA_FILE:

@@ -1,4 +1,4 @@
-"""The cluster's records at one metastore revision, which are the input to every decision."""
+"""A view of all the cluster's records at one metastore revision. Decisions are based on it."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ class ClusterView(View):
         return {poll.dataset_id: poll for poll in polls.polls} if polls else {}
 
     def rows_read(self, dataset: DatasetId) -> int:
-        """Return how many rows the master has extracted for the dataset's current publish."""
+        """Return how many rows the dataset's current publish has read from the source database."""
         polls = self.find(Polls, POLLS_PATH)
         readings = polls.readings if polls else ()
         return next((r.rows for r in readings if (r.tenant, r.dataset) == dataset), 0)
@@ -155,7 +155,8 @@ class ClusterView(View):
     def last_failure(self, dataset: DatasetId) -> Epoch | None:
         """Return the dataset's latest epoch if that epoch failed, or None otherwise.
 
-        The result is also None if a later publish found that the right snapshot is already served.
+        A failure is ignored if a later publish found that the requested snapshot was already
+        served.
         """
         epochs = self.epochs_of(dataset)
         if not epochs or epochs[-1].state is not EpochState.FAILED or epochs[-1].is_made_good:
@@ -177,7 +178,10 @@ class ClusterView(View):
         return tuple(replica for replica in bucket if replica.shard_id == shard_id)
 
     def ready_replicas(self, shard_id: ShardId) -> tuple[Replica, ...]:
-        """Return the shard's READY replicas, if reported since their host last registered."""
+        """Return the shard's READY replicas.
+
+        Replicas that were reported before their host last registered are excluded.
+        """
         return tuple(filter(self.is_ready, self.replicas_of(shard_id)))
 
     def is_ready(self, replica: Replica) -> bool:
@@ -202,7 +206,10 @@ class ClusterView(View):
 
     @property
     def wanted_shards(self) -> Mapping[WorkerId, frozenset[ShardId]]:
-        """The shards that each host must store: those placed on it, and those it is merging."""
+        """The shards that each host must store.
+
+        These are the shards that are placed on the host, and the merged shards that it is building.
+        """
         return Lookup(
             lambda w: self._placed_on(w) or None,
             lambda: sorted({*self.names(PLACEMENTS_BY_HOST), *self.names(MERGES_BY_HOST)}),
@@ -217,5 +224,5 @@ class ClusterView(View):
     def plans_on(
         self, worker: WorkerId, tenant: TenantId, kind: ExecutorKind = ExecutorKind.HOT
     ) -> tuple[ExecutorPlan, ...]:
-        """Return a tenant's executor plans on a host, oldest generation first."""
+        """Return the `ExecutorPlan` records of a tenant on one host, oldest generation first."""
         return tuple(p for p in self.records(ExecutorPlan, worker, tenant) if p.kind is kind)

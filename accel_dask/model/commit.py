@@ -12,7 +12,10 @@ from accel_dask.model.member import LEADER_PATH, META_PATH, ClusterMeta, Fencing
 
 @dataclass(frozen=True, slots=True)
 class Unchanged:
-    """Requires that the record at `path` was last written at `mod_revision`, or is absent if 0."""
+    """A precondition that the record at `path` was last written at `mod_revision`.
+
+    If `mod_revision` is 0, the record must not exist.
+    """
 
     path: Path
     mod_revision: Revision
@@ -20,7 +23,10 @@ class Unchanged:
 
 @dataclass(frozen=True, slots=True)
 class Incarnation:
-    """Requires that the record at `path` was created at `create_revision`, whatever its value."""
+    """A precondition that the record at `path` was created at `create_revision`.
+
+    The record may have been modified since.
+    """
 
     path: Path
     create_revision: Revision
@@ -71,16 +77,19 @@ def path_of(change: Change) -> Path:
 
 
 def unchanged(view: ClusterView, path: Path) -> Unchanged:
-    """Return a requirement that `path` is unchanged since `view`, whether present or absent."""
+    """Return a precondition that the record at `path` is still as it is in `view`.
+
+    If `view` has no such record, the record must still not exist.
+    """
     record = view.get(path)
     return Unchanged(path, record.mod_revision if record else Revision(0))
 
 
 def fence_by(view: ClusterView, token: FencingToken) -> tuple[Requirement, ...]:
-    """Return the requirements that make a commit fail if its master is no longer the leader.
+    """Return preconditions that make a commit fail if the master is no longer the leader.
 
-    `token` identifies that master. The commit also fails if a backup has been restored since
-    `view`.
+    `token` identifies the master that makes the commit. The commit also fails if a backup was
+    restored after `view` was read.
     """
     return (Incarnation(LEADER_PATH, token.create_revision), unchanged(view, META_PATH))
 
@@ -105,7 +114,10 @@ def apply_commit(view: ClusterView, commit: Commit) -> ClusterView:
     """
     for requirement in commit.requirements:
         if not holds(view, requirement):
-            raise CommitConflict(f"Requirement {requirement} does not hold ({commit.because}).")
+            raise CommitConflict(
+                f"The commit was rejected because requirement {requirement} does not hold. "
+                f"Reason for the commit: {commit.because}."
+            )
     revision = Revision(view.revision + 1)
     entries: dict[Path, Versioned[Record] | None] = {}
     for change in commit.changes:

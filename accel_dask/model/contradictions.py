@@ -8,7 +8,7 @@ from accel_dask.model.datasets.measurements import Contradiction, one_per_column
 
 
 def loaded_contradictions(view: ClusterView, epoch: Epoch) -> tuple[Contradiction, ...]:
-    """Return the errors in the source's statistics that the epoch's loaders found."""
+    """Return the errors in the source's statistics that were found while loading the epoch."""
     return one_per_column(
         contradiction
         for shard in epoch.shards

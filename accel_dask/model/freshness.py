@@ -13,7 +13,10 @@ from accel_dask.model.ids import DatasetId
 
 
 def stale_seconds(view: ClusterView, dataset: DatasetId, now_ns: int) -> float:
-    """Return the seconds since the oldest unserved change was noticed, or 0 if there is none."""
+    """Return how many seconds the dataset has been behind its source, or 0 if it is up to date.
+
+    The time is measured from when the oldest change that is not yet served was noticed.
+    """
     epochs = (view.open_epoch(dataset), view.last_failure(dataset))
     times = [epoch.noticed_ns for epoch in epochs if epoch is not None]
     if request := view.publish_request(dataset):
@@ -27,14 +30,15 @@ def stale_seconds(view: ClusterView, dataset: DatasetId, now_ns: int) -> float:
 def urgency(
     view: ClusterView, order: LoadOrder, now_ns: int, loading_seconds: float
 ) -> float | None:
-    """Return the urgency of a load, from 0 to 1.
+    """Return the urgency of loading a shard, from 0 to 1.
 
-    Urgency reaches 1 when half of `max_staleness` has passed, which leaves the other half to catch
-    up. It is also 1 if queries currently lack the shard. The result is None for a cold shard that
-    is being loaded into memory, because that load delays no data.
+    Urgency reaches 1 when half of `max_staleness` has passed, which leaves the other half to finish
+    the load. It is also 1 if the serving epoch is missing the shard. The result is None for a cold
+    shard that is being moved into memory, because queries can already read that shard's data.
 
     Args:
-        loading_seconds: The age of the load, which is a lower bound even if the clocks are wrong.
+        loading_seconds: How long the load has been running. The dataset is assumed to be at least
+            this stale, even if the machines' clocks disagree.
     """
     key = DatasetId(order.tenant, order.dataset)
     dataset, serving = view.dataset(key), view.serving(key)

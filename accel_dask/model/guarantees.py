@@ -2,8 +2,10 @@
 
 A host reserves executor memory, space for shard files and a share of its CPU for each tenant that
 has data on it. The master adds reservations when it places shards, and an operator adds them by
-raising a quota. Such a commit succeeds only if no other reservation was added since its view, so
-two reservations that fit separately but not together cannot both succeed.
+raising a quota.
+
+A commit that adds a reservation fails if another reservation was added concurrently. This prevents
+two reservations that each fit on a host from exceeding its capacity together.
 """
 
 from __future__ import annotations
@@ -43,12 +45,14 @@ class HostPromises:
     """The resources that one host has reserved."""
 
     files: Mapping[ShardId, int]
-    """The size of each shard file that is placed on the host or still used by a draining executor.
+    """The size of each shard file on the host. This includes files that are no longer placed there
+    but are still used by an executor that is shutting down.
     """
     executors: Mapping[tuple[TenantId, ExecutorKind], int]
-    """The executor memory of each tenant that has a plan or placement on the host.
+    """The memory reserved on the host for each tenant's executors.
 
-    This is the larger of the current quota and the quota of any generation that is still running.
+    This is the amount in the tenant's current quota. If an executor that was started with a larger
+    quota is still running, it is that larger amount.
     """
     cpu: Mapping[TenantId, int]
     """Each tenant's CPU guarantee, in percent of one core."""
@@ -61,7 +65,10 @@ class HostPromises:
 
 
 def quotas_unchanged(view: ClusterView) -> Requirement:
-    """Return a requirement that no quota changed since `view`, for commits that place shards."""
+    """Return a precondition that no tenant's quota has changed since `view` was read.
+
+    Commits that place shards on hosts use this precondition.
+    """
     return UnchangedUnder((Tenant.KIND,), view.revision)
 
 
@@ -85,12 +92,12 @@ def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
 
 
 def check_possible(view: ClusterView, tenant: Tenant) -> None:
-    """Check that each raised limit fits on at least one host, wherever the data will be placed.
+    """Check that each increased limit in the tenant's quota fits on the largest host.
 
-    Default values are always accepted; a small host simply provides what it has.
+    Default values are always accepted, even if they exceed the capacity of every host.
 
     Raises:
-        QuotaExceeded: If a raised limit exceeds the capacity of every host.
+        QuotaExceeded: If an increased limit exceeds the capacity of every host.
     """
     hosts = [worker.record for worker in view.workers.values()]
     if not hosts:
@@ -149,7 +156,7 @@ def _check(
 
 
 def promises(view: ClusterView, *, of_absent: bool = False) -> dict[WorkerId, HostPromises]:
-    """Return the reservations of each live host.
+    """Return the memory and CPU that each live host has reserved for tenants.
 
     Args:
         of_absent: Also include offline hosts that still have placements or executor plans.
@@ -160,7 +167,7 @@ def promises(view: ClusterView, *, of_absent: bool = False) -> dict[WorkerId, Ho
 
 @derived(Worker)
 def promises_of(view: ClusterView, worker: WorkerId, /) -> HostPromises:
-    """Return the reservations of one host, whether or not it is online."""
+    """Return the memory and CPU that one host has reserved, even if the host is offline."""
     files = _files_on(view, worker)
     executors: dict[tuple[TenantId, ExecutorKind], int] = {}
     for plan in view.records(ExecutorPlan, worker):
@@ -193,13 +200,19 @@ def _files_on(view: ClusterView, worker: WorkerId) -> dict[ShardId, int]:
 
 
 def expected_bytes(view: ClusterView, shard: ShardSummary) -> int:
-    """Return the measured size of the shard file, or else the size of its source files."""
+    """Return the size of the shard's file.
+
+    If no replica has been built yet, the size of the shard's source files is used as an estimate.
+    """
     measured = max((r.file_bytes for r in view.replicas_of(shard.shard_id)), default=0)
     return measured or shard.source_bytes
 
 
 def shard_sizes(view: ClusterView, shards: Iterable[ShardSummary] = ()) -> dict[ShardId, int]:
-    """Return the size of each shard in any epoch or in `shards`, as `expected_bytes` does."""
+    """Return the expected size of every shard of every epoch, and of the additional `shards`.
+
+    Sizes are determined in the same way as in `expected_bytes`.
+    """
     sizes: dict[ShardId, int] = {}
     for epoch in view.records(Epoch):
         sizes.update((shard.shard_id, shard.source_bytes) for shard in epoch.shards)

@@ -1,6 +1,7 @@
-"""The shard reads that gateways report, and the ledger in which the master accumulates them.
+"""Statistics on how often shards are read.
 
-These are not part of `ClusterView`, because they change with every query and only the master and
+Gateways report the reads, and the master accumulates them in a ledger for each dataset. These
+records are not part of `ClusterView`, because they change with every query and only the master and
 operators read them.
 """
 
@@ -13,8 +14,9 @@ from accel_dask.model.ids import DatasetId, ShardId
 Heat = tuple[float, ...]
 """How often a shard has been read recently.
 
-The tuple has one read count for each of several decay rates. Its last element is the sum of the
-squared read counts of the individual reports, which shows how bursty the reads are.
+The tuple has several exponentially decaying read counts, each with a different decay rate. The last
+element measures how bursty the reads are. It is the sum of the squared counts from the gateways'
+reports.
 """
 
 
@@ -31,7 +33,7 @@ class ShardReads:
 
 @dataclass(frozen=True, slots=True)
 class Scanned:
-    """A timing sample: the time spent on some shards, and the size of their source files."""
+    """A timing sample: the time spent reading or loading shards, and their size at the source."""
 
     ms: float = 0.0
     source_bytes: float = 0.0
@@ -56,14 +58,14 @@ class HeatReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LedgerEntry:
-    """The ledger's entry for one shard."""
+    """The size and memory status of one shard, as recorded in a `DatasetLedger`."""
 
     shard_id: ShardId
     source_bytes: int
     file_bytes: int = 0
     """The most recent size of the shard file, or 0 if it was never built."""
     lower: str | None = None
-    """The shard's lower bound in the ledger's `key_column`."""
+    """The lower bound of the shard's values in the column `DatasetLedger.key_column`."""
     upper: str | None = None
     formerly: tuple[ShardId, ...] = ()
     """The shards that this one replaced. Gateways may still report reads of them."""
@@ -78,21 +80,25 @@ class LedgerEntry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetLedger:
-    """The master's statistics of one dataset's shards, from which it decides which stay in memory.
+    """The statistics from which the master decides which of a dataset's shards stay in memory.
 
-    They include how often each shard is read, how much time memory saves, and why each shard was
-    last loaded or evicted.
+    They include how often each shard is read, how much query time it saves by being in memory, and
+    why it was last loaded or evicted.
     """
 
     dataset_id: DatasetId
     created: int = 0
-    """The dataset's create revision. A new dataset with the same name starts without heat."""
+    """The metastore revision at which the dataset was created. If the dataset is dropped and
+    created again, this number differs, so the old read counts are not reused.
+    """
     at_ns: int = 0
-    """The time up to which `heat` has been decayed."""
+    """The time at which the decaying read counts in `heat` were last updated."""
     observed_seconds: float = 0.0
     """The length of the period over which reads have been counted."""
     key_column: str = ""
-    """The column whose bounds best distinguish the shards. Empty if no column has bounds."""
+    """The column whose minimum and maximum best distinguish the shards from each other. Empty if no
+    column has such statistics.
+    """
     entries: tuple[LedgerEntry, ...] = ()
     heat: tuple[Heat, ...] = ()
     """The recent read counts of each shard, in the same order as `entries`."""
@@ -104,10 +110,10 @@ class DatasetLedger:
     growth: float = 1.0
     """The ratio of shard file size to source size in the previous epoch."""
     failed_at_ns: int = 0
-    """The time of the latest failed attempt to load a cold shard into memory (`FailedAdmission`)
-    that `entries` already takes into account.
+    """The time of the most recent failure to load a cold shard into memory (`FailedAdmission`).
+    Failures up to this time are already reflected in `entries`.
     """
     replicas: int = 1
     guaranteed_bytes: int = 0
     held_up: str = ""
-    """Why shards cannot be admitted or evicted at the moment. Empty if they can."""
+    """Why shards currently cannot be loaded into memory or evicted. Empty if they can."""

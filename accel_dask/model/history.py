@@ -12,13 +12,13 @@ from accel_dask.model.ids import Path
 class LongHistory:
     """A warning that the metastore's history is not being compacted.
 
-    The record remains until the revision at which it was written has been compacted.
+    The warning is removed once compaction has passed the revision at which it was written.
     """
 
     KIND: ClassVar[str] = "long_history"
 
     hours: int
-    """The age of the oldest uncompacted revisions when the record was written."""
+    """The age, in hours, of the oldest uncompacted revision when the warning was written."""
 
     @property
     def path(self) -> Path:

@@ -1,7 +1,8 @@
 """The records with which the leader, hosts and gateways register themselves.
 
-Every record except `ClusterMeta` is attached to a lease and is deleted when the lease ends. Its
-create revision is called its incarnation. An incarnation never repeats, so it is a fencing token.
+Every record except `ClusterMeta` is attached to a lease and is deleted when the lease ends. The
+revision at which a record was created is called its incarnation. Incarnations never repeat, so they
+can be used as fencing tokens.
 """
 
 from __future__ import annotations
@@ -34,10 +35,13 @@ class ClusterMeta:
     cluster_id: str
     format_version: int
     incarnation: int
-    """Incremented by each restore, after which revisions can repeat and older tokens are invalid.
+    """A counter that increases each time a backup is restored. Revisions can repeat after a
+    restore, so this counter is used to invalidate older fencing tokens.
     """
     ticket_key: str
-    """The hexadecimal master key from which the keys for tickets and bearer tokens are derived."""
+    """The cluster's secret key, in hexadecimal. The keys that sign tickets and bearer tokens are
+    derived from it.
+    """
 
     @property
     def path(self) -> Path:
@@ -88,7 +92,7 @@ class Worker:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TenantLoad:
-    """A tenant's slots and queries in one gateway."""
+    """A tenant's concurrency limit and query counts in one gateway."""
 
     tenant: TenantId
     share: int
@@ -96,7 +100,8 @@ class TenantLoad:
     in_use: int
     queued: int
     shed: int
-    """The number of queries rejected for lack of a slot since the gateway started."""
+    """The number of queries that were rejected at the concurrency limit since the gateway started.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,7 +135,7 @@ class WireProtocol(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gateway:
-    """A gateway's registration, with the revision of its routing table and its statistics."""
+    """A running gateway, with its address, routing table revision and query statistics."""
 
     KIND: ClassVar[str] = "gateway"
 
@@ -146,11 +151,12 @@ class Gateway:
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
     """Replaced epochs that the gateway's open transactions still read."""
     life_sign_in: str = ""
-    """Identifies the machine and network namespace within which other processes can check whether
-    this gateway is alive. Empty if no such check is possible. See `system.liveness`.
+    """Identifies the gateway's machine and network namespace. Processes in the same namespace can
+    check directly whether the gateway is alive. Empty if no such check is possible. See
+    `system.liveness`.
     """
     started_ns: int = 0
-    """When the gateway started counting queries. It is 0 for older gateway versions."""
+    """The time at which the gateway started counting queries. Older gateway versions report 0."""
     queries: int = 0
     failed: int = 0
     queries_per_second: float = 0.0
@@ -184,7 +190,7 @@ class Share:
     wanted: int = 0
     """The number of queries that the gateway would run concurrently without a limit."""
     served_at: Revision = _NEVER
-    """The revision at which this gateway last went from having no slots to having some."""
+    """The metastore revision at which this gateway's number of slots last rose from zero."""
 
     @property
     def path(self) -> Path:
@@ -193,7 +199,7 @@ class Share:
 
 @dataclass(frozen=True, slots=True, order=True)
 class FencingToken:
-    """Identifies a leader's term. A later term has a greater token."""
+    """Identifies one master's period as the leader. A later leader has a greater token."""
 
     incarnation: int
     create_revision: Revision

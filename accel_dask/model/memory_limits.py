@@ -19,7 +19,8 @@ LOADER_SLACK_BYTES: Final = 2 * PROCESS_BYTES
 def executor_limit_bytes(quota: Quota, shard_bytes: int) -> int:
     """Return an executor's memory limit: the tenant's per-host quota minus its shard files.
 
-    Shard files are charged to the loader that wrote them, not to the executor.
+    Shard files are subtracted because the kernel counts their memory against the loader that wrote
+    them, not against the executor.
     """
     left = quota.memory_bytes_per_host - shard_bytes
     return max(left, quota.executor_memory_bytes, MIN_EXECUTOR_BYTES)
@@ -31,11 +32,11 @@ def cold_limit_bytes(quota: Quota) -> int:
 
 
 def engine_quota(quota: Quota, limit_bytes: int) -> Quota:
-    """Return `quota` with DuckDB's memory limit reduced to fit a process limited to `limit_bytes`.
+    """Return `quota` with DuckDB's memory limit lowered to fit in a process of `limit_bytes`.
 
-    Besides DuckDB, `limit_bytes` must cover the process's own overhead and the rows fetched from
-    other executors, which may take half as much memory as DuckDB. With this margin, an oversized
-    query fails with an error before the kernel kills the executor.
+    The process also needs memory for its own overhead, and for rows fetched from other executors.
+    These rows may take half as much memory as DuckDB. With this margin, an oversized query fails
+    with an error before the kernel kills the executor.
     """
     room = (limit_bytes - PROCESS_BYTES) * 2 // 3
     return replace(quota, executor_memory_bytes=min(quota.executor_memory_bytes, room))
@@ -44,6 +45,7 @@ def engine_quota(quota: Quota, limit_bytes: int) -> Quota:
 def loader_limit_bytes(order: LoadOrder) -> int:
     """Return a loader's memory limit.
 
-    Files that a loader writes to an in-memory file system are charged to it while it runs.
+    The limit includes the shard file, because files on an in-memory file system count toward the
+    memory of the process that writes them.
     """
     return order.memory_bytes + max(order.max_file_bytes, 0) + LOADER_SLACK_BYTES

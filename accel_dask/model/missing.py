@@ -14,7 +14,11 @@ from accel_dask.model.views.indexes import EXECUTORS_BY_TENANT
 
 
 def why_missing(view: ClusterView, epoch: Epoch, attached: Iterable[ShardId]) -> str:
-    """Return why shards of `epoch` are missing from `attached`, or an empty string if none are."""
+    """Return a message that explains why some shards of `epoch` are not available to queries.
+
+    `attached` lists the shards that executors have attached. If no shard is missing, the result is
+    an empty string.
+    """
     available = set(attached)
     missing = [shard.shard_id for shard in epoch.shards if shard.shard_id not in available]
     placement = view.placement(epoch.dataset_id, epoch.number)

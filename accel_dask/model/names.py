@@ -11,7 +11,10 @@ _LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
 def folded(name: str) -> str:
-    """Return `name` with only its ASCII letters in lower case, so `É` and `é` remain distinct."""
+    """Convert the ASCII letters in `name` to lower case, as DuckDB does to compare names.
+
+    Other letters are unchanged, so `É` and `é` remain distinct.
+    """
     return name.lower() if name.isascii() else name.translate(_LOWER)
 
 

@@ -1,7 +1,7 @@
-"""The routing table, which maps each dataset to its serving epoch and the executors that have it.
+"""The routing table, which maps each dataset to its serving epoch and that epoch's executors.
 
-Each gateway maintains one with a `Router`. A query is planned against a single version of the
-table.
+Each gateway uses a `Router` to keep its routing table up to date. A query is planned against a
+single version of the table.
 """
 
 from __future__ import annotations
@@ -70,9 +70,10 @@ class DatasetRoute:
     rollup_rows: tuple[tuple[int, ...], ...] = ()
     """For each shard, the row count of each rollup."""
     table: str = DATA_TABLE
-    """The table in the shard files that `columns` and the row counts describe.
+    """The name of the table to read in each shard file. `columns` and the row counts describe this
+    table.
 
-    This is the data table, unless the planner chose a rollup.
+    It is the main data table, unless the planner chose a rollup.
     """
     cold: ColdPolicy = ColdPolicy.REFUSE
     cold_shards: frozenset[ShardId] = frozenset()
@@ -104,7 +105,9 @@ class FallbackRoute:
     source_table: str
     """The table's name at the source, or an empty string if it has none."""
     epoch: EpochNumber
-    """The serving epoch, or else the latest epoch whose columns are known."""
+    """The number of the serving epoch. If no epoch is being served, it is the latest epoch whose
+    columns are known.
+    """
     snapshot_id: SnapshotId | None
     columns: tuple[Column, ...]
     row_filter: str | None
@@ -139,7 +142,7 @@ class _Entry(NamedTuple):
 
 
 class RoutingTable:
-    """An immutable routing table for the view at `revision`."""
+    """An immutable routing table, built from the cluster's state at `revision`."""
 
     def __init__(
         self,
@@ -155,12 +158,14 @@ class RoutingTable:
         self.revision = Revision(revision)
         self.datasets = ByDataset[DatasetRoute]().changed(datasets)
         self.replaced = ByDataset[Mapping[EpochNumber, DatasetRoute]]()
-        """Replaced epochs that are still fully attached, for transactions and `AS OF`."""
+        """The routes of replaced epochs whose shards are all still available. Open transactions and
+        `AS OF` queries use them.
+        """
         self.quotas = quotas
         self.users = users
         self.ticket_key = ticket_key
-        """The cluster's secret key, from which `tenant_key` derives the keys that sign tickets.
-        Empty until the key has been created.
+        """The cluster's secret key, or empty if it has not been created yet. `tenant_key` uses it
+        to derive the keys that sign tickets.
         """
         self.declared = ByDataset[bool]().changed(dict.fromkeys(declared, True))
         """All declared datasets, including those without a READY epoch."""
@@ -171,7 +176,9 @@ class RoutingTable:
         self.always_fallback_tenants: frozenset[TenantId] = frozenset()
         """The tenants that have a dataset with the fallback policy `always`."""
         self.alike: Mapping[tuple[TenantId, str], tuple[str, ...]] = {}
-        """Dataset names that differ only in case, by tenant and lower-case name."""
+        """Groups of dataset names that differ only in case. The key is the tenant and the
+        lower-case name.
+        """
         self._summarize({key.tenant for key in (*self.declared, *datasets, *self.fallbacks)})
 
     def changed(self, entries: Mapping[DatasetId, _Entry]) -> RoutingTable:
@@ -205,7 +212,7 @@ class RoutingTable:
 
     @property
     def retiring(self) -> Mapping[tuple[DatasetId, EpochNumber], DatasetRoute]:
-        """The routes in `replaced`, keyed by dataset and epoch."""
+        """The routes of replaced epochs that can still be queried, by dataset and epoch."""
         return Lookup(
             lambda pin: self.replaced.get(pin[0], {}).get(pin[1]),
             lambda: [(key, epoch) for key, routes in self.replaced.items() for epoch in routes],
@@ -214,7 +221,7 @@ class RoutingTable:
     def at(self, epochs: Mapping[DatasetId, EpochNumber]) -> RoutingTable:
         """Return a routing table that routes each dataset in `epochs` to the given older epoch.
 
-        A dataset keeps its current route if the given epoch is not in `retiring`.
+        A dataset keeps its current route if the given epoch can no longer be queried.
         """
         older = {pin[0]: self.retiring[pin] for pin in epochs.items() if pin in self.retiring}
         if not older:
@@ -224,13 +231,16 @@ class RoutingTable:
         return table
 
     def retained(self, dataset: DatasetId) -> tuple[DatasetRoute, ...]:
-        """Return the dataset's RETAINED epochs that are fully attached, oldest first."""
+        """Return the routes of the dataset's RETAINED epochs, oldest first.
+
+        An epoch is omitted if some of its shards are unavailable.
+        """
         return tuple(r for r in self.replaced.get(dataset, {}).values() if r.served_until)
 
     def served_before(self, dataset: DatasetId, switch: int) -> DatasetRoute | None:
-        """Return the route that `dataset` served just before revision `switch`.
+        """Return the route of the epoch that `dataset` served just before a metastore revision.
 
-        Return None if that epoch is no longer available.
+        `switch` is that revision. Return None if the epoch is no longer available.
         """
         routes = (*self.retained(dataset), self.datasets[dataset])
         return next(
@@ -276,12 +286,12 @@ class Router:
     def table(self, view: ClusterView, lost: tuple[Executor, ...] = ()) -> RoutingTable:
         """Return the routing table for `view`.
 
-        On each host, queries go only to the latest generation of each executor kind that has the
-        epoch. Older generations finish their running queries and exit.
+        If a host has several generations of an executor for an epoch, queries go only to the newest
+        one. Older generations finish their running queries and exit.
 
         Args:
-            lost: Executors whose records are gone but that may still be running. They are used only
-                for epochs that would otherwise be incomplete.
+            lost: Executors that may still be running although their records have been deleted. They
+                are used only if some shards of an epoch would otherwise be unavailable.
         """
         ticket_key = bytes.fromhex(view.meta.ticket_key) if view.meta else b""
         if lost != self._lost:
@@ -381,7 +391,10 @@ def _fallback(view: ClusterView, dataset: Dataset) -> FallbackRoute | None:
 
 
 def _sort_by(dataset: Dataset | None, epoch: Epoch) -> tuple[str, ...]:
-    """Return the dataset's declared sort columns, or an empty tuple if `epoch` lacks one."""
+    """Return the dataset's declared sort columns.
+
+    The result is empty if any of these columns is missing from `epoch`.
+    """
     names = {column.name for column in epoch.columns}
     wanted = dataset.sort_by if dataset is not None else ()
     return wanted if set(wanted) <= names else ()
@@ -418,7 +431,7 @@ def _executors_by_epoch(view: ClusterView, tenant: TenantId, /) -> _ByEpoch:
 
 
 def _by_epoch(view: ClusterView, executors: Iterable[Executor]) -> _ByEpoch:
-    """Group one tenant's `executors` by the epochs from which they have attached shards."""
+    """Group one tenant's `executors` by the epochs that they serve."""
     by_epoch: dict[tuple[str, EpochNumber], list[_ExecutorShards]] = {}
     for route, plan in _ready(view, executors):
         for key, shards in plan.by_epoch.items():
@@ -427,7 +440,7 @@ def _by_epoch(view: ClusterView, executors: Iterable[Executor]) -> _ByEpoch:
 
 
 def _newest(holders: Iterable[_ExecutorShards]) -> tuple[_ExecutorShards, ...]:
-    """Return the latest executor generation for each host and kind."""
+    """Return the newest hot executor and the newest cold executor of each host in `holders`."""
     newest: dict[tuple[WorkerId, ExecutorKind], _ExecutorShards] = {}
     for executor in holders:
         key = (executor[0].worker, executor[0].kind)

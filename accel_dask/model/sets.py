@@ -21,6 +21,6 @@ def members_of(view: ClusterView, dataset: DatasetId) -> tuple[Dataset, ...]:
 
 
 def switch_of(view: ClusterView, dataset: DatasetId) -> SetSwitch | None:
-    """Return the set publish that `dataset` currently takes part in, or None."""
+    """Return the publish in progress for the epoch set of `dataset`, or None if there is none."""
     switches = view.records(SetSwitch, dataset.tenant)
     return next((switch for switch in switches if dataset.name in switch.members), None)

@@ -1,16 +1,16 @@
 """Divides a tenant's `concurrency` among the live gateways.
 
-A share is the number of a tenant's queries that one gateway may run concurrently. It is a record on
-the gateway's lease, and only that gateway writes it:
+A share is the number of a tenant's queries that one gateway may run concurrently. It is stored in a
+record that is attached to the gateway's lease, and only that gateway writes it. Two rules apply:
 
-- A share grows in a commit that requires the tenant and all its shares to be unchanged since a
-  view in which the new total does not exceed `concurrency`. The gateway uses the additional slots
+- A share grows only if the new total of all shares does not exceed `concurrency`. The commit fails
+  if the tenant or any of its shares changed concurrently. The gateway uses the additional slots
   only after the metastore has confirmed the commit.
 - A share shrinks only when the gateway's running queries fit in the smaller share.
 
-At every revision the shares therefore total at most `concurrency`, or at most their previous total
-if `concurrency` was just lowered, and a gateway with a live lease never exceeds its share. The
-target shares depend only on the view (see `divide`), so gateways agree without communicating.
+The total of the shares therefore never exceeds `concurrency`. If `concurrency` was just lowered,
+the total does not exceed its previous value. A gateway with a live lease never exceeds its share.
+The target shares depend only on the view (see `divide`), so gateways agree without communicating.
 """
 
 from __future__ import annotations
@@ -31,21 +31,23 @@ _SERVED: Final = 2**62
 
 @dataclass(frozen=True, slots=True, order=True)
 class Claim:
-    """One gateway's demand for slots."""
+    """The number of query slots that one gateway requests for a tenant."""
 
     gateway: GatewayId
     wanted: int
     turn: int
-    """The priority when there are fewer slots than gateways. Lower values come first."""
+    """The gateway's priority when there are fewer slots than gateways. Lower values come first."""
 
 
 @lru_cache(maxsize=4096)
 def divide(concurrency: int, claims: tuple[Claim, ...]) -> dict[GatewayId, int]:
-    """Divide all of `concurrency` among the claiming gateways.
+    """Divide a tenant's `concurrency` slots among the gateways in `claims`.
 
-    Demand is satisfied first, with max-min fairness. If there are fewer slots than gateways, those
-    that have waited longest come first. Spare slots are spread evenly, so that an idle gateway can
-    start a query without first requesting a slot. The result is cached and must not be modified.
+    Requested slots are assigned first, with max-min fairness. If there are fewer slots than
+    gateways, the gateways that have waited longest come first. Spare slots are spread evenly, so
+    that an idle gateway can start a query without first requesting a slot.
+
+    The result is cached and must not be modified.
     """
     slots = {claim.gateway: 0 for claim in claims}
     remaining = concurrency
@@ -67,12 +69,12 @@ def divide(concurrency: int, claims: tuple[Claim, ...]) -> dict[GatewayId, int]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holding:
-    """A gateway's local state for one tenant."""
+    """The numbers of a tenant's query slots that one gateway has, uses and wants."""
 
     tenant: TenantId
     gateway: GatewayId
     held: int
-    """The slots that the metastore has confirmed and the gateway has not released since."""
+    """The number of slots that the gateway currently has, as confirmed by the metastore."""
     running: int
     wanted: int
     """The number of queries that the gateway would run concurrently without a limit."""
@@ -80,7 +82,7 @@ class Holding:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A gateway's next action for one share."""
+    """The next change that a gateway must make to its share of a tenant's query slots."""
 
     target: int
     """The maximum number of concurrent queries from now on."""
@@ -96,9 +98,10 @@ def aim(view: ClusterView, holding: Holding, shares: Iterable[Share]) -> int:
 
 
 def next_move(view: ClusterView, holding: Holding, shares: tuple[Share, ...]) -> Move:
-    """Return the gateway's next action, given all of the tenant's `shares` in `view`.
+    """Return the next change that a gateway must make to its share of a tenant's query slots.
 
-    `holding.running` must have been counted while the current target was being enforced.
+    `shares` must be all of the tenant's shares in `view`. The gateway must already have been
+    enforcing its current target when it counted `holding.running`.
     """
     concurrency = concurrency_of(view, holding.tenant)
     stored = _own(shares, holding)
@@ -150,7 +153,10 @@ def _own(shares: Iterable[Share], holding: Holding) -> Share:
 def _claims(
     view: ClusterView, concurrency: int, shares: Iterable[Share], own: Share
 ) -> tuple[Claim, ...]:
-    """Return the claims of all live gateways, with `own` replacing this gateway's stored share."""
+    """Return the slot request (`Claim`) of every live gateway.
+
+    For this gateway, `own` is used instead of the share that is stored in the metastore.
+    """
     claims = {gateway.gateway: Claim(gateway.gateway, 0, 0) for gateway in view.records(Gateway)}
     for share in (*shares, own):
         wanted = min(share.wanted, concurrency)
@@ -160,9 +166,9 @@ def _claims(
 
 
 def _turn_of(share: Share) -> int:
-    """Return a gateway's priority, where lower values come first.
+    """Return a gateway's priority for receiving a slot. Lower values come first.
 
-    Gateways without a slot come first, starting with the one that was served longest ago. Among
-    gateways with a slot, the one that got it most recently comes first.
+    Gateways without a slot come first, in the order in which they last received one. They are
+    followed by the gateways that have a slot, starting with the most recent recipient.
     """
     return _SERVED - share.served_at if share.slots else share.served_at

@@ -107,7 +107,10 @@ class Quota:
     """The maximum total size of the cold shards that a query reads, in bytes of source files."""
 
     def for_cold(self) -> Quota:
-        """Return the quota of a cold executor, whose memory limit also covers process overhead."""
+        """Return the quota for a cold executor, which uses the `cold_*` limits.
+
+        For a cold executor, the memory limit covers the whole process and not only DuckDB.
+        """
         return replace(
             self,
             executor_memory_bytes=self.cold_memory_bytes,
@@ -147,7 +150,10 @@ class OldToken:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class User:
-    """A user who can query one tenant's datasets. Tokens are random, so a plain hash is enough."""
+    """A user who can query one tenant's datasets.
+
+    The user's token is stored as an unsalted hash, which is safe because tokens are random.
+    """
 
     KIND: ClassVar[str] = "user"
 
@@ -156,7 +162,9 @@ class User:
     token_sha256: str
     old_tokens: tuple[OldToken, ...] = ()
     verifiers: Verifiers | None = None
-    """The password verifiers, or None for an older token, which works only with Flight SQL."""
+    """The data that verifies the token in PostgreSQL and MySQL logins. None for a token from an
+    older version, which works only with Flight SQL.
+    """
 
     @classmethod
     def with_token(cls, name: str, tenant: TenantId, token: str) -> User:
@@ -165,7 +173,7 @@ class User:
         return cls(name=name, tenant=tenant, token_sha256=hash_token(token), verifiers=verifiers)
 
     def token_verifiers(self, now_ms: int) -> dict[str, Verifiers]:
-        """Return the verifiers of the tokens that are valid at `now_ms`, keyed by token hash."""
+        """Return the login verifiers of each token that is valid at `now_ms`, by token hash."""
         old = {token.sha256: token.verifiers for token in self.old_tokens}
         accepted = {**old, self.token_sha256: self.verifiers}
         return {
@@ -180,10 +188,10 @@ class User:
         return (self.token_sha256, *old)
 
     def rotated(self, token: str, now_ms: int, keep_old_ms: int) -> User:
-        """Return the user with a new token.
+        """Return a copy of the user with a new token.
 
-        The current token remains valid for `keep_old_ms`. If that is 0, it and all earlier tokens
-        are revoked immediately.
+        The previous token remains valid for `keep_old_ms`. If `keep_old_ms` is 0, all earlier
+        tokens are revoked immediately.
         """
         accepted: tuple[OldToken, ...] = ()
         if keep_old_ms:

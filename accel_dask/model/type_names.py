@@ -26,31 +26,33 @@ _ENUM: Final = re.compile(
     rf"ENUM ?\(\s*{_LABEL.pattern}(\s*,\s*{_LABEL.pattern})*\s*\)", re.IGNORECASE
 )
 _MAX_ENUM_CHARACTERS: Final = 32_000
-"""The limit on an ENUM's definition, which is stored in etcd and embedded in SQL statements."""
+"""The maximum length of an ENUM type's definition. There is a limit because the definition is
+stored in etcd and embedded in SQL statements.
+"""
 _MAX_SHOWN_CHARACTERS: Final = 200
 
 
 def enum_type(labels: Iterable[str]) -> str:
-    """Return the type whose values are `labels`, in ascending order."""
+    """Return the ENUM type with the given `labels`, which must be in ascending order."""
     return f"ENUM({', '.join(map(quoted_text, labels))})"
 
 
 @lru_cache(maxsize=1024)
 def enum_labels(kind: str) -> tuple[str, ...]:
-    """Return the labels of an ENUM in ascending order, or nothing for any other type."""
+    """Return an ENUM type's labels in ascending order, or an empty tuple for other types."""
     if not _ENUM.fullmatch(kind):
         return ()
     return tuple(label.replace("''", "'") for label in _LABEL.findall(kind))
 
 
 def abbreviated(kind: str) -> str:
-    """Return a type shortened for display, because an ENUM can have thousands of labels."""
+    """Shorten a long ENUM type name for display. Other type names are returned unchanged."""
     is_long = "ENUM(" in kind and len(kind) > _MAX_SHOWN_CHARACTERS
     return f"{kind[:_MAX_SHOWN_CHARACTERS]}...)" if is_long else kind
 
 
 def enum_refusal(labels: Sequence[str]) -> str:
-    """Return why `labels` cannot be those of an ENUM column, or an empty string if they can."""
+    """Return why `labels` are invalid for an ENUM, or an empty string if they are valid."""
     if len(enum_type(labels)) > _MAX_ENUM_CHARACTERS:
         return (
             f"has {len(labels):,} ordered labels, which together exceed the limit of "
@@ -68,7 +70,7 @@ def enum_refusal(labels: Sequence[str]) -> str:
 
 
 def fields_of(kind: str) -> list[tuple[str, str]]:
-    """Return the name and type of each field of a STRUCT, or nothing for any other type."""
+    """Return the name and type of each field of a STRUCT, or an empty list for any other type."""
     kind = kind.strip()
     if not kind.upper().startswith("STRUCT(") or not kind.endswith(")"):
         return []
@@ -76,7 +78,10 @@ def fields_of(kind: str) -> list[tuple[str, str]]:
 
 
 def field_type(kind: str, way: Iterable[str]) -> str:
-    """Return the type of the struct field at the lower-case path `way`, or "" if there is none."""
+    """Return the type of a field inside the struct type `kind`, or "" if there is no such field.
+
+    `way` is the sequence of lower-case field names that leads to the field.
+    """
     for name in way:
         kind = next((found for field, found in fields_of(kind) if folded(field) == name), "")
     return kind
@@ -97,7 +102,10 @@ def parts_of(kind: str) -> tuple[tuple[str, str], ...]:
 
 
 def nested_type(like: str, parts: Sequence[tuple[str, str]]) -> str:
-    """Return a list, map or struct type of the same kind as `like`, with the children `parts`."""
+    """Build a list, map or struct type from `parts`, the names and types of its children.
+
+    `like` is an example type that determines whether the result is a list, a map or a struct.
+    """
     if like.endswith("[]"):
         return f"{parts[0][1]}[]"
     if like.startswith("MAP("):

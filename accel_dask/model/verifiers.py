@@ -8,12 +8,14 @@ from dataclasses import dataclass
 from typing import Final
 
 SCRAM_ITERATIONS: Final = 4096
-"""The minimum that clients accept. Tokens are random, so more iterations would add no security."""
+"""The SCRAM iteration count, set to the minimum that clients accept. Tokens are random, so more
+iterations would add no security.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verifiers:
-    """The verifiers of one token, in hexadecimal."""
+    """The hashes, in hexadecimal, that verify a token in PostgreSQL and MySQL logins."""
 
     scram_stored_key: str
     """The SCRAM-SHA-256 stored key (RFC 5802, RFC 7677), salted with the user's `scram_salt`."""
@@ -23,10 +25,11 @@ class Verifiers:
 
 
 def scram_salt(user: str) -> bytes:
-    """Return the salt for all tokens of `user`.
+    """Return the SCRAM salt for all tokens of `user`.
 
-    The client receives the salt before it authenticates. Tokens that are valid at the same time
-    must therefore share a salt, and an unknown user must get one that looks no different.
+    The server sends the salt before it knows which token the client has, so all of a user's tokens
+    must share one salt. The salt is derived from the name alone, so it does not reveal whether the
+    user exists.
     """
     return hashlib.sha256(b"accel-dask scram " + user.encode()).digest()[:16]
 

@@ -1,4 +1,4 @@
-"""The entry point of the database connector, which is registered as `engine`."""
+"""The entry point of the database connector. Its registered name is `engine`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Translates errors from database drivers and servers into errors that state a remedy."""
+"""Translates errors from database drivers and servers into errors that suggest a fix."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _LOGIN: Final = (
     "The database rejected the login. Check the options user, password_env and password_file."
 )
 _RIGHTS: Final = "The user lacks permission to read the table. Use GRANT SELECT to allow it."
-_MISSING: Final = "The table does not exist."
+_MISSING: Final = "The table does not exist. Check its name and schema."
 _CHANGED: Final = "The table's columns changed while it was being read. Publish again."
 _COLUMN: Final = "A column does not exist."
 _SQL: Final = "The database rejected the query."
@@ -33,7 +33,7 @@ _TIME: Final = "Reading the table timed out. Filter it with --query, or raise op
 _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
     "28000": (AccessRefused, _LOGIN),
     "28P01": (AccessRefused, _LOGIN),
-    "3D000": (ConfigError, "The database does not exist."),
+    "3D000": (ConfigError, "The database does not exist. Check the database name in the URI."),
     "42501": (AccessRefused, _RIGHTS),
     "42P01": (ConfigError, _MISSING),
     "3F000": (ConfigError, _MISSING),
@@ -42,7 +42,7 @@ _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
     "57014": (SourceUnavailable, _TIME),
     1044: (AccessRefused, _RIGHTS),
     1045: (AccessRefused, _LOGIN),
-    1049: (ConfigError, "The database does not exist."),
+    1049: (ConfigError, "The database does not exist. Check the database name in the URI."),
     1054: (SchemaUnsupported, _COLUMN),
     1060: (ConfigError, _SQL),
     1064: (ConfigError, _SQL),
@@ -56,7 +56,7 @@ _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
 
 @contextmanager
 def translated(where: str) -> Iterator[None]:
-    """Translate any exception into a `LoadError` or `ConfigError` that is prefixed with `where`."""
+    """Convert any exception to a `LoadError` or `ConfigError` whose message starts with `where`."""
     try:
         yield
     except (LoadError, ConfigError) as error:

@@ -56,7 +56,9 @@ _UNVERIFIED_NOTICE: Final = (
 INCOMING: Final = "accel-incoming-"
 """The name prefix of directories that are still being written."""
 LEFT_SECONDS: Final = 24 * 3600.0
-"""The age after which an incoming directory or an unused file is assumed to be abandoned."""
+"""The age, in seconds, after which a temporary directory or an unused file is considered abandoned
+and can be deleted.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,7 +93,7 @@ class Extract:
     """The result of an extraction."""
 
     files: tuple[str, ...]
-    """The file names, relative to the order's location."""
+    """The file names, relative to `ExtractOrder.location`."""
     notices: tuple[str, ...] = ()
     types: tuple[tuple[str, str], ...] = ()
     """The name and type of each column that the files store as strings. See `Pin.types`."""
@@ -111,7 +113,9 @@ class _Message:
 
 
 def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extract:  # noqa: B008 - immutable
-    """Extract the table. Existing files are unchanged, and a failure leaves no new files behind.
+    """Copy the table's rows to Parquet files.
+
+    Existing files are not modified. If the extraction fails, no new files are left behind.
 
     Raises:
         ConfigError, SourceUnavailable, SchemaUnsupported, NotAcceleratable: See `SnapshotSource`.
@@ -155,7 +159,10 @@ def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extrac
 
 
 def _with_dialect(table: DatabaseTable) -> DatabaseTable:
-    """Return `table` with its dialect, which is detected from a MySQL server if it is not set."""
+    """Return `table` with its SQL dialect filled in.
+
+    If the database uses the MySQL protocol and no dialect is set, the server is queried for it.
+    """
     if table.settings.kind != "mysql" or table.dialect:
         return table
     from accel_dask.connectors.olap.mysql import dialect_at
@@ -164,7 +171,7 @@ def _with_dialect(table: DatabaseTable) -> DatabaseTable:
 
 
 def store_of(order: ExtractOrder) -> FileStore:
-    """Return the file store for the order's location."""
+    """Return the `FileStore` to which the extracted files of `order` are written."""
     return file_store(order.location, dict(storage_options(order.dataset.source.options)))
 
 
@@ -214,8 +221,8 @@ def run_extract(order: ExtractOrder, monitor: PlanMonitor) -> Extract:
     def poll(line: bytes) -> None:
         if time.monotonic() >= ends_at:
             raise SourceUnavailable(
-                f"{where} could not be read within {order.seconds:g} s. Filter it with --query, "
-                "or raise option.seconds."
+                f"{where} could not be read within {order.seconds:g} s. Read fewer rows by "
+                "using --query, or increase the timeout with option.seconds."
             )
         if line and not (progress := decode(line, _Message)).is_last:
             monitor.report_rows(progress.rows)

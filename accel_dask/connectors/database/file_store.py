@@ -28,9 +28,9 @@ class FileStore(Protocol):
         """Return the age in seconds of every file, by name."""
 
     def adopt(self, directory: Path, names: Iterable[str]) -> None:
-        """Move the files `names` from `directory`, which is inside `workspace`, into this store.
+        """Move the files listed in `names` from `directory` into this store.
 
-        Files that the store already has are skipped.
+        `directory` must be inside `workspace`. Files that the store already has are skipped.
         """
 
     def read(self, name: str) -> bytes | None:
@@ -41,14 +41,20 @@ class FileStore(Protocol):
     def remove(self, names: Iterable[str]) -> None: ...
 
     def place(self, names: Collection[str], read_ns: int) -> Place:
-        """Return a `Place` that lists only these files, with `read_ns` as its time of change."""
+        """Return a `Place` whose file listing contains only the files in `names`.
+
+        The listing reports `read_ns` as the time of its last change.
+        """
 
     def name_of(self, path: str) -> str:
         """Return the relative name of the file at `path`."""
 
 
 def file_store(location: str, options: Mapping[str, str]) -> FileStore:
-    """Return the file store at `location`. `options` configure its object store, if any."""
+    """Return the `FileStore` at `location`.
+
+    If `location` is in an object store, `options` are used to connect to it.
+    """
     if is_remote(location):
         return _Prefix(location, Objects(options))
     return _Directory(Path(location).absolute())
@@ -120,7 +126,10 @@ class _ChosenFiles(LocalPlace):
         try:
             files = tuple(listed_file(str(path), path.stat()) for path in paths)
         except FileNotFoundError as error:
-            raise SnapshotGone(f"{error.filename} was removed. Publish again.") from error
+            raise SnapshotGone(
+                f"The extracted file {error.filename} was removed. Publish again to extract the "
+                "table again."
+            ) from error
         return Listing(files, (), self._read_ns)
 
 
@@ -172,5 +181,8 @@ class _ChosenObjects(ObjectPlace):
     def list(self) -> Listing:
         files = tuple(file for file in super().list().files if file.path in self._paths)
         if len(files) < len(self._paths):
-            raise SnapshotGone(f"Files below {self.root} were removed. Publish again.")
+            raise SnapshotGone(
+                f"Some extracted files under {self.root} were removed. Publish again to extract "
+                "the table again."
+            )
         return Listing(files, (), self._read_ns)

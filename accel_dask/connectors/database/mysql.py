@@ -153,7 +153,10 @@ def _column(field: Any) -> ReadColumn:
 def _with_order(
     cursor: Any, base: str, fields: Sequence[Any], columns: Sequence[ReadColumn], *, is_empty: bool
 ) -> tuple[ReadColumn, ...]:
-    """Return `columns` with their collations and ENUM labels, which determine string order."""
+    """Return `columns` with collations and ENUM labels added.
+
+    Both determine how the database sorts the values of a string column.
+    """
     items = ", ".join(f"COLLATION(q.{identifier(column.name, '`')})" for column in columns)
     cursor.execute(
         f"SELECT {items} FROM (SELECT 1) AS one "  # noqa: S608 - owner's SQL
@@ -237,8 +240,8 @@ def _check_complete(connection: Any, received: int) -> None:
         problems.append(f"it found {found:,} rows and sent {received:,}")
     if problems:
         raise SourceUnavailable(
-            f"The database truncated the result ({problems[0]}). Raise that limit in the server "
-            "or its proxy, then publish again."
+            f"The database truncated the result ({problems[0]}). Increase the size or row limit "
+            "that caused this, in the database server or its proxy. Then publish again."
         )
 
 

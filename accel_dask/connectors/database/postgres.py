@@ -34,7 +34,7 @@ _CHECK_CLIENT_SQL: Final = (
     "SELECT set_config('client_connection_check_interval', '1s', false) "
     "WHERE current_setting('server_version_num')::int >= 140000"
 )
-"""Makes the server cancel a long statement when its client has been killed."""
+"""SQL that makes the server cancel a running statement when its client disconnects."""
 _TYPES_SQL: Final = """
 WITH RECURSIVE step(place, type, arrays) AS (
     SELECT place, type, 0 FROM unnest(ARRAY[{types}]::oid[]) WITH ORDINALITY AS u(type, place)
@@ -47,7 +47,7 @@ SELECT typname::text, typtype::text, arrays, typcollation <> 0,
     ARRAY(SELECT enumlabel::text FROM pg_enum WHERE enumtypid = type ORDER BY enumsortorder)
 FROM step JOIN pg_type t ON t.oid = type WHERE typtype <> 'd' AND NOT ({is_array}) ORDER BY place
 """.replace("{is_array}", "typinput = 'array_in'::regproc")
-"""Resolves each type to its base type, unwrapping domains and arrays."""
+"""SQL that resolves each type to its base type, unwrapping domains and arrays."""
 _COLLATIONS_SQL: Final = """
 SELECT coalesce(CASE WHEN c.collprovider = 'd' THEN
         coalesce(d ->> 'datlocale', d ->> 'daticulocale', d ->> 'datcollate')
@@ -57,8 +57,10 @@ FROM unnest(ARRAY[{names}]::text[]) WITH ORDINALITY AS u(name, place)
     (SELECT to_jsonb(b) FROM pg_database b WHERE datname = current_database()) AS database(d)
 ORDER BY place
 """
-"""Returns the name of each collation. For the default collation it returns the database's locale,
-which different PostgreSQL versions store in different columns.
+"""SQL that returns the name of each collation.
+
+For the default collation, it returns the database's locale. The catalog column that stores the
+locale depends on the PostgreSQL version.
 """
 _BYTE_ORDER: Final = frozenset(
     {"c", "posix", "c.utf8", "c.utf-8", "ucs_basic", "pg_c_utf8", "pg_unicode_fast"}
@@ -87,7 +89,10 @@ def open_postgres(
 
 
 def _describe(cursor: Any, base: str) -> list[PostgresColumn]:
-    """Return the columns of `base`, and lock its tables against ALTER and TRUNCATE."""
+    """Return the columns of the table or subquery `base`.
+
+    This also locks the underlying tables against ALTER and TRUNCATE.
+    """
     names = cursor.adbc_execute_schema(f"SELECT * FROM {base}").names  # noqa: S608 - owner's SQL
     if not names:
         return []
@@ -129,7 +134,10 @@ def _of_null_row(cursor: Any, base: str, expressions: Sequence[str]) -> list[str
 
 
 def _collations(cursor: Any, base: str, names: Sequence[str]) -> list[tuple[str, str, bool]]:
-    """Return each column in `names` with its collation and whether it is deterministic."""
+    """Return the collation of each column in `names`.
+
+    Each tuple has the column name, the collation name, and whether the collation is deterministic.
+    """
     if not names:
         return []
     found = _of_null_row(cursor, base, [f"pg_collation_for(q.{_quoted(name)})" for name in names])
@@ -140,7 +148,8 @@ def _collations(cursor: Any, base: str, names: Sequence[str]) -> list[tuple[str,
 def _modifiers(cursor: Any, base: str, numerics: Sequence[PostgresColumn]) -> list[int]:
     """Return the type modifier (`typmod`) of each column, which encodes precision and scale.
 
-    The driver reports the modifier of an array's element, but not that of the array column itself.
+    The driver reports no modifier for an array column, so one of the array's elements is selected
+    instead.
     """
     if not numerics:
         return []

@@ -17,12 +17,14 @@ class PostgresColumn:
 
     name: str
     type: str
-    """The `typname` of the column, or of its elements if it is an array."""
+    """The column's type name (`pg_type.typname`). For an array, this is the type of its elements.
+    """
     category: str = "b"
-    """The `typtype` of the same type."""
+    """The category of `type` (`pg_type.typtype`), such as `b` for a base type or `e` for an enum.
+    """
     is_array: bool = False
     modifier: int = -1
-    """The `typmod` of a numeric."""
+    """The type modifier (`typmod`) of a numeric column, which encodes its precision and scale."""
     labels: tuple[str, ...] = ()
     """The labels of an enum, in ascending order."""
     collation: str = ""
@@ -51,8 +53,8 @@ _STRINGS: Final = (
     "text", "varchar", "name", "char", "citext", "xml", "bit", "varbit", "macaddr", "macaddr8",
     "bpchar",  # the cast removes its padding, which PostgreSQL ignores in comparisons
 )  # fmt: skip
-"""The types that can be loaded as strings, because the strings compare and sort like the original
-values, apart from any collation.
+"""The PostgreSQL types that are loaded as strings. Apart from collations, the strings compare and
+sort in the same way as the original values.
 """
 _CAST: Final = {
     **{name: (name, kind) for name, kind in _NATIVE.items()},
@@ -68,7 +70,9 @@ _INTERVAL: Final = (
     "|| (extract(hour FROM {0})::bigint * 3600000000 + extract(minute FROM {0})::bigint * 60000000 "
     "+ extract(microseconds FROM {0})::bigint) || ' microseconds' ELSE {0}::text END"
 )
-"""Formats an interval as a string, because Parquet's interval has no microseconds and no sign."""
+"""SQL that formats an interval as a string. Parquet's interval type cannot be used, because it
+cannot store microseconds or negative values.
+"""
 _ALTERNATIVES: Final = {
     "c": "its fields, ({0}).*",
     "r": "its bounds, lower({0}) and upper({0})",
@@ -82,7 +86,10 @@ _ALTERNATIVES: Final = {
 
 
 def read_column(column: PostgresColumn) -> ReadColumn:
-    """Return how to read `column` without changing its meaning, or why that is impossible."""
+    """Return the SQL expression and Arrow type with which to read `column`.
+
+    If the column's type is not supported, the result's `refusal` contains the reason.
+    """
     name = identifier(column.name, '"')
     found = _read_values(column, name, "[]" if column.is_array else "")
     if found.refusal:

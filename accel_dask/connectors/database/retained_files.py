@@ -19,14 +19,14 @@ _PINS: Final = "pins/"
 _PIN: Final = re.compile(rf"(\w+)\.(\w+)/{_PINS}accel-\w+-\1-\2-.+", re.DOTALL)
 """Matches a pin's path relative to `extract_dir`, which may also contain unrelated files."""
 _WEEK: Final = 7 * 24 * 3600.0
-"""The time after which a pin expires. A pin that has not been renewed for this long belongs to a
-cluster that no longer exists.
+"""The time, in seconds, after which a pin expires if it is not renewed. The cluster that created
+such a pin is assumed to no longer exist.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pin:
-    """The file names of a snapshot."""
+    """The list of a snapshot's extracted files. Listed files are protected from deletion."""
 
     files: tuple[str, ...]
     read_ns: int
@@ -36,7 +36,7 @@ class Pin:
 
 
 class RetainedFiles:
-    """The pins and extracted files of one dataset."""
+    """Manages one dataset's extracted files, and the pins that protect them from deletion."""
 
     def __init__(self, store: FileStore) -> None:
         self._store = store
@@ -53,10 +53,10 @@ class RetainedFiles:
         self._store.write(_PINS + label, encode(pin))
 
     def unpin(self, labels: Iterable[str]) -> None:
-        """Remove these pins, and the files that no other pin lists.
+        """Remove the pins with the given labels, and delete the files that no other pin lists.
 
-        Files that were never pinned are left for a day, because another cluster may be about to pin
-        them.
+        A file that was never pinned is deleted only when it is a day old, because another cluster
+        may be about to pin it.
         """
         labels = tuple(labels)
         released = {file for label in labels if (pin := self._read(label)) for file in pin.files}
@@ -82,9 +82,10 @@ class RetainedFiles:
         self.unpin([label for label in _labels(ages) if ages[_PINS + label] > _WEEK])
 
     def abandoned(self) -> frozenset[str]:
-        """Return the datasets that have expired pins. The store must be the whole `extract_dir`.
+        """Return the names of the datasets that have expired pins.
 
-        This finds datasets that were deleted while no master was running.
+        This finds datasets that were deleted while no master was running. The file store must be
+        the top-level `extract_dir`, not the directory of one dataset.
         """
         ages = self._store.ages().items()
         return frozenset(
@@ -97,5 +98,5 @@ class RetainedFiles:
 
 
 def _labels(names: Iterable[str]) -> tuple[str, ...]:
-    """Return the sorted labels of the pins among these file names."""
+    """Return the sorted labels of the pin files in `names`, ignoring all other files."""
     return tuple(sorted(name.removeprefix(_PINS) for name in names if name.startswith(_PINS)))

@@ -37,7 +37,7 @@ from accel_dask.model.datasets.snapshot import SourceSnapshot
 _SECONDS: Final = 3600.0
 _RECHECK_SECONDS: Final = 600.0
 _PREVIEW_SECONDS: Final = 30.0
-"""The timeout for a preview, which a user waits for. A locked table would otherwise block it."""
+"""The timeout for a preview. Without it, a locked table would keep the user waiting."""
 
 
 class DatabaseSource(SnapshotSource):
@@ -82,8 +82,9 @@ class DatabaseSource(SnapshotSource):
             pin = self._retained().pinned(snapshot)
             if pin is None:
                 raise SnapshotGone(
-                    f"{self._where}: Snapshot {snapshot} is no longer retained, and a database "
-                    "cannot be read as of an earlier time."
+                    f"{self._where}: Snapshot {snapshot} is no longer retained, and the "
+                    "database cannot return earlier versions of a table. Publish the latest "
+                    "snapshot instead."
                 )
             return self._planned(order, pin)
         read_ns = time.time_ns()
@@ -150,7 +151,7 @@ class DatabaseSource(SnapshotSource):
     def _planned(
         self, order: ExtractOrder, pin: Pin, notices: tuple[str, ...] = ()
     ) -> SourceSnapshot:
-        """Plan the pinned files as if they were the entire content of a Parquet directory."""
+        """Build a snapshot from the extracted files that `pin` lists."""
         options = (("hive", "false"), ("path", order.location))
         source = ParquetSource(
             replace(self.dataset, source=SourceSpec(connector="parquet", options=options)),

@@ -1,4 +1,4 @@
-"""Types and helpers that the readers for all kinds of database share."""
+"""Types and helpers that are shared by the PostgreSQL, MySQL and Flight SQL readers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _KINDS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ReadColumn:
-    """A column, and how to read it without loss."""
+    """A database column, with the SQL expression and Arrow type that read it without loss."""
 
     name: str
     type: pa.DataType
@@ -34,13 +34,18 @@ class ReadColumn:
     refusal: str = ""
     """Why the column is not supported, followed by a remedy. Empty if it is supported."""
     notice: str = ""
-    """How the column behaves differently than in the source database, if it does."""
+    """A message about how the served column behaves differently from the source column. Empty if
+    there is no difference.
+    """
     served_type: str = ""
-    """The DuckDB type of values that are stored as strings because Parquet has no matching type."""
+    """The column's DuckDB type, if Parquet has no matching type and the values are therefore stored
+    as strings. Otherwise empty.
+    """
     collation: str = ""
-    """The name of the column's collation, unless it compares strings byte by byte."""
+    """The name of the column's collation. Empty if strings are compared byte by byte."""
     ignores_case: bool = False
-    """Whether different strings can be equal under that collation."""
+    """Whether the column's collation treats some different strings as equal, such as `a` and `A`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,9 +54,9 @@ class OpenTable:
 
     columns: tuple[ReadColumn, ...]
     read: Callable[[Sequence[ReadColumn], bool], Iterator[pa.RecordBatch]]
-    """`read(columns, is_empty)` reads the columns from one snapshot. Call it only once.
+    """A function `read(columns, is_empty)` that reads the columns from one consistent snapshot.
 
-    If `is_empty` is true, no rows are read.
+    Call it only once. If `is_empty` is true, no rows are read.
     """
 
     @property
@@ -65,13 +70,16 @@ class OpenTable:
 
 
 def decimal_type(precision: int, scale: int) -> pa.DataType | None:
-    """Return the Arrow type for a database's precision and scale, or None if it is too wide."""
+    """Return the Arrow decimal type with the given precision and scale.
+
+    Return None if the type would need more than 38 digits.
+    """
     scale, precision = max(scale, 0), max(precision - min(scale, 0), scale)
     return pa.decimal128(precision, scale) if precision <= MAX_DECIMAL_DIGITS else None
 
 
 def collation_notices(columns: Sequence[ReadColumn]) -> Iterator[str]:
-    """Yield one notice for each collation among `columns`."""
+    """Yield a notice for each collation in `columns`, to explain that the collation is ignored."""
     names: dict[tuple[str, bool], list[str]] = {}
     for column in columns:
         if column.collation:
@@ -113,13 +121,13 @@ def unsupported_value(column: ReadColumn, value: str, remedy: str) -> SchemaUnsu
     kind = next((name for matches, name in _KINDS if matches(column.type)), str(column.type))
     remedy = remedy.replace("{0}", column.name) or "cast it"
     return SchemaUnsupported(
-        f"Column {column.name!r} contains {value!r}, which is not a supported {kind}. In a "
-        f"--query, {remedy}, or omit the column with --columns."
+        f"Column {column.name!r} contains {value!r}, which is not a supported {kind}. Use "
+        f"--query and {remedy}, or omit the column with --columns."
     )
 
 
 def base_of(table: str, query: str, quote: str) -> str:
-    """Return the FROM item for a table or query.
+    """Return the SQL that refers to a table or query in a FROM clause.
 
     Args:
         table: The table as SCHEMA.NAME, or an empty string if `query` is given.

@@ -1,7 +1,8 @@
-"""Version strings with which a poll detects that a database table should be read again.
+"""Computes version strings, which polls compare to detect changes to a database table.
 
-A version is only a hint. Changes that it misses are found by reading the table at least once per
-`recheck_period`. Files are named by their content, so an unchanged table creates no new epoch.
+A version can miss a change, so the table is also read at least once per `recheck_period`. Extracted
+files are named by a hash of their content, so reading an unchanged table again does not create a
+new epoch.
 """
 
 from __future__ import annotations
@@ -17,18 +18,19 @@ from accel_dask.model.names import quoted_text
 
 _SERVER: Final = """pg_current_snapshot()::text
     || CASE WHEN EXISTS (SELECT FROM pg_foreign_table) THEN clock_timestamp()::text ELSE '' END"""
-"""A version that changes whenever any transaction on the server ends.
+"""SQL for a version string that changes whenever any transaction on the server ends.
 
-If foreign tables exist it always changes, because they can change without a local transaction.
+If the database has foreign tables, the string is different every time. Foreign tables can change
+without a local transaction.
 """
 _COUNTERS_SUFFICE: Final = """current_setting('server_version_num')::int >= 150000
     AND current_setting('track_counts')::bool AND NOT pg_is_in_recovery()
     AND bool_and(NOT c.relrowsecurity
         AND (c.relkind IN ('p', 'm') OR c.relkind = 'r' AND NOT c.relhassubclass))"""
-"""The condition under which the table's statistics counters are a reliable version.
+"""A SQL condition that is true if the table's statistics counters reliably show every change.
 
-Servers before 15 may report counters late, and standbys have none. Views, row security policies
-and inheritance make the rows depend on other tables.
+Servers before PostgreSQL 15 may report counters late, and standbys have none. Views, row security
+policies and inheritance make the rows depend on other tables.
 """
 _RELATION: Final = """concat_ws('/', c.oid, c.xmin, pg_relation_filenode(c.oid),
     has_table_privilege(c.oid, 'SELECT'),
@@ -53,7 +55,7 @@ FROM pg_class c WHERE c.oid = {{table}}::regclass
     OR c.oid IN (SELECT relid FROM pg_partition_tree({{table}}::regclass))
 """  # noqa: S608 - constants only
 VERSIONED: Final = frozenset({"starrocks", "doris"})
-"""The dialects in which partitions have versions."""
+"""The SQL dialects whose servers report a version number for each partition of a table."""
 _PARTITIONS: Final = ("PartitionId", "VisibleVersion")
 
 
@@ -76,13 +78,16 @@ def partition_versions(cursor: Any, table: str) -> str:
 
 
 def recheck_period(dataset: str, seconds: float, now: float) -> int:
-    """Return a number that changes every `seconds`, at a different moment for each dataset."""
+    """Return a counter that increases by one at intervals of `seconds`.
+
+    The intervals are offset by a hash of `dataset`, so that datasets are not all read at once.
+    """
     return int(now / seconds + zlib.crc32(dataset.encode()) / 2**32)
 
 
 def no_version(now: Callable[[], int] = time.time_ns) -> str:
-    """Return a new version on every call, for databases that do not report one.
+    """Return a different version string on every call, for databases that report no version.
 
-    Every poll then reads the table, but unchanged data is not loaded again.
+    Every poll then reads the table. If the data has not changed, it is not loaded again.
     """
     return f"at {now()}"

@@ -1,8 +1,8 @@
-"""Writes a database's rows to Parquet files that are named by their content.
+"""Writes a database's rows to Parquet files that are named by a hash of their content.
 
 Rows are sorted and split so that a small change to the table changes few files. A file ends at the
-end of its partition, or after a boundary row that is chosen by a hash of the row itself. Inserting
-one row therefore usually changes only one file.
+end of its partition or after a boundary row. Whether a row is a boundary row depends only on the
+hash of its values. Inserting one row therefore usually changes only one file.
 """
 
 from __future__ import annotations
@@ -26,15 +26,17 @@ from accel_dask.errors import NotAcceleratable
 from accel_dask.model.names import quoted_text
 
 _STEP_ROWS: Final = 2048
-"""Sizes are checked after every step of this many rows, counted from the start of the file."""
+"""The number of rows between checks of a file's size, counted from the start of the file."""
 _GROUP_ROWS: Final = 122_880
 _GROUP_BYTES: Final = 64 * 1024 * 1024
 _FILE_BYTES: Final = 128 * 1024 * 1024
-"""The target size of a file's rows in memory. After this size, the file ends at the next boundary
-row, or at 8 times this size if no boundary row occurs.
+"""The target size of a file, measured as the size of its rows in memory.
+
+Once a file reaches this size, it ends at the next boundary row. If no boundary row occurs, it ends
+at 8 times this size.
 """
-_PICKED: Final = 1024
-"""On average, one row in this many is a boundary row."""
+_BOUNDARY_ROWS: Final = 1024
+"""The average distance, in rows, between boundary rows. A file can end after a boundary row."""
 _MAX_PARTITIONS: Final = 20_000
 _MEMORY: Final = "1GB"
 _MAX_NAME_LENGTH: Final = 200
@@ -104,9 +106,9 @@ def _stored_type(kind: pa.DataType) -> pa.DataType:
 
 
 class _Rows:
-    """A stream of batches that remembers any exception raised while it is read.
+    """A stream of batches that saves any exception raised while it is read.
 
-    DuckDB replaces such an exception with its own, so the original must be saved.
+    DuckDB wraps such an exception in its own error. Saving it lets the caller raise the original.
     """
 
     def __init__(self, batches: Iterable[pa.RecordBatch]) -> None:
@@ -123,7 +125,10 @@ class _Rows:
 
 
 def _numbered(schema: pa.Schema) -> pa.Schema:
-    """Rename the columns by position, because DuckDB rejects names that differ only in case."""
+    """Rename the columns to `c0`, `c1` and so on.
+
+    The original names may differ only in case, which DuckDB rejects.
+    """
     return pa.schema([pa.field(f"c{n}", field.type) for n, field in enumerate(schema)])
 
 
@@ -139,7 +144,8 @@ def _sorted_sql(schema: pa.Schema, order: Order) -> str:
     by = ", ".join(dict.fromkeys((*first, *names)))
     return (
         f"SELECT {', '.join(names)}, {partition} AS part, "  # noqa: S608 - generated names
-        f"hash({', '.join(names)}) % {_PICKED} = 0 AS picked FROM incoming ORDER BY part, {by}"
+        f"hash({', '.join(names)}) % {_BOUNDARY_ROWS} = 0 AS picked "
+        f"FROM incoming ORDER BY part, {by}"
     )
 
 
@@ -183,7 +189,7 @@ class _Stream:
                 yield pa.Table.from_batches(group).drop_columns(["part", "picked"])
 
     def _step(self, partition: str, file_bytes: int) -> tuple[list[pa.RecordBatch], bool]:
-        """Return the next step's rows, and whether the file ends after them."""
+        """Return the next `_STEP_ROWS` rows or fewer, and whether the file ends after them."""
         parts: list[pa.RecordBatch] = []
         missing = _STEP_ROWS
         while missing:
@@ -201,7 +207,10 @@ class _Stream:
 
 
 def _length(part: pa.RecordBatch, partition: str, file_bytes: int) -> tuple[int, bool]:
-    """Return how many rows of `part` belong to the file, and whether the file ends after them."""
+    """Return how many rows of the batch `part` go into the current file.
+
+    The second value is true if the file ends after those rows.
+    """
     length, is_end = part.num_rows, False
     if str(part["part"][-1]) != partition:
         length, is_end = pc.index(pc.not_equal(part["part"], partition), value=True).as_py(), True

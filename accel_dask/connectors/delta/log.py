@@ -1,9 +1,14 @@
 """Direct access to the files of a Delta Lake log, for valid tables that `deltalake` rejects.
 
-The library parses `commitInfo` strictly although it is free-form, requires the checkpoint that the
-hint `_last_checkpoint` names, rejects a whole table for one column of an unknown type, and misreads
-some escaped characters. Commit times are therefore read here, and such tables are opened from a
-corrected local copy of their log.
+The library has these limitations:
+
+- It parses `commitInfo` strictly, although that field is free-form.
+- It fails if the checkpoint named in `_last_checkpoint` is missing.
+- It rejects a whole table if one column has an unknown type.
+- It misreads some escaped characters.
+
+This module therefore reads commit times itself. It also writes a corrected local copy of the log,
+from which the library can open such tables.
 """
 
 from __future__ import annotations
@@ -25,24 +30,31 @@ from deltalake.schema import Schema
 from pyarrow.fs import FileSelector, FileSystem
 
 ORIGINAL_TYPE: Final = "accel.originalType"
-"""In a corrected copy, the field metadata key for the type that was replaced by `void`."""
+"""The field metadata key that records a column's original type. It is set in the corrected copy of
+a log, where unknown types are replaced by `void`.
+"""
 _LOG: Final = "_delta_log"
 _COMMIT: Final = re.compile(r"(\d{20})\.json")
 _CHECKPOINT: Final = re.compile(
     r"(\d{20})\.checkpoint(?:\.\d{10}\.(\d{10})|\.[0-9a-f-]{36})?\.(?:parquet|json)"
 )
 _TYPE_FEATURES: Final = re.compile(r"(geospatial|collations|userDefinedType)(-\w+)?")
-"""Table features that only permit column types, and do not change how other columns are read."""
+"""Matches the table features that only enable additional column types. These features do not affect
+how other columns are read.
+"""
 _SURROGATE: Final = re.compile(rb"\\ud[89ab]", re.IGNORECASE)
 _LAST_MILLISECOND: Final = 2**63 // 10**6
-"""A larger commit time must be in another unit, and would overflow as nanoseconds."""
+"""The largest valid commit time, in milliseconds. A larger value must be in a different unit, and
+would overflow when converted to nanoseconds.
+"""
 _REQUESTS: Final = 8
 
 
 class DeltaLog:
-    """The log of the table whose directory is the root of `files`.
+    """The transaction log of a Delta Lake table.
 
-    All methods may raise `OSError` and the errors of `deltalake` and `pyarrow`.
+    `files` is a file system whose root is the table's directory. All methods may raise `OSError`
+    and the errors of `deltalake` and `pyarrow`.
     """
 
     def __init__(self, files: FileSystem) -> None:
@@ -59,7 +71,10 @@ class DeltaLog:
             return tuple(pool.map(self._commit_time, versions))
 
     def copy(self, directory: Path, version: int | None) -> None:
-        """Write a corrected copy of the log for `version`, or the latest, to `directory`."""
+        """Write a copy of the log to `directory`, corrected so that `deltalake` can read it.
+
+        The copy contains the files needed to open `version`, or the latest version if that is None.
+        """
         target = directory / _LOG
         (target / "_sidecars").mkdir(parents=True)
 
@@ -99,7 +114,11 @@ class DeltaLog:
 
 
 def _segment(names: Iterable[str], version: int | None) -> list[str]:
-    """Return the files of the last complete checkpoint up to `version`, and the commits since."""
+    """Return the names of the log files that are needed to open `version`.
+
+    These are the files of the last complete checkpoint up to `version`, and the commits since that
+    checkpoint.
+    """
     matches = (_COMMIT.fullmatch(name) or _CHECKPOINT.fullmatch(name) for name in sorted(names))
     files = [match for match in matches if match and (version is None or int(match[1]) <= version)]
     checkpoints = [match for match in files if match.re is _CHECKPOINT]
@@ -118,7 +137,10 @@ def _segment(names: Iterable[str], version: int | None) -> list[str]:
 
 
 def _action(line: bytes) -> dict[str, Any]:
-    """Parse one line of a commit. Corrupt lines are left for the library to report."""
+    """Parse one line of a commit file.
+
+    A corrupt line gives an empty dictionary. `deltalake` reports the error when it reads the line.
+    """
     try:
         action = json.loads(line)
     except ValueError:
@@ -127,7 +149,10 @@ def _action(line: bytes) -> dict[str, Any]:
 
 
 def _corrected_json(content: bytes) -> tuple[bytes, list[str]]:
-    """Return a corrected commit or checkpoint, and the paths of its sidecar files."""
+    """Rewrite a JSON commit or checkpoint file so that `deltalake` can read it.
+
+    Return the new content and the paths of the sidecar files that it refers to.
+    """
     lines, sidecars = [], []
     for line in content.splitlines():
         action = _action(line)
@@ -140,12 +165,18 @@ def _corrected_json(content: bytes) -> tuple[bytes, list[str]]:
 
 
 def _unescaped(value: Any) -> bytes:
-    """Return JSON in which only unpaired surrogates, which UTF-8 cannot encode, are escaped."""
+    """Encode `value` as UTF-8 JSON without escaping non-ASCII characters.
+
+    Unpaired surrogates are still escaped, because UTF-8 cannot encode them.
+    """
     return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace")
 
 
 def _corrected_parquet(content: bytes) -> tuple[bytes, list[str]]:
-    """Return a corrected checkpoint, and the paths of its sidecar files."""
+    """Rewrite a Parquet checkpoint file so that `deltalake` can read it.
+
+    Return the new content and the paths of the sidecar files that it refers to.
+    """
     table = pq.read_table(pa.BufferReader(content), coerce_int96_timestamp_unit="us")
     for key, fix in _CORRECTIONS.items():
         if (index := table.schema.get_field_index(key)) >= 0:
@@ -180,7 +211,10 @@ _CORRECTIONS: Final[Mapping[str, Callable[[dict[str, Any]], dict[str, Any]]]] = 
 
 
 def _corrected_type(kind: Any, replaced: list[str]) -> Any:
-    """Return `kind` with `void` for each unknown type, whose name is appended to `replaced`."""
+    """Return the Delta Lake type `kind` with every unknown type in it replaced by `void`.
+
+    The name of each unknown type is appended to `replaced`.
+    """
     if isinstance(kind, str) and _is_known(kind):
         return kind
     if isinstance(kind, str) or kind["type"] not in {"struct", "array", "map"}:

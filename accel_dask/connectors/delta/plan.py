@@ -65,7 +65,9 @@ _TYPES: Final = MappingProxyType(
 _DECIMAL: Final = re.compile(r"decimal\((\d+),\s*(\d+)\)")
 _PHYSICAL_NAME, _FIELD_ID = "delta.columnMapping.physicalName", "delta.columnMapping.id"
 _MAPPING_VERSION: Final = 2
-"""The reader version that implies column mapping. Later versions list their features."""
+"""The Delta Lake reader version that always supports column mapping. With later versions, a table
+must list column mapping among its features.
+"""
 _Z85: Final = string.digits + string.ascii_letters + ".-:+=^!/*?&<>()[]{}@%$#"
 _B85: Final = (
     string.digits + string.ascii_uppercase + string.ascii_lowercase + "!#$%&()*+-;<=>?@^_`{|}~"
@@ -85,7 +87,7 @@ class PlanInputs:
     root: str
     """The table's directory."""
     files: FileSystem
-    """Reads paths relative to `root`."""
+    """A file system in which paths are relative to `root`."""
     where: str
     """The dataset and its table, for error messages."""
 
@@ -148,31 +150,34 @@ def plan_version(planned: PlanInputs) -> SourceSnapshot:
 
 
 def _schema_id(table: DeltaTable) -> str:
-    """Hash the schema with sorted keys, because the library's order of field metadata varies."""
+    """Return a hash of the table's schema.
+
+    Keys are sorted first, because `deltalake` returns field metadata in no fixed order.
+    """
     return digest(json.dumps(json.loads(table.schema().to_json()), sort_keys=True))[:8]
 
 
 def _mapping_mode(planned: PlanInputs) -> str:
-    """Return the column mapping mode: `none`, `name` or `id`.
+    """Return the table's column mapping mode: `none`, `name` or `id`.
 
     Raises:
-        NotAcceleratable: If the table sets a mode but its protocol lacks the feature. Trino 434
-            writes such tables, with physical names in some files and logical names in others.
+        NotAcceleratable: If the table sets a mode but its protocol does not enable column mapping.
+            Trino 434 writes such tables, and their files mix physical and logical column names.
     """
     protocol, properties = planned.table.protocol(), planned.table.metadata().configuration
     mode: str = properties.get("delta.columnMapping.mode", "none").lower()
     is_listed = "columnMapping" in (protocol.reader_features or ())
     if mode != "none" and not is_listed and protocol.min_reader_version != _MAPPING_VERSION:
         raise NotAcceleratable(
-            f"{planned.where} has delta.columnMapping.mode={mode}, but its protocol lacks the "
-            "columnMapping feature, so the column names in its files are unknown. Rewrite the "
-            "table without column mapping."
+            f"{planned.where} sets delta.columnMapping.mode={mode}, but its protocol lacks the "
+            "columnMapping feature. The column names in its data files therefore cannot be "
+            "determined. Rewrite the table without column mapping."
         )
     return mode
 
 
 def _physical_name(field: Field, mode: str) -> str:
-    """Return the field's name in data files, or an empty string if it is the logical name."""
+    """Return the field's name in data files, or an empty string if column mapping is off."""
     return "" if mode == "none" else str(field.metadata.get(_PHYSICAL_NAME, ""))
 
 
@@ -214,7 +219,10 @@ def _refusal(field: Field) -> str:
 
 
 def _parts(kind: object) -> Sequence[Field]:
-    """Return a struct's fields, a list's element, a map's key and value, or else nothing."""
+    """Return the child fields of a struct, list or map type.
+
+    A list has its element as a child, and a map has its key and value. Other types have none.
+    """
     match kind:
         case StructType():
             return tuple(kind.fields)
@@ -227,7 +235,10 @@ def _parts(kind: object) -> Sequence[Field]:
 
 
 def _engine_type(field: Field) -> str | None:
-    """Return the DuckDB type for a primitive field, or None if there is no lossless one."""
+    """Return the DuckDB type of a primitive field.
+
+    Return None if the field is nested, or if no DuckDB type can store its values without loss.
+    """
     if not isinstance(field.type, PrimitiveType):
         return None
     kind: str = field.type.type
@@ -293,7 +304,7 @@ def _data_files(
 def _partition_values(column: pa.ChunkedArray) -> list[Any]:
     """Return the partition values as Python values that can be sorted.
 
-    All values become strings if any has a year outside the range that Python supports.
+    If any date or timestamp is outside Python's range, all the values are returned as strings.
     """
     try:
         return list(column.to_pylist())
@@ -302,13 +313,19 @@ def _partition_values(column: pa.ChunkedArray) -> list[Any]:
 
 
 def _part(actions: pa.Table, of: str, name: str) -> pa.ChunkedArray | None:
-    """Return the field `name` of the struct column `of`, or None if it does not exist."""
+    """Return the field `name` of a struct column in `actions`, or None if it does not exist.
+
+    `of` is the name of the struct column.
+    """
     index = actions[of].type.get_field_index(name) if of in actions.schema.names else -1
     return None if index < 0 else pc.struct_field(actions[of], [index])
 
 
 def _count_rows(files: FileSystem, stored: str) -> int:
-    """Read the row count from the footer of a file that has no usable count in the log."""
+    """Read a data file's row count from its Parquet footer.
+
+    This is needed when the log has no usable row count for the file.
+    """
     path = unquote(stored)
     if _ABSOLUTE.match(stored):
         files, path = FileSystem.from_uri(stored)
@@ -325,7 +342,7 @@ def _strings(values: pa.ChunkedArray) -> list[str | None]:
 
 
 def _stats(actions: pa.Table, selected: _SelectedColumn) -> Sequence[ColumnStats]:
-    """Return the statistics of each file as they are in the log."""
+    """Return one column's statistics for each data file, exactly as the log records them."""
     name, kind, nothing = selected.column.name, selected.column.type, [None] * actions.num_rows
     if parts_of(kind):  # statistics exist only for its children
         return [ColumnStats(name=name)] * actions.num_rows
@@ -345,8 +362,9 @@ def _stats(actions: pa.Table, selected: _SelectedColumn) -> Sequence[ColumnStats
 
 
 def _deletion_vector(root: str, descriptor: Mapping[str, Any]) -> DeletionVector:
-    """Decode a descriptor as specified in
-    https://github.com/delta-io/delta/blob/master/PROTOCOL.md.
+    """Decode a deletion vector descriptor from the log.
+
+    The format is specified in https://github.com/delta-io/delta/blob/master/PROTOCOL.md.
     """
     where, size, rows = (
         descriptor["pathOrInlineDv"],

@@ -47,7 +47,7 @@ _CAUSE: Final = re.compile(r"\s*\x1b\[31m↳\x1b\[0m\s*")
 _CORRECTABLE: Final = re.compile(
     r"Unsupported Delta table type|_last_checkpoint|Invalid Checkpoint|Feature '"
 )
-"""Matches deltalake errors after which a corrected copy of the transaction log is tried."""
+"""Matches the `deltalake` errors that can be avoided by opening a corrected copy of the log."""
 _CATALOG_MANAGED: Final = re.compile(
     r"catalog[-_ ]?(managed|owned)|max_catalog_version", re.IGNORECASE
 )
@@ -81,8 +81,9 @@ class DeltaSource(SnapshotSource):
         self._path = path.removeprefix("file://").rstrip("/") or "/"
         if scheme_of(self._path) == "uc":
             raise ConfigError(
-                f"{self._where}: Unity Catalog names are not supported as paths. Give the storage "
-                f"location of an external table. If the table is managed: {_THROUGH_CATALOG}"
+                f"{self._where}: Unity Catalog names are not supported as paths. For an "
+                "external table, specify its storage location. For a managed table: "
+                f"{_THROUGH_CATALOG}"
             )
         self._copies = ExitStack()
         with self._operation():
@@ -117,10 +118,10 @@ class DeltaSource(SnapshotSource):
             return found
 
     def history(self) -> tuple[SnapshotInfo, ...]:
-        """Return the versions whose log and data files still exist.
+        """Return the table versions whose log and data files still exist.
 
-        VACUUM removes the oldest files first, so all versions after an intact one are assumed to be
-        intact.
+        VACUUM removes the oldest files first. If a version still has all its files, every later
+        version is therefore assumed to have its files too.
         """
         with self._operation():
             newest, log = self._open(), DeltaLog(self._files())
@@ -145,7 +146,11 @@ class DeltaSource(SnapshotSource):
 
     @contextmanager
     def _operation(self) -> Iterator[None]:
-        """Renew the credentials, translate errors, and remove copies of the log afterwards."""
+        """Wrap one operation on the table.
+
+        Credentials are renewed first, and the library's errors are converted to `AccelError`.
+        Temporary copies of the log are removed at the end.
+        """
         with errors_prefixed(self._dataset):
             self._storage = _storage(self._path, dict(self._dataset.source.options))
         with self._copies, self._reading():
@@ -155,7 +160,10 @@ class DeltaSource(SnapshotSource):
         return PyFileSystem(DeltaStorageHandler(self._path, self._storage))
 
     def _open(self, version: int | None = None) -> DeltaTable:
-        """Open a version, or the latest if None. The table is valid until the `_operation` ends."""
+        """Open the given version of the table, or the latest version if `version` is None.
+
+        The result can be used only inside the current `_operation` block.
+        """
         try:
             return DeltaTable(self._path, version=version, storage_options=self._storage)
         except DeltaError as error:
@@ -164,7 +172,7 @@ class DeltaSource(SnapshotSource):
         return self._open_copy(version)
 
     def _open_copy(self, version: int | None) -> DeltaTable:
-        """Open a version from a corrected copy of the log."""
+        """Open a table version from a local copy of the log that `deltalake` can read."""
         copy = self._copies.enter_context(tempfile.TemporaryDirectory(prefix="accel-delta-log-"))
         DeltaLog(self._files()).copy(Path(copy), version)
         return DeltaTable(copy, version=version)
@@ -199,20 +207,21 @@ class DeltaSource(SnapshotSource):
             raise
         except TableNotFoundError as error:
             raise ConfigError(
-                f"{self._dataset.dataset_id}: There is no Delta Lake table at {self._path}: its "
-                "_delta_log is missing or empty."
+                f"{self._dataset.dataset_id}: There is no Delta Lake table at {self._path}. The "
+                "_delta_log directory is missing or empty. Check the path."
             ) from error
         except (DeltaError, pa.ArrowException, OSError) as error:
             message = _CAUSE.sub(": ", str(error)).partition("\n")[0][:500] or type(error).__name__
             if _CATALOG_MANAGED.search(message.replace(self._path, "")):
                 raise NotAcceleratable(
-                    f"{self._where} is managed by a catalog such as Unity Catalog (table feature "
-                    "catalogManaged): only the catalog knows its latest commits, so its directory "
-                    f"cannot be read. {_THROUGH_CATALOG}"
+                    f"{self._where} is managed by a catalog such as Unity Catalog (table "
+                    "feature catalogManaged). The table cannot be read from its directory, "
+                    f"because only the catalog knows the latest commits. {_THROUGH_CATALOG}"
                 ) from error
             if "Unsupported" in message:
                 raise NotAcceleratable(
-                    f"{self._where} cannot be read: {message}. Drop the feature from the table."
+                    f"{self._where} cannot be read: {message}. Drop the unsupported feature "
+                    "from the table."
                 ) from error
             if "Failed to parse value" in message:  # e.g. Trino's 12.5 for a decimal(4, 2)
                 raise NotAcceleratable(
@@ -228,7 +237,10 @@ class DeltaSource(SnapshotSource):
 
 
 def _storage(path: str, options: Mapping[str, str]) -> dict[str, str] | None:
-    """Return deltalake's storage options, which have the same names as obstore's."""
+    """Return the storage options to pass to `deltalake`, or None if `path` is local.
+
+    `deltalake` uses the same option names as `obstore`.
+    """
     if not is_remote(path):
         return None
     settings = connection(path, options)

@@ -22,26 +22,32 @@ _Bounds = tuple[str | None, str | None]
 
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),")
 _EXACT_DIGITS: Final = 15
-"""The highest decimal precision at which bounds are exact. Some writers convert bounds to doubles,
-which loses any further digits.
+"""The highest decimal precision for which the log's bounds are exact. Some writers convert bounds
+to doubles, which cannot store more digits.
 """
 _REPLACEMENT: Final = "\ufffd"
-"""Replaces a character that was truncated between two of its bytes."""
+"""The Unicode replacement character. It appears where a writer truncated a string in the middle of
+a multibyte character.
+"""
 _SUFFIXES: Final = f"{_REPLACEMENT}?\x7f"
-"""Characters that writers append to a truncated maximum, or leave in place of half a character.
-Appending one does not always give an upper bound: U+FFFD sorts before every emoji."""
+"""The characters that writers can leave at the end of a truncated maximum string.
+
+They are removed before the maximum is used, because they do not always make it an upper bound. For
+example, U+FFFD sorts before every emoji.
+"""
 _SUPPLEMENTARY: Final = re.compile("[\U00010000-\U0010ffff]")
-"""The characters that deltalake 1.7 can misread as smaller ones. A string maximum is truncated
-before the first such character.
+"""Matches the characters above U+FFFF, which deltalake 1.7 can misread as lower code points. The
+maximum of a string column is truncated before the first such character.
 """
 _LAST_ODD_OFFSET: Final = 1972
 """The last year in which a time zone's UTC offset included seconds. The log omits those seconds."""
 
 
 def guaranteed_stats(column: Column, logged: ColumnStats, rows: int, deleted: bool) -> ColumnStats:
-    """Return the statistics of `column` that can be trusted, given a file's `logged` ones.
+    """Convert one file's statistics for `column` to bounds that are safe to rely on.
 
     Args:
+        logged: The statistics as the Delta Lake log records them.
         deleted: Whether the file has a deletion vector. Its null count is then meaningful only if
             it is zero or equals the row count.
     """
@@ -59,7 +65,10 @@ def guaranteed_stats(column: Column, logged: ColumnStats, rows: int, deleted: bo
 
 
 def _strings(lower: str | None, upper: str | None) -> _Bounds:
-    """Treat both values as prefixes: the log does not record whether they were truncated."""
+    """Return string bounds that remain valid even if the writer truncated `lower` and `upper`.
+
+    The log does not record whether they were truncated.
+    """
     return (
         None if lower is None else lower.rstrip(_REPLACEMENT),
         None if upper is None else above_prefix(_SUPPLEMENTARY.split(upper)[0].rstrip(_SUFFIXES)),
@@ -67,15 +76,18 @@ def _strings(lower: str | None, upper: str | None) -> _Bounds:
 
 
 def _floats(lower: str | None, upper: str | None) -> _Bounds:
-    """Drop both bounds if either is NaN, because NaN also corrupts the computation of the other."""
+    """Return the bounds unchanged, or `(None, None)` if either is NaN.
+
+    If one bound is NaN, the writer may have computed the other one incorrectly too.
+    """
     has_nan = any(math.isnan(float(bound)) for bound in (lower, upper) if bound)
     return (None, None) if has_nan else (lower, upper)
 
 
 def _doubles(lower: str | None, upper: str | None) -> _Bounds:
-    """Round the bounds outward to single precision.
+    """Round `lower` down and `upper` up to single-precision values.
 
-    The column may have been widened from FLOAT, in which case `1.1` in the log stands for
+    The column may have been widened from FLOAT to DOUBLE. In that case, `1.1` in the log stands for
     1.100000023841858.
     """
     lower, upper = _floats(lower, upper)
@@ -86,7 +98,10 @@ def _doubles(lower: str | None, upper: str | None) -> _Bounds:
 
 
 def _single_at_least(number: float) -> float:
-    """Return the least FLOAT that is not below `number`, or `number` if it is out of range."""
+    """Round `number` up to the nearest single-precision value.
+
+    A number outside the single-precision range is returned unchanged.
+    """
     try:
         packed = struct.pack("<f", number)
     except OverflowError:
@@ -102,7 +117,7 @@ def _timestamps(lower: str | None, upper: str | None) -> _Bounds:
 
 
 def _moved(text: str | None, *, is_upper: bool) -> str | None:
-    """Move a timestamp bound outward by the maximum amount that truncation can have removed."""
+    """Widen a timestamp bound to allow for the precision that the writer may have truncated."""
     if text is None:
         return None
     try:

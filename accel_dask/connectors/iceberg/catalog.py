@@ -75,7 +75,10 @@ class _BoundedRestCatalog(RestCatalog):
         return table
 
     def _signer(self, config: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the fields of a `Signer` for the catalog, or for the signer that it specifies."""
+        """Return the URL and headers of the service that signs S3 requests.
+
+        This is the catalog itself, unless `config` names a separate signing service.
+        """
         server = config.get("signer.uri") or config.get("s3.signer.uri") or self.uri
         path = config.get("signer.endpoint") or config.get("s3.signer.endpoint") or "v1/aws/s3/sign"
         headers = get_header_properties(self.properties)
@@ -85,7 +88,10 @@ class _BoundedRestCatalog(RestCatalog):
 
 
 def _refuse_restrictions(response: Response, **_: object) -> None:
-    """Raise `NotAcceleratable` for a table with row filters or masks, which PyIceberg ignores."""
+    """Raise `NotAcceleratable` if the catalog requires row filters or column masks.
+
+    PyIceberg ignores these restrictions, so reading the table would bypass them.
+    """
     if response.ok and b'"read-restrictions"' in response.content:
         restrictions = response.json().get("read-restrictions") or {}
         required = [name for name, value in restrictions.items() if value not in _UNRESTRICTED]
@@ -95,15 +101,15 @@ def _refuse_restrictions(response: Response, **_: object) -> None:
 
 def _restricted(how: str) -> NotAcceleratable:
     return NotAcceleratable(
-        f"The catalog {how} for this table. This is not supported, and reading the files "
-        "directly would bypass the catalog's row filters and column masks. Use credentials to "
-        "which no restrictions apply, or load the table through a query engine that applies "
-        "them (--engine)."
+        f"The catalog {how} for this table, which is not supported. Reading the files directly "
+        "would bypass the catalog's row filters and column masks. Use credentials that have "
+        "unrestricted access, or use --engine to load the table through a query engine that "
+        "applies the restrictions."
     )
 
 
 def _make_parsable(response: Response, **_: object) -> None:
-    """Replace the column types that PyIceberg cannot parse in a catalog's response."""
+    """Edit a catalog response so that column types that PyIceberg cannot parse become `unknown`."""
     if response.ok and b'"schemas"' in response.content:
         known = with_known_types(response.text)
         if known is not None:
@@ -231,7 +237,8 @@ def _names(catalog: Catalog) -> Iterator[str]:
 def row_in_database(dataset: Dataset, catalog: SqlCatalog, table: str) -> tuple[str, str | None]:
     """Return the catalog name and metadata location that a SQL catalog stores for `table`.
 
-    The catalog name is part of the row's key, but users rarely know it.
+    One database can contain several named catalogs. Users rarely know the catalog name, so it is
+    looked up from the table name.
     """
     wanted = dataset.source.option("catalog_name")
     namespace, _, table_name = table.rpartition(".")
@@ -255,11 +262,17 @@ def row_in_database(dataset: Dataset, catalog: SqlCatalog, table: str) -> tuple[
 def _check_sqlite_file(dataset: Dataset, uri: str) -> None:
     match = _SQLITE_FILE.fullmatch(uri)
     if match and match["path"] != ":memory:" and not Path(match["path"]).is_file():
-        raise ConfigError(f"{dataset.dataset_id}: Catalog {uri} does not exist.")
+        raise ConfigError(
+            f"{dataset.dataset_id}: Catalog {uri} does not exist. Check the path of the SQLite "
+            "file."
+        )
 
 
 def _missing(dataset: Dataset) -> str:
-    """Describe whether the namespace or the table is missing, and suggest alternatives."""
+    """Return the part of an error message that names the missing namespace or table.
+
+    The text also suggests existing names.
+    """
     table = dataset.source.option("table") or ""
     namespace, _, name = table.rpartition(".")
     with suppress(Exception), closing(catalog_of(dataset)) as catalog:

@@ -1,4 +1,4 @@
-"""Translates exceptions from catalog libraries into errors that state a cause and a remedy."""
+"""Translates exceptions from catalog libraries into errors that give a cause and a fix."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ _BY_TYPE: Final[tuple[tuple[type[Exception], _Kind, str], ...]] = (
     (NotInstalledError, MissingPart, "{where}: {cause}"),
     (ValueError, ConfigError, "{where} cannot be opened: {cause}"),
 )
-"""Translations by exception type. The first match is used."""
+"""Maps exception types to an error class and a message template. The first match is used."""
 _BY_TEXT: Final[tuple[tuple[re.Pattern[str], _Kind, str], ...]] = (
     (
         LOGIN_REFUSED,
@@ -96,7 +96,8 @@ _BY_TEXT: Final[tuple[tuple[re.Pattern[str], _Kind, str], ...]] = (
         AccessRefused,
         (
             "{where}: No AWS credentials were found. Set AWS_ACCESS_KEY_ID and "
-            "AWS_SECRET_ACCESS_KEY, or a profile, both here and where the cluster is started."
+            "AWS_SECRET_ACCESS_KEY, or configure an AWS profile. Do this both where you run "
+            "this command and where the cluster is started."
         ),
     ),
     (
@@ -125,11 +126,16 @@ _BY_TEXT: Final[tuple[tuple[re.Pattern[str], _Kind, str], ...]] = (
         "{where} denied access: {cause}. Give the user permission to read the table.",
     ),
 )
-"""Translations by message, for errors from databases and the AWS library."""
+"""Maps patterns in the message of an exception to an error class and a message template. This
+covers errors from databases and from the AWS library.
+"""
 
 
 def catalog_error(where: str, error: Exception) -> ConfigError | SourceUnavailable:
-    """Translate `error`. `where` identifies the dataset and the catalog."""
+    """Convert an exception from a catalog library to an error that suggests a fix.
+
+    `where` names the dataset and the catalog, and is used as the start of the message.
+    """
     url = _url_of(error)
     names = {"where": where, "cause": _first_line(error), "url": url, "host": urlsplit(url).netloc}
     for text, error_type, template in _BY_TEXT:

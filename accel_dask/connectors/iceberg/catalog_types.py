@@ -33,7 +33,10 @@ def catalog_type(options: Mapping[str, str]) -> str:
 def with_region(
     properties: Mapping[str, Any], environ: Mapping[str, str] = os.environ
 ) -> dict[str, Any]:
-    """Add the region from the environment, because botocore ignores `AWS_REGION`."""
+    """Return `properties` with the AWS region from the environment added as a default.
+
+    The region must be passed explicitly, because botocore ignores `AWS_REGION`.
+    """
     region = next(filter(None, map(environ.get, _REGIONS)), None)
     return ({"client.region": region} if region else {}) | dict(properties)
 
@@ -77,7 +80,7 @@ def open_hive(name: str, properties: Mapping[str, Any], uri: str) -> Catalog:
     """Open a Hive metastore catalog.
 
     Args:
-        uri: `thrift://host:port`, or a comma-separated list of which one must be reachable.
+        uri: `thrift://host:port`, or several such addresses separated by commas.
 
     Raises:
         MissingPart: If thrift is not installed.
@@ -103,7 +106,10 @@ def open_hive(name: str, properties: Mapping[str, Any], uri: str) -> Catalog:
 
 
 def _first_reachable(uris: str) -> str:
-    """Return the first Hive metastore that accepts a connection. PyIceberg tries only the first."""
+    """Return the first of the comma-separated `uris` that accepts a connection.
+
+    PyIceberg itself would try only the first address in the list.
+    """
     for uri in filter(None, map(str.strip, uris.split(","))):
         address = urlsplit(uri)
         if not address.hostname:

@@ -89,7 +89,10 @@ class IcebergConnector(Connector):
 
 
 def _uses_vended_credentials(dataset: Dataset) -> bool:
-    """Return whether the catalog is a REST catalog and no storage credentials are configured."""
+    """Return whether to use the storage credentials that the catalog issues.
+
+    This is the case for a REST catalog if the dataset has no storage credentials of its own.
+    """
     uri = dataset.source.option("catalog_uri") or ""
     names = (base_name(name) for name, _ in storage_options(dataset.source.options))
     return uri.startswith(("http://", "https://")) and not has_credentials(names)
@@ -102,7 +105,10 @@ def _vended_options(dataset: Dataset) -> Mapping[str, str]:
 
 
 def _check_catalog(probe: Probe) -> str:
-    """Check the catalog, and return the location of the named table or else of its first table."""
+    """Run the connectivity checks for the catalog, and return the location of the table.
+
+    If the dataset does not name a table, the catalog's first table is used.
+    """
     from accel_dask.connectors.iceberg.catalog import table_at, table_names
 
     probe.connect("catalog", probe.dataset.source.option("catalog_uri") or "")

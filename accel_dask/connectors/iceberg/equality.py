@@ -33,7 +33,8 @@ def delete_keys(planned: PlanInputs, live: Iterable[LiveFile]) -> Mapping[int, N
         if not delete.file.equality_ids:
             raise NotAcceleratable(
                 f"{planned.where}: Equality delete file {delete.file.file_path} does not "
-                "specify its key columns."
+                "specify its key columns. Compact the table (rewrite its data files) and "
+                "publish again."
             )
         wanted.update(delete.file.equality_ids)
     return {field_id: _key(planned, field_id) for field_id in sorted(wanted)}
@@ -42,7 +43,10 @@ def delete_keys(planned: PlanInputs, live: Iterable[LiveFile]) -> Mapping[int, N
 def unselected_keys(
     keys: Iterable[NestedField], fields: Sequence[NestedField]
 ) -> tuple[NestedField, ...]:
-    """Return the `keys` that are not among `fields`, renamed where their names would collide."""
+    """Return the key columns of equality deletes that are not among the loaded `fields`.
+
+    A key column is renamed if one of `fields` already has its name.
+    """
     selected = {field.field_id for field in fields}
     taken = {field.name for field in fields}
     renamed = []
@@ -58,9 +62,10 @@ def unselected_keys(
 
 
 def without_idle_deletes(live: LiveFile, keys: Mapping[int, NestedField]) -> LiveFile:
-    """Drop the equality deletes that, according to the statistics, match no row of the file.
+    """Return `live` without the equality deletes that cannot match any of its rows.
 
-    A new delete file then changes only the shards that it affects, and the others are not reloaded.
+    The decision is based on column statistics. As a result, a new delete file causes only the
+    shards that it affects to be reloaded.
     """
     return replace(
         live,
@@ -87,7 +92,7 @@ def _may_have_nulls(file: ManifestFile, key: NestedField) -> bool:
 
 
 def _may_reach(one: ManifestFile, other: ManifestFile, key: NestedField) -> bool:
-    """Return whether the maximum of `one` may be at least the minimum of `other`."""
+    """Return whether the first file's maximum of `key` may be at least the second's minimum."""
     greatest, least = _bound(key, one.upper_bounds), _bound(key, other.lower_bounds)
     if greatest is None or least is None:
         return True
@@ -97,13 +102,15 @@ def _may_reach(one: ManifestFile, other: ManifestFile, key: NestedField) -> bool
 
 
 def _bound(key: NestedField, bounds: Mapping[int, bytes] | None) -> Any:
-    """Return a bound as a comparable value, or None if it is unknown."""
+    """Return the bound of column `key` as a comparable value, or None if it is unknown."""
     text = bound_text(key.field_type, (bounds or {}).get(key.field_id))
     return None if text is None else bound_key(str(engine_type(key.field_type)), text)
 
 
 def _key(planned: PlanInputs, field_id: int) -> NestedField:
-    """Return a key column from the snapshot's schema, or with its widest type if it was dropped.
+    """Return the column with `field_id`, which an equality delete uses as a key.
+
+    If the column has been dropped, it is taken from the schema in which its type is widest.
 
     Raises:
         NotAcceleratable: If the column is nested or its values cannot be compared.

@@ -22,7 +22,7 @@ from accel_dask.object_stores.ranged import RangedFile
 
 
 class ObjectsFileIO(FileIO):
-    """Accesses object stores through `Objects`, and local files through PyIceberg's default."""
+    """A FileIO that uses `Objects` for object stores, and `PyArrowFileIO` for local files."""
 
     def __init__(self, properties: Properties) -> None:
         if region := properties.get("client.region"):  # some catalogs set only this property
@@ -47,7 +47,7 @@ class ObjectsFileIO(FileIO):
         return self._local.new_output(location)
 
     def names_in(self, directory: str) -> Sequence[str]:
-        """Return the names of the files in `directory`, or nothing if it does not exist."""
+        """Return the names of the files in `directory`, or an empty list if it does not exist."""
         if is_remote(directory):
             return [found.location.rpartition("/")[2] for found in self._objects.list(directory)]
         path = Path(directory.removeprefix("file://"))
@@ -66,7 +66,7 @@ FILE_IO: Final = MappingProxyType({PY_IO_IMPL: f"{__name__}.{ObjectsFileIO.__nam
 
 
 _FIRST_BYTES: Final = 256 * 1024
-"""The bytes fetched when a file is opened, which covers most metadata files entirely."""
+"""The number of bytes to fetch when a file is opened. Most metadata files are smaller than this."""
 
 
 class _Object(InputFile, OutputFile):

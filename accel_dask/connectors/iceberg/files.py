@@ -31,9 +31,11 @@ from accel_dask.connectors.iceberg.vectors import deletion_vector, read_deletes
 from accel_dask.model.datasets.snapshot import DeletionVector
 
 _PATH_IDS: Final = (2147483546, 2147483646)
-"""The field IDs under which position delete files record the bounds of their data file paths.
+"""The field IDs under which a position delete file records the minimum and maximum of its data file
+paths.
 
-DuckDB writes the second by mistake; it is the ID of the column `_file`.
+The first ID is the standard one. DuckDB mistakenly writes the second, which is the ID of the column
+`_file`.
 """
 EVERYWHERE = ""
 """The partition key of deletes that apply to all partitions."""
@@ -124,10 +126,12 @@ def _entries(table: Table, snapshot: Snapshot) -> Iterator[ManifestEntry]:
 
 
 def _only_path(deletes: DataFile) -> str | None:
-    """Return the only data file that `deletes` refers to, or None if there may be several.
+    """Return the path of the data file that the position delete file `deletes` applies to.
 
-    The delete file's partition is not used to find the data file. DuckDB writes delete files to one
-    of the table's newest partitions, which need not be that of the data file.
+    Return None if it may apply to several data files.
+
+    The delete file's partition is not used to find the data file, because DuckDB can write a delete
+    file to a different partition than its data file.
     """
     lower, upper = deletes.lower_bounds or {}, deletes.upper_bounds or {}
     for field_id in _PATH_IDS:
@@ -139,10 +143,11 @@ def _only_path(deletes: DataFile) -> str | None:
 def _match_truncated_paths(
     by_path: defaultdict[str, list[SequencedFile]], paths: Sequence[str]
 ) -> None:
-    """Assign delete files to data files where the manifest has only a prefix of the path.
+    """Match delete files to data files when the manifest records only a prefix of the path.
 
-    `by_path` maps a data file's path to its delete files. A key that is not in the sorted `paths`
-    is a prefix, and its delete files are added to every path that starts with it.
+    `by_path` maps a data file's path to its delete files, and is updated in place. `paths` lists
+    all data files in sorted order. A key of `by_path` that is not in `paths` is a prefix, and its
+    delete files are added to every path that starts with it.
     """
     for prefix in sorted(by_path.keys() - paths):
         for index in range(bisect_left(paths, prefix), len(paths)):
@@ -161,7 +166,10 @@ def _partition(spec: PartitionSpec, file: DataFile) -> str:
 def _later_deletes(
     data: SequencedFile, by_partition: defaultdict[str, list[SequencedFile]]
 ) -> tuple[SequencedFile, ...]:
-    """Return the equality deletes that apply to `data`, which are those committed after it."""
+    """Return the equality deletes that apply to the data file `data`.
+
+    A delete applies only if it was committed after the data file.
+    """
     candidates: Sequence[SequencedFile] = by_partition.get(EVERYWHERE, ())
     if data.partition != EVERYWHERE:
         candidates = [*candidates, *by_partition.get(data.partition, ())]

@@ -26,7 +26,7 @@ from accel_dask.errors import ConfigError
 UNPARSABLE: Final = (ValueError, ValidationError)
 """The exceptions that PyIceberg raises for metadata that it cannot parse."""
 _WORDS: Final = re.compile(r'"(?:type|element|key|value)"\s*:\s*"([^"]*)"')
-"""Matches every column type in the metadata, and a few other words."""
+"""Matches every column type in a metadata file. It also matches the words in `_OTHER_WORDS`."""
 _OTHER_WORDS: Final = frozenset({"struct", "list", "map", "branch", "tag"})
 
 
@@ -36,10 +36,10 @@ _NUMBERED: Final = re.compile(r"v(\d+)(\.gz)?\.metadata\.json")
 
 
 def newest_metadata(location: str, files: Mapping[str, str]) -> str:
-    """Return `location` if it is a metadata file, or else the latest one in that table directory.
+    """Return the path of the latest metadata file of the table in the directory `location`.
 
-    Most writers update a version hint after writing the metadata. ClickHouse and some others do
-    not.
+    If `location` is itself a metadata file, it is returned unchanged. The file `version-hint.text`
+    is used only as a starting point, because ClickHouse and some other writers do not update it.
 
     Args:
         files: The FileIO properties.
@@ -58,9 +58,9 @@ def newest_metadata(location: str, files: Mapping[str, str]) -> str:
         version = _last_version(io, directory)
         if version is None:
             raise ConfigError(
-                f"{location} has no version-hint.text that identifies its latest metadata. If "
-                "the table is in a catalog, use --table and --catalog-uri. Otherwise specify a "
-                "*.metadata.json file."
+                f"Cannot find the latest metadata file, because {location} has no "
+                "version-hint.text. If the table is in a catalog, use --table and "
+                "--catalog-uri. Otherwise specify a *.metadata.json file."
             ) from error
         hinted = str(version)
     if not hinted.isdecimal():
@@ -78,7 +78,10 @@ def newest_metadata(location: str, files: Mapping[str, str]) -> str:
 
 
 def _last_version(io: FileIO, directory: str) -> int | None:
-    """Return the highest N of the `vN.metadata.json` files in `directory`, or None."""
+    """Return the highest N among the files named `vN.metadata.json` in `directory`.
+
+    Return None if there are no such files.
+    """
     names = io.names_in(directory) if isinstance(io, ObjectsFileIO) else ()
     numbered = map(_NUMBERED.fullmatch, names)
     return max((int(name[1]) for name in numbered if name), default=None)
@@ -87,10 +90,11 @@ def _last_version(io: FileIO, directory: str) -> int | None:
 def load_or_read(
     load: Callable[[], Table], location: str | None, name: str, files: Mapping[str, str]
 ) -> Table:
-    """Return the table from `load`, or read it from `location` if a column type is unparsable.
+    """Call `load` and return its table, working around column types that PyIceberg cannot parse.
 
-    In the second case the table is read-only, because a commit would lose the original type.
-    `files` contains the FileIO properties.
+    If `load` fails on such a type, the metadata file at `location` is read directly and the type is
+    replaced with `unknown`. The table is then read-only, because a commit would lose the original
+    type. `files` contains the FileIO properties.
     """
     try:
         return load()

@@ -58,7 +58,8 @@ from accel_dask.model.datasets.snapshot import (
 )
 
 _TRUNCATED: Final = 16
-"""The default length of string bounds. A bound this long may be a prefix that was not rounded up.
+"""The length to which Iceberg writers truncate string bounds by default. An upper bound of this
+length may be only a prefix of the true maximum.
 """
 
 
@@ -94,7 +95,10 @@ def plan_snapshot(planned: PlanInputs, *, trusts_statistics: bool = True) -> Sou
 def _names_in_snapshot(
     planned: PlanInputs, fields: Sequence[NestedField]
 ) -> tuple[tuple[str, str | None], ...]:
-    """Return the columns whose names differ in the snapshot's own schema, with those names."""
+    """Return the columns that were renamed or added after the snapshot was written.
+
+    Each pair has the current name and the name in the snapshot, which is None for an added column.
+    """
     snapshot = planned.snapshot
     own_id = snapshot.schema_id if snapshot else None
     own = planned.table.schemas().get(own_id) if own_id is not None else None
@@ -122,9 +126,9 @@ def _column(field: NestedField) -> Column:
 
 
 def _sort_columns(planned: PlanInputs, selected: dict[int, str]) -> tuple[str, ...]:
-    """Return the columns by which the table is sorted, or else its partition columns.
+    """Return the table's sort columns, or its partition columns if it has no usable sort order.
 
-    The sort columns are used up to the first one that is transformed or that the dataset omits.
+    The list stops before the first sort column that has a transform or that is not in `selected`.
     """
     names: list[str] = []
     for ordered in planned.table.sort_order().fields:
@@ -174,7 +178,7 @@ def _data_file(
     if file.file_format != FileFormat.PARQUET:
         raise NotAcceleratable(
             f"{planned.where}: {file.file_path} is in {file.file_format.name} format. Only "
-            "Parquet is supported."
+            "Parquet is supported. Rewrite the table's data files as Parquet."
         )
     if file.key_metadata:
         raise NotAcceleratable(
@@ -207,7 +211,11 @@ def _data_file(
 
 
 def _row_count(planned: PlanInputs, file: ManifestFile) -> int:
-    """Return the file's row count. A wrong count of zero would hide the file from queries."""
+    """Return the number of rows in a data file.
+
+    If the manifest reports zero rows, the count is read from the file's footer instead. An
+    incorrect zero would otherwise hide the file from queries.
+    """
     if file.record_count > 0 or file.file_format != FileFormat.PARQUET:
         return file.record_count
     try:
@@ -257,9 +265,9 @@ def _partition_text(spec: PartitionSpec, file: ManifestFile) -> str:
 def _constants(
     spec: PartitionSpec, fields: Sequence[NestedField], file: ManifestFile
 ) -> tuple[tuple[str, str | None], ...]:
-    """Return the name and value of each column by whose plain value the file is partitioned.
+    """Return the name and value of each of the file's identity partition columns.
 
-    Tables that were migrated from Hive do not store these columns in their files.
+    Tables that were migrated from Hive do not store these columns in their data files.
     """
     by_id = {field.field_id: field for field in fields}
     found = []
@@ -301,9 +309,9 @@ def _column_stats(field: NestedField, file: ManifestFile) -> ColumnStats:
 def _names_in_file(
     planned: PlanInputs, mapping: NameMapping, location: str
 ) -> Mapping[int, str] | None:
-    """Return the names of a file's columns and nested fields by field ID, using the name mapping.
+    """Map field IDs to the column names in a data file, using the table's name mapping.
 
-    Return None if the file has its own field IDs.
+    Nested fields are included. Return None if the file has its own field IDs.
     """
     with planned.table.io.new_input(location).open() as opened:
         schema = pq.read_schema(opened)
@@ -318,8 +326,9 @@ def _names_in_file(
         )
     if not names:
         raise NotAcceleratable(
-            f"{planned.where}: {location} has no field IDs, and none of its columns "
-            f"({', '.join(schema.names)}) is in the table's name mapping."
+            f"{planned.where}: Cannot match the columns of {location} to the table. The file "
+            f"has no field IDs, and none of its columns ({', '.join(schema.names)}) is in the "
+            "table's name mapping."
         )
     return names
 
@@ -327,9 +336,9 @@ def _names_in_file(
 def _find_names(
     mapped: Sequence[MappedField], kind: pa.DataType, names: dict[int, str]
 ) -> tuple[str, str] | None:
-    """Add the field names of `kind` to `names`.
+    """Add the name of each field in the Arrow type `kind` to `names`, keyed by field ID.
 
-    If two names map to the same field ID, return these two names.
+    If two names map to the same field ID, stop and return both names. Otherwise return None.
     """
     by_name = {name: field for field in mapped for name in field.names}
     if pa.types.is_struct(kind):

@@ -18,7 +18,7 @@ TAG_PREFIX = "accel-"
 """The name prefix of the tags that accel-dask creates."""
 
 _SEQUENCED = 2**41
-"""Greater than any Unix time in milliseconds until 2039. See `history_order`."""
+"""An offset that is greater than any Unix time in milliseconds until 2039. See `history_order`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,7 +51,9 @@ class PlanInputs:
 
 
 def newest_snapshot(dataset: Dataset, table: Table) -> PlanInputs:
-    """Return the latest snapshot of the main branch, or of the branch or tag in the option `ref`.
+    """Return the latest snapshot of the branch or tag that the dataset follows.
+
+    This is the main branch, unless the option `ref` is set.
 
     Raises:
         ConfigError: If the branch or tag does not exist.
@@ -84,7 +86,9 @@ def newest_snapshot(dataset: Dataset, table: Table) -> PlanInputs:
 
 
 def choose_snapshot(dataset: Dataset, table: Table, wanted: str | None) -> PlanInputs:
-    """Return the snapshot to plan and the schema to read it with.
+    """Return the snapshot with the ID `wanted`, and the schema with which to read it.
+
+    If `wanted` is None, the latest snapshot is returned.
 
     Raises:
         SnapshotGone: If the snapshot does not exist.

@@ -45,7 +45,9 @@ work_around()
 
 _TAG_ATTEMPTS = 4
 _PIN_MS = 7 * 24 * 3600 * 1000
-"""The lifetime of a tag. If it is not renewed in time, snapshot expiration removes it."""
+"""How long a tag that pins a snapshot lasts. If the tag is not renewed within this time, Iceberg's
+snapshot expiration removes it.
+"""
 
 
 class IcebergSource(SnapshotSource):
@@ -92,7 +94,7 @@ class IcebergSource(SnapshotSource):
             return plan_snapshot(planned, trusts_statistics=self._trusts_statistics)
 
     def history(self) -> tuple[SnapshotInfo, ...]:
-        """Return the current snapshot and its ancestors, which excludes rolled-back snapshots."""
+        """Return the current snapshot and its ancestors. Rolled-back snapshots are not included."""
         table = self._load_table()
         newest = newest_snapshot(self._dataset, table)
         return tuple(
@@ -158,9 +160,11 @@ class IcebergSource(SnapshotSource):
                 logger.warning("%s: Could not update tag %s: %s", where, name, error)
 
     def _set_tag(self, name: str, wanted: int | None, *, only_if_expired: bool = False) -> None:
-        """Point the tag at the snapshot `wanted` and renew it, or remove it if `wanted` is None.
+        """Create, renew or remove the tag `name`.
 
-        With `only_if_expired`, a tag that has not expired is left unchanged.
+        Args:
+            wanted: The ID of the snapshot to tag, or None to remove the tag.
+            only_if_expired: Whether to leave the tag unchanged unless it has expired.
         """
         for attempt in range(_TAG_ATTEMPTS):
             table = self._load_table()
@@ -207,7 +211,7 @@ class IcebergSource(SnapshotSource):
 
     @contextmanager
     def _reading(self, where: str) -> Iterator[None]:
-        """Translate exceptions that occur while manifests and footers are read."""
+        """Convert errors from reading manifests and file footers to `AccelError` subclasses."""
         try:
             with errors_prefixed(self._dataset):
                 yield
@@ -233,7 +237,8 @@ class IcebergSource(SnapshotSource):
 def _rows_of(snapshot: Snapshot) -> int | None:
     """Return the row count from the snapshot's summary, or None if it is unknown.
 
-    With delete files it is unknown, because the summary still counts the deleted rows.
+    The count is unknown if the snapshot has delete files, because the summary includes deleted
+    rows.
     """
     summary = snapshot.summary
     if summary is None or summary["total-delete-files"] not in {None, "0"}:
@@ -261,13 +266,16 @@ def _now_ms() -> int:
 
 
 def _written_ms(table: Table, snapshot_id: int) -> int:
-    """Return the snapshot's commit time, from which Iceberg measures the age of a tag."""
+    """Return the snapshot's commit time in Unix milliseconds.
+
+    Iceberg measures the age of a tag from this time, not from the creation of the tag.
+    """
     snapshot = table.snapshot_by_id(snapshot_id)
     return snapshot.timestamp_ms if snapshot else _now_ms()
 
 
 def _remaining_ms(table: Table, tag: SnapshotRef) -> float:
-    """Return the time until the tag expires, which is infinite if it has no maximum age."""
+    """Return the milliseconds until the tag expires, or infinity if it never expires."""
     if tag.max_ref_age_ms is None:
         return float("inf")
     return _written_ms(table, tag.snapshot_id) + tag.max_ref_age_ms - _now_ms()

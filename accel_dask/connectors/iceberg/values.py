@@ -58,19 +58,25 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _EPOCH_DAY = date(1970, 1, 1).toordinal()
 _DAY_MICROSECONDS = 86_400_000_000
 _CYCLE_DAYS = 146_097
-"""The Gregorian calendar repeats after 400 years."""
+"""The number of days in 400 years, after which the Gregorian calendar repeats."""
 _UNUSUAL_YEAR = re.compile(r"(0000|-\d+|\d{5,})-\d\d-\d\d")
 
 
 def engine_type(iceberg_type: IcebergType) -> str | None:
-    """Return the DuckDB type for a primitive Iceberg type, or None if there is no lossless one."""
+    """Return the DuckDB type for a primitive Iceberg type.
+
+    Return None if no DuckDB type can store its values without loss.
+    """
     if isinstance(iceberg_type, DecimalType):
         return f"DECIMAL({iceberg_type.precision},{iceberg_type.scale})"
     return _TYPES.get(type(iceberg_type))
 
 
 def nested_parts(iceberg_type: IcebergType) -> tuple[NestedField, ...]:
-    """Return a struct's fields, a list's element, a map's key and value, or else nothing."""
+    """Return the child fields of a struct, list or map type.
+
+    A list has its element as a child, and a map has its key and value. Other types have none.
+    """
     match iceberg_type:
         case StructType():
             return iceberg_type.fields
@@ -208,7 +214,7 @@ def _instant(microseconds: int) -> str:
 
 
 def _date(days: int) -> str:
-    """Return the ISO date of a day number, also outside of Python's years 1 to 9999."""
+    """Format a number of days since 1970 as an ISO date, even outside the years 1 to 9999."""
     cycles, rest = divmod(days, _CYCLE_DAYS)
     day = date.fromordinal(_EPOCH_DAY + rest)
     year = day.year + 400 * cycles

@@ -43,7 +43,7 @@ def read_deletes(manifest: ManifestFile, io: FileIO) -> list[ManifestEntry]:
 
 
 def deletion_vector(file: DataFile) -> tuple[str, DeletionVector]:
-    """Return the path of the data file that a manifest entry refers to, and its deletion vector.
+    """Return the path of a data file and its deletion vector, given the vector's manifest entry.
 
     Raises:
         ValueError: If the entry lacks the vector's position or its data file.

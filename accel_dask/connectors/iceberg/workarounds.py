@@ -40,7 +40,10 @@ class _ExactDecoder:
 
 
 def reads_all_defaults() -> bool:
-    """Return whether PyIceberg accepts defaults of all types. Version 0.12.0 rejects the table."""
+    """Return whether PyIceberg can parse column defaults of all types.
+
+    Version 0.12.0 rejects a table that has a default for a nanosecond timestamp or a nested type.
+    """
     try:
         NestedField(1, "c", TimestampNanoType(), initial_default="2024-01-01T00:00:00.000000001")
     except TypeError:
@@ -53,12 +56,18 @@ def _text(_: object, value: str) -> str:
 
 
 def _any(_: object, __: object) -> str:
-    """Return a placeholder default for a nested column, which datasets omit anyway."""
+    """Return a placeholder for the default value of a nested column.
+
+    The value is never used, because datasets omit nested columns that have a default.
+    """
     return ""
 
 
 def work_around() -> None:
-    """Patch PyIceberg in this process. In manifests, doubles occur only as partition values."""
+    """Patch the known bugs of the installed PyIceberg version in this process.
+
+    The patch for decoding doubles affects only partition values, the only doubles in manifests.
+    """
     if not reads_all_defaults():
         register: Any = from_json.register
         for kind in (TimestampNanoType, TimestamptzNanoType):

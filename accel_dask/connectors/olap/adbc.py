@@ -43,9 +43,10 @@ _POSTGRES_SETTINGS: Final = {
     "transform_null_equals": "off",
     "xmlbinary": "base64",
 }
-"""Settings that affect results, and whose defaults a server, database or role can override.
+"""The session settings that affect query results.
 
-`lc_monetary` is deliberately absent, because it defines the meaning of a stored `money` value.
+They are set on every connection, because a server, database or role can change their defaults.
+`lc_monetary` is deliberately left alone, because it defines the meaning of stored `money` values.
 """
 _POSTGRES_SESSION: Final = (
     # Keep the role's search path for tables, but let nothing shadow a built-in function.

@@ -30,7 +30,7 @@ Probes are sent every `PROBE_SECONDS`, and the connection is dropped after `PROB
 PROBE_SECONDS: Final = 10
 PROBES: Final = 6
 _BROKEN: Final = "driver is in unknown state"
-"""The error message of a driver that has failed permanently in this process."""
+"""The error text that indicates that a driver is unusable until the process restarts."""
 LOGIN_REFUSED: Final = re.compile(
     r"authentication failed|no password supplied|unauthenticated|access denied for user|"
     r'FATAL:\s+(role|database) "|no pg_hba.conf entry',
@@ -59,7 +59,9 @@ class OlapEngine:
     # Driver-specific methods
 
     def columns(self, table: Sequence[str], quoted: str) -> tuple[tuple[str, str], ...]:
-        """Return the names and types of a table's columns, or nothing if it does not exist.
+        """Return the name and type of each column of a table.
+
+        The result is empty if the table does not exist.
 
         Args:
             quoted: The table's name, quoted for the server's dialect.

@@ -45,7 +45,9 @@ _COMMON_SESSION: Final = (
     ),
     "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY",
 )
-"""Settings that affect results, and that `SET GLOBAL` or `init_connect` may have changed."""
+"""Statements that reset the session settings that affect query results. The server's `SET GLOBAL`
+or `init_connect` may have changed these settings.
+"""
 _SESSION: Final[dict[str, tuple[str, ...]]] = {
     "mariadb": (
         (
@@ -75,7 +77,7 @@ _TIMEOUTS: Final[dict[str, Callable[[float], str]]] = {
 
 
 class MySqlEngine(OlapEngine):
-    """A client for one server, whose sessions are configured for its dialect."""
+    """A client for one server that uses the MySQL protocol."""
 
     def __init__(self, settings: EngineSettings, dialect: str) -> None:
         if dialect not in _SESSION:

@@ -54,7 +54,7 @@ class Pool(Generic[C]):
             raise
 
     def release(self, connection: C, *, is_good: bool) -> None:
-        """Return a connection to the pool, or close it if its state is unknown."""
+        """Return a connection to the pool. If `is_good` is false, close the connection instead."""
         with self._changed:
             is_reusable = is_good and not self._is_closed
             if is_reusable:
@@ -64,15 +64,16 @@ class Pool(Generic[C]):
         self._free_slot()
 
     def _close_in_background(self, connection: C) -> None:
-        """Close a connection in a thread, because some drivers block if the server does not
-        respond.
+        """Close a connection in a background thread.
+
+        Some drivers block while closing a connection if the server does not respond.
         """
         threading.Thread(
             target=self._close, args=(connection,), name="engine-close", daemon=True
         ).start()
 
     def drop_idle(self) -> None:
-        """Close the idle connections, because the server may have restarted."""
+        """Close all idle connections, which may be broken if the server has restarted."""
         with self._changed:
             idle, self._idle = self._idle, []
         for connection in idle:

@@ -14,8 +14,8 @@ from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.names import did_you_mean
 
 PASSWORD_PREFIX: Final = "ACCEL_ENGINE_"  # noqa: S105 - not a password
-"""The prefix that the name of a password's environment variable must have. It prevents a dataset's
-options from reading unrelated variables.
+"""The required prefix for the names of environment variables that contain passwords. It prevents a
+dataset's options from reading unrelated variables.
 """
 
 _SCHEMES: Final = {
@@ -56,7 +56,7 @@ class EngineSettings:
     tls_ca_file: str = ""
     pool_size: int = 8
     secret: str = field(default="", repr=False)
-    """The password, if it has already been resolved."""
+    """The password itself, if it has already been read from its environment variable or file."""
 
     @property
     def host(self) -> str:
@@ -89,8 +89,8 @@ class EngineSettings:
             password = (os.environ if environ is None else environ).get(self.password_env)
             if password is None:
                 raise ConfigError(
-                    f"Environment variable {self.password_env}, the password for the {self}, is "
-                    "not set."
+                    f"Environment variable {self.password_env} is not set. Set it to the "
+                    f"password for the {self}."
                 )
             return password
         if self.password_file:
@@ -148,18 +148,20 @@ def engine_settings(spec: FallbackSpec, context: str) -> EngineSettings:
     parts = _split(spec.option("uri"), context)
     if parts.scheme not in _SCHEMES[spec.engine]:
         raise ConfigError(
-            f"{context}: The fallback's uri must begin with one of "
+            f"{context}: The fallback engine's uri must begin with one of "
             f"{', '.join(scheme + '://' for scheme in _SCHEMES[spec.engine])}."
         )
     if parts.username or parts.password:
         raise ConfigError(
-            f"{context}: The fallback's uri must not contain credentials. Use the options user "
-            "and password_env or password_file."
+            f"{context}: The fallback engine's uri must not contain credentials. Put the user "
+            "name in the option user, and supply the password with password_env or "
+            "password_file."
         )
     variable = spec.option("password_env")
     if variable and not variable.startswith(PASSWORD_PREFIX):
         raise ConfigError(
-            f"{context}: The variable in password_env must begin with {PASSWORD_PREFIX}."
+            f"{context}: The name of the environment variable in option password_env must begin "
+            f"with {PASSWORD_PREFIX}."
         )
     size = spec.option("pool_size", "8")
     if not size.isdecimal() or not 1 <= int(size) <= 64:

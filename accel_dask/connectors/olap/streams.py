@@ -46,7 +46,10 @@ class EngineStream:
         cancel: Callable[[], None],
         release: Callable[[bool], None],
     ) -> None:
-        """Wrap `batches`. `release` is called with whether the connection can be reused."""
+        """Wrap `batches` in a stream.
+
+        When the stream is closed, it calls `release` with True if the connection can be reused.
+        """
         self._batches = batches
         self._limits: Final = limits
         self._engine = engine
@@ -92,8 +95,8 @@ class EngineStream:
     def _timeout_error(self) -> DeadlineExceeded:
         return DeadlineExceeded(
             f"The {self._engine} did not finish the query within {self._limits.seconds:.1f} s. "
-            "The limit is the tenant's fallback_deadline_ms, or the time remaining until the "
-            "query's own deadline."
+            "Simplify the query, or increase the tenant's fallback_deadline_ms. If the query "
+            "has a shorter timeout of its own, increase that timeout instead."
         )
 
     def _check_time(self) -> None:
@@ -108,24 +111,27 @@ class EngineStream:
         limits = self._limits
         if limits.promised_rows is not None and self._rows > limits.promised_rows:
             raise EngineDisagrees(
-                f"The {self._engine} returned {self._rows:,} rows, but the result can have at "
-                f"most {limits.promised_rows:,}."
+                f"The {self._engine} returned {self._rows:,} rows, but a correct result for "
+                f"this query has at most {limits.promised_rows:,}."
             )
         if self._rows > limits.max_rows:
             raise RowLimit(
                 f"The result from the {self._engine} exceeds the limit of {limits.max_rows:,} "
-                "rows (fallback_max_rows, or the client's max_result_rows). Aggregate, filter "
-                "or add a LIMIT."
+                "rows. Aggregate, filter or add a LIMIT. The limit is set by "
+                "fallback_max_rows, or by the client's max_result_rows."
             )
         if self._bytes > limits.max_bytes:
             raise RowLimit(
                 f"The result from the {self._engine} exceeds the limit of {limits.max_bytes:,} "
-                "bytes (fallback_max_bytes, or the client's max_result_bytes). Select fewer "
-                "columns or rows."
+                "bytes. Select fewer columns or rows. The limit is set by fallback_max_bytes, "
+                "or by the client's max_result_bytes."
             )
 
     def cancel(self) -> None:
-        """Cancel the query on the engine. Any thread may call this; a blocked `read` then fails."""
+        """Cancel the query on the fallback engine.
+
+        This can be called from any thread. A `read` call that is in progress then raises an error.
+        """
         self._is_cancelled = True
         if not self._is_complete:
             self._cancel()

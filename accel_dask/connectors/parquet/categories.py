@@ -18,7 +18,9 @@ import pyarrow.parquet as pq
 from accel_dask.model.type_names import enum_refusal, enum_type
 
 Categories = tuple[str, ...]
-"""Categories in ascending order. Empty if the file has values but does not store their order."""
+"""The categories of an ordered categorical column, in ascending order. The tuple is empty if the
+file has values but does not store their order.
+"""
 
 _BUFFER_BYTES: Final = 64 * 1024
 _POLARS_KEYS: Final = (b"_PL_ENUM_VALUES2", b"_PL_ENUM_VALUES")
@@ -27,7 +29,10 @@ _POLARS_KEYS: Final = (b"_PL_ENUM_VALUES2", b"_PL_ENUM_VALUES")
 def read_categories(
     file: IO[bytes] | io.RawIOBase, names: Collection[str]
 ) -> dict[str, frozenset[Categories]]:
-    """Return the distinct lists of categories that the string columns `names` have in a file."""
+    """Return the categories that a Parquet file stores for each string column in `names`.
+
+    Each column maps to a set of category lists, because row groups can have different categories.
+    """
     try:
         reader = pq.ParquetFile(
             file, read_dictionary=list(names), buffer_size=_BUFFER_BYTES, pre_buffer=False
@@ -63,12 +68,12 @@ def _polars_labels(encoded: bytes) -> Iterator[str]:
 
 
 def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
-    """Return a column type that preserves the order of all category lists, and a reason.
+    """Return a column type that preserves the category order of every file.
 
-    If there is such a type, the reason is empty. Otherwise the type is empty.
+    The result is `(type, "")` if there is such a type, and `("", reason)` if there is not.
 
     Args:
-        found: Each distinct list, with the path of a file that contains it.
+        found: Maps each distinct list of categories to the path of a file that contains it.
     """
     if () in found:
         return "", f"is an ordered category, but {found[()]} does not store the order"
@@ -86,7 +91,10 @@ def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
 
 
 def order_remedy(name: str, kind: str) -> str:
-    """Return the remedy for a column of the type `kind` whose category order is unknown."""
+    """Return advice for an error message about a column whose category order is unknown.
+
+    `kind` is the type that the column has if the order is ignored.
+    """
     return (
         f"declare the order with the option schema=\"{name} ENUM('low', 'high')\", or ignore it "
         f'with schema="{name} {kind}"'
@@ -94,7 +102,10 @@ def order_remedy(name: str, kind: str) -> str:
 
 
 def _merged(lists: Iterable[Categories]) -> list[str] | None:
-    """Return the only order that agrees with all `lists`, or None if there is not exactly one."""
+    """Merge several ordered lists of categories into one list.
+
+    Return None if the lists contradict each other, or if they allow more than one order.
+    """
     sorter = TopologicalSorter[str]()
     for labels in lists:
         sorter.add(labels[0])

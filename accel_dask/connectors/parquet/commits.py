@@ -1,7 +1,7 @@
-"""Commit records that Spark and Databricks keep beside plain Parquet files.
+"""Reads the commit records that Spark and Databricks write next to plain Parquet files.
 
-Spark reads only the files that these records list. A directory whose files are all committed is
-plain Parquet; any other file would add rows that Spark does not return.
+Spark reads only the files that these records list. If all files are committed, the directory can be
+read as plain Parquet. An uncommitted file would add rows that Spark does not return.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ def uncommitted_files(
 
 
 def _sink_files(place: Place, directory: str) -> frozenset[str]:
-    """Return the names of the files that a streaming sink has committed. Names contain a UUID."""
+    """Return the names of the files that a Spark streaming sink has committed.
+
+    The names have no directory part. They are still unique, because each contains a UUID.
+    """
     paths = place.sample(f"{directory}/_spark_metadata", limit=None)
     batches = [match for match in map(_BATCH.fullmatch, paths) if match]
     compacted = max((int(batch[1]) for batch in batches if batch[2]), default=0)
@@ -63,7 +66,10 @@ def _sink_files(place: Place, directory: str) -> frozenset[str]:
 
 
 def _uncommitted_by_databricks(place: Place, listing: Listing) -> Iterator[tuple[str, str]]:
-    """Apply the markers `_started_<id>` and `_committed_<id>` to the files beside them."""
+    """Yield each file that Databricks has not committed or has replaced, with the reason.
+
+    This is determined from the `_started_<id>` and `_committed_<id>` files in the same directory.
+    """
     markers = map(_DATABRICKS_MARKER.fullmatch, (*listing.others, *listing.empty))
     found = {marker[0]: marker for marker in markers if marker}
     added: dict[str, frozenset[str]] = {}
@@ -96,6 +102,6 @@ def _read(place: Place, paths: Iterable[str]) -> Iterator[tuple[str, bytes]]:
 
 def _unreadable(path: str) -> NotAcceleratable:
     return NotAcceleratable(
-        f"Cannot parse the commit record {path}, so it is unknown which files are committed. "
-        "Publish again when the writer has finished."
+        f"Cannot parse the commit record {path}, which lists the committed files. Publish again "
+        "when the writer has finished."
     )

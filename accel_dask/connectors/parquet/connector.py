@@ -66,7 +66,10 @@ class ParquetConnector(Connector):
         return tables_below(dataset, on_skip)
 
     def list_files(self, dataset: Dataset) -> Sequence[SourceFile]:
-        """List the files without planning, so that a location with several tables also passes."""
+        """List the Parquet files without reading their schemas.
+
+        The listing therefore succeeds even if the location contains several different tables.
+        """
         from accel_dask.connectors.parquet.locations import place_of
 
         self.open_source(dataset).close()  # validates the options

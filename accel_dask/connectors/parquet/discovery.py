@@ -21,9 +21,9 @@ from accel_dask.object_stores.options import is_remote
 
 
 def tables_below(dataset: Dataset, on_skip: Callable[[str], None]) -> Iterator[SourceTable]:
-    """Yield each table and each directory of Parquet files.
+    """Yield the tables under the dataset's path. Each directory of Parquet files counts as a table.
 
-    A partition directory such as `month=7` is not a table, but a part of its parent directory.
+    A partition directory such as `month=7` is treated as part of its parent directory.
     """
     path = (dataset.source.option("path") or "").rstrip("/")
     place = place_of(path, dict(with_secrets(dataset).source.options))
@@ -59,7 +59,10 @@ def tables_below(dataset: Dataset, on_skip: Callable[[str], None]) -> Iterator[S
 
 
 def _claim(table: Table, source: SourceSpec) -> SourceSpec | None:
-    """Return `source` for the connector that reads the table's format, or None if none does."""
+    """Return a copy of `source` that uses the connector for the table's format.
+
+    Return None if no installed connector supports the format.
+    """
     inherited = dict(source.options)
     directory = inherited.pop("path")
     for connector in working_connectors():

@@ -35,17 +35,19 @@ from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.type_names import FLOATS
 
 _FEW_FILES: Final = 32
-"""Up to this many footers are read with a shared DuckDB instance that has no metadata cache.
+"""The maximum number of footers to read with the shared DuckDB instance.
 
-A new instance costs 12 ms of CPU, about as much as parsing this many footers repeatedly.
+That instance has no metadata cache, so it parses each footer several times. For more files, it is
+cheaper to start a new instance with a cache, which costs 12 ms of CPU.
 """
 _BATCH: Final = 250
 _READERS: Final = 8
 _MAX_CACHED_COLUMNS: Final = 300_000
-"""The capacity of the footer cache in columns, which is about 100 MiB."""
+"""The capacity of the footer cache, as a total number of columns. A full cache uses about 100 MiB.
+"""
 _SETTLED_NS: Final = 1_000_000_000
-"""The minimum age of a file whose footer is cached. A younger file could change again without
-getting a new timestamp.
+"""How old a file must be before its footer is cached. A newer file could be modified again without
+a change in its timestamp.
 """
 # The statistics of these types do not round-trip through strings.
 _NO_BOUNDS: Final = ("BLOB", "UUID", "INT96")
@@ -61,20 +63,21 @@ class FileFacts:
     stats: Mapping[str, ColumnStats]
     """The statistics of the supported scalar columns, in the file's own types."""
     has_iceberg_schema: bool = False
-    """Whether the footer has the key that Iceberg's writers add."""
+    """Whether the footer has the metadata key `iceberg.schema`, which Iceberg writers add."""
     index: StoredIndex = _NO_INDEX
     categories: Mapping[str, frozenset[Categories]] = field(default_factory=dict)
-    """The categories of each ordered string column.
+    """The category lists of each ordered categorical column.
 
-    The set is empty for other ordered columns, including those that the writer moved into directory
-    names.
+    Only string columns store their categories. For any other ordered column the set is empty. The
+    set is also empty for a column that is stored only in directory names.
     """
 
 
 def read_facts(files: Sequence[ListedFile], place: Place, source: str) -> Mapping[str, FileFacts]:
     """Return the footer information of `files` by path, using the cache where possible.
 
-    `files` must be all current files of `source`, because its other cache entries are evicted.
+    `files` must include all current files of `source`. Cached footers of any other files of
+    `source` are evicted.
 
     Raises:
         duckdb.Error: If a file is missing or is not a Parquet file.
@@ -104,7 +107,7 @@ class _CachedFooter(NamedTuple):
 
 
 class _Entries(LRUCache[str, _CachedFooter]):
-    """The cached footers by path, with an index by source that is updated on each eviction."""
+    """An LRU cache of footers by file path. It also tracks which paths belong to each source."""
 
     def __init__(self) -> None:
         super().__init__(_MAX_CACHED_COLUMNS, getsizeof=lambda entry: 1 + len(entry.facts.stats))
@@ -153,7 +156,10 @@ _KNOWN: Final = _FooterCache()
 
 @contextmanager
 def _engine_for(files: int) -> Iterator[duckdb.DuckDBPyConnection]:
-    """Provide a DuckDB connection that suits reading the given number of footers."""
+    """Provide a DuckDB connection for reading footers.
+
+    A small number of `files` is read with the shared instance. A larger number gets a new instance.
+    """
     if files <= _FEW_FILES:
         with _shared_engine().cursor() as cursor:
             yield cursor
@@ -228,7 +234,7 @@ def _read(
 def _categories(
     place: Place, file: ListedFile, columns: Sequence[FileColumn], pandas: bytes | None
 ) -> Mapping[str, frozenset[Categories]]:
-    """Return `FileFacts.categories`, given the file's columns and its pandas metadata."""
+    """Return the category lists of each ordered column in a file. See `FileFacts.categories`."""
     ordered = {column.name for column in columns if column.is_ordered}
     if pandas is not None:
         ordered |= ordered_categories(pandas) - {column.name for column in columns}
@@ -268,5 +274,5 @@ def _statistics(
 
 
 def single_as_double(text: str) -> str:
-    """Convert a FLOAT bound to the DOUBLE with the same value, as 0.1 to 0.10000000149011612."""
+    """Convert a FLOAT bound to the equal DOUBLE. For example, 0.1 becomes 0.10000000149011612."""
     return repr(struct.unpack("<f", struct.pack("<f", float(text)))[0])

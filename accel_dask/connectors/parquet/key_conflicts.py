@@ -1,4 +1,4 @@
-"""Comparison of partition directories such as `year=2026` with a column of the same name."""
+"""Checks that partition directories such as `year=2026` agree with the files' own columns."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ _READERS: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class KeyConflict:
-    """A file with a row whose value differs from its directory's value. None represents NULL."""
+    """A mismatch between a partition directory's value and the same column's value in a file.
+
+    A value of None represents NULL.
+    """
 
     path: str
     column: str
@@ -42,12 +45,13 @@ def first_conflict(
     values: Mapping[str, KeyValues],
     keys: Collection[str],
 ) -> KeyConflict | None:
-    """Return the first conflict in the partition keys `keys`, or None if all rows agree.
+    """Find the first file in which a partition column disagrees with the directory name.
 
-    The column is read from each file whose footer statistics do not prove that it agrees.
+    Only the columns in `keys` are checked. A column is read only if the footer's statistics do not
+    already prove that it agrees. Return None if all files agree.
 
     Raises:
-        NotAcceleratable: If such a column cannot be read.
+        NotAcceleratable: If a column cannot be read.
     """
     unproven = [
         (file, column, text)

@@ -19,7 +19,8 @@ class ListedFile:
     size_bytes: int
     modified_ns: int
     changed_ns: int
-    """The file's ctime, which unlike the modification time cannot be set by a program."""
+    """The file's status change time (ctime). Unlike the modification time, programs cannot set it.
+    """
     inode: int
     version: str
     """A value that changes when the file's content changes."""
@@ -36,9 +37,9 @@ class Listing:
     changed_ns: int
     """The last time at which a file was written, added or removed."""
     others: tuple[str, ...] = ()
-    """The paths of other entries in the same directories.
+    """The paths of the skipped entries in the listed directories.
 
-    These have hidden names, or names that do not end in `.parquet` or do not match the pattern.
+    An entry is skipped if it is hidden, does not end in `.parquet`, or does not match the pattern.
     """
 
 
@@ -79,8 +80,8 @@ def _walk(
 ) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the `.parquet` files below `directory`.
 
-    The modification time of each directory, which reflects added and removed files, is appended to
-    `times`.
+    Each directory's modification time is appended to `times`. That time changes when a file is
+    added or removed.
     """
     try:
         times.append(os.stat(directory).st_mtime_ns)  # noqa: PTH116 - pathlib is too slow here
@@ -117,9 +118,10 @@ def _matching(
 
 
 def entries_of(directory: str, limit: int | None = None) -> tuple[str, ...]:
-    """Return the paths of the entries in `directory`, or nothing if it is missing or unreadable.
+    """Return the paths of the entries in `directory`.
 
-    The path of a subdirectory ends with a slash.
+    The path of a subdirectory ends with a slash. The result is empty if `directory` is missing or
+    unreadable.
     """
     try:
         with os.scandir(directory) as scan:
@@ -147,5 +149,8 @@ def _stat(
 
 
 def is_hidden(name: str) -> bool:
-    """Return whether `name` marks a temporary or metadata file. `_day=5` is a partition key."""
+    """Return whether `name` is a temporary or metadata file, which begins with `.` or `_`.
+
+    A partition directory such as `_day=5` is not hidden.
+    """
     return name.startswith(".") or (name.startswith("_") and "=" not in name)

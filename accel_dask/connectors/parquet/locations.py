@@ -30,7 +30,9 @@ from accel_dask.object_stores.ranged import RangedFile
 
 _PATTERN: Final = re.compile(r"[*?\[]")
 _SAMPLE_SIZE: Final = 1000
-"""The number of objects to examine for table metadata, which is one page of a listing."""
+"""The number of objects to list when searching for table metadata. This many fit in a single
+response from an object store.
+"""
 
 
 class Place(Protocol):
@@ -53,7 +55,10 @@ class Place(Protocol):
         """The root as an absolute path without symbolic links, or as a URL."""
 
     def sample(self, directory: str, limit: int | None = _SAMPLE_SIZE) -> tuple[str, ...]:
-        """Return up to `limit` paths in `directory`, which may be outside of `root` or missing."""
+        """Return the paths of up to `limit` entries in `directory`.
+
+        The directory can be outside `root`. The result is empty if the directory does not exist.
+        """
 
     def read(self, path: str) -> bytes:
         """Return the content of a small file.
@@ -76,7 +81,7 @@ class LocalPlace:
     """A directory, file or glob pattern on a mounted file system."""
 
     def __init__(self, path: str) -> None:
-        """Raise `ConfigError` if `path` is not a pattern and does not exist."""
+        """Raise `ConfigError` if `path` does not exist. Glob patterns are not checked."""
         self._path = Path(path).absolute()
         self._is_pattern = glob.has_magic(path)
         if not self._is_pattern and not self._path.exists():
@@ -206,7 +211,9 @@ def fixed_part(pattern: str) -> str:
 
 
 def place_of(path: str, options: Mapping[str, str]) -> Place:
-    """Return the `Place` for `path`. `options` configure its object store, if any.
+    """Return the `Place` that lists and reads the files at `path`.
+
+    If `path` is in an object store, `options` are used to connect to it.
 
     Raises:
         ConfigError: If a local path does not exist.

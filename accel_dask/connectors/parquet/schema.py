@@ -36,16 +36,20 @@ _ALL_NULL_TYPE = "INTEGER"
 
 @dataclass(slots=True)
 class _Column:
-    """The merged state of one column over the files seen so far."""
+    """What is known about one column from the files that have been examined so far."""
 
     name: str
     kind: str = ""
     path: str = ""
     """The path of the file that determined the type."""
     is_in_nonempty_file: bool = False
-    """Whether the column occurs in a file with rows. If so, files without rows are ignored."""
+    """Whether the column occurs in a file that has rows. If so, its type in files without rows is
+    ignored.
+    """
     has_unknown_zone: bool = False
-    """Whether all types so far were INT96 without time zone information."""
+    """Whether every file so far stores the column as an INT96 timestamp with no time zone
+    information.
+    """
     conflict: str = ""
     refused: str = ""
     zones: set[str] = field(default_factory=set)
@@ -63,7 +67,9 @@ class DirectorySchema:
     refused: Mapping[str, str]
     """The unsupported columns, each with the reason."""
     conflicts: Mapping[str, str] = field(default_factory=dict)
-    """The columns in `types` on which files conflict, each with a description."""
+    """The columns whose definitions conflict between files, each with a description of the
+    conflict.
+    """
     zones: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """The time zones that the files use for each timestamp column. An empty string is UTC."""
     nullable: Mapping[str, frozenset[bool]] = field(default_factory=dict)
@@ -71,7 +77,9 @@ class DirectorySchema:
     has both True and False if the files disagree.
     """
     ordered: frozenset[str] = frozenset()
-    """The case-folded names of ordered categories whose order the files do not store."""
+    """The lower-case names of the ordered categorical columns whose category order is not stored in
+    the files.
+    """
 
 
 def declared_schema(where: str, option: str) -> Mapping[str, str]:
@@ -86,10 +94,13 @@ def declared_schema(where: str, option: str) -> Mapping[str, str]:
         if not name or kind is None:
             raise ConfigError(
                 f"{where}: Invalid entry {f'{name} {text}'.strip()!r} in the option schema. Use "
-                f"NAME TYPE, NAME TYPE with the types {', '.join(TEXT_TYPES)}."
+                "a comma-separated list of NAME TYPE pairs. Supported types: "
+                f"{', '.join(TEXT_TYPES)}."
             )
         if folded(name) in map(folded, types):
-            raise ConfigError(f"{where}: The option schema lists {name!r} twice.")
+            raise ConfigError(
+                f"{where}: The option schema lists {name!r} twice. Remove one of the entries."
+            )
         types[name] = kind
     return types
 
@@ -97,11 +108,12 @@ def declared_schema(where: str, option: str) -> Mapping[str, str]:
 def common_schema(
     files: Iterable[tuple[str, FileFacts]], declared: Mapping[str, str]
 ) -> DirectorySchema:
-    """Merge the schemas of `files`, which are given with their paths, oldest first.
+    """Merge the schemas of `files` into one schema.
 
-    Names that differ only in case are the same column, unless one file has both.
+    Column names that differ only in case are treated as the same column, unless one file has both.
 
     Args:
+        files: The path and footer of each file, oldest first.
         declared: The types from the option `schema`, by case-folded name.
     """
     columns: dict[str, _Column] = {}
@@ -149,7 +161,10 @@ def _keep_order(column: _Column, found: Mapping[Categories, str]) -> None:
 
 
 def _concrete_type(kind: str) -> str:
-    """Return `kind` with a concrete type for anything that is NULL in all files."""
+    """Return the type `kind` with each NULL type in it replaced by INTEGER.
+
+    A column or nested field has the NULL type if it contains only NULLs in all files.
+    """
     if kind == NULL_TYPE:
         return _ALL_NULL_TYPE
     parts = [(name, _concrete_type(part)) for name, part in parts_of(kind)]
@@ -157,7 +172,7 @@ def _concrete_type(kind: str) -> str:
 
 
 def annotations_of(facts: Iterable[FileFacts], names: Iterable[str]) -> Mapping[str, Annotation]:
-    """Return the annotation of each column in `names`, combined over all files that have rows."""
+    """Return the `Annotation` of each column in `names`, merged from all files that have rows."""
     by_folded = {folded(name): name for name in names}
     found = dict.fromkeys(by_folded.values(), Annotation())
     every = tuple(facts)
@@ -172,7 +187,7 @@ def annotations_of(facts: Iterable[FileFacts], names: Iterable[str]) -> Mapping[
 
 
 def index_notices(facts: Iterable[FileFacts], selected: Collection[str]) -> tuple[str, ...]:
-    """Return notices about the named levels of pandas' index in the files."""
+    """Return notices that explain how named pandas indexes in the files are served."""
     indexes = {fact.index for fact in facts}
     named = sorted({name for index in indexes for name in index.named if name in selected})
     ranges = sorted({name for index in indexes for name in index.ranges})
@@ -190,10 +205,10 @@ def index_notices(facts: Iterable[FileFacts], selected: Collection[str]) -> tupl
 
 
 def unrelated_files(files: Iterable[tuple[str, FileFacts]]) -> tuple[str, ...]:
-    """Return one file from each group of files that shares no column with the other groups.
+    """Detect files that seem to belong to different tables.
 
-    Several groups suggest that the directory contains several tables. If there is only one group,
-    the result is empty.
+    Files that have a column in common are put in the same group. If there are several groups,
+    return one path from each. Otherwise return an empty tuple.
     """
     groups: list[tuple[set[str], str]] = []
     by_schema = {facts.columns: path for path, facts in files if facts.rows}
@@ -264,23 +279,26 @@ def _check_declared(known: _Column, column: FileColumn, path: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ColumnMapping:
-    """The mapping of a dataset's columns to the columns of one file schema."""
+    """Maps a dataset's columns to the columns in a group of files that have the same schema."""
 
     names: tuple[tuple[str, str], ...] | None
-    """The columns that are present, each with its name in the files.
+    """Pairs of a dataset column's name and its name in the files, for the columns that the files
+    have.
 
-    None if all are present under their own names and the files contain no partition key.
+    None if no mapping is needed. That is the case if the files have all columns under the same
+    names and do not store a partition key as a column.
     """
     columns: tuple[tuple[str, str, FileColumn | None], ...]
-    """For each of the dataset's columns: its name, its type and the matching column of the files.
-    The last is None if the files lack the column or have only NULLs in it.
+    """The name, type and matching file column of each dataset column.
+
+    The file column is None if the files lack the column or have only NULLs in it.
     """
 
 
 def map_columns(
     columns: Iterable[FileColumn], selected: Mapping[str, str], keys: Iterable[str]
 ) -> ColumnMapping:
-    """Map a dataset's columns to the columns of one file schema.
+    """Map a dataset's columns to the columns in a group of files that have the same schema.
 
     Args:
         columns: The columns of the files.
@@ -348,7 +366,10 @@ def file_stats(facts: FileFacts, selected: ColumnMapping) -> tuple[ColumnStats, 
 
 
 def _convert_bound(kind: str, stored: str | None, bound: str | None) -> str | None:
-    """Convert a bound from the type `stored` to the type `kind`, or return None if impossible."""
+    """Convert a minimum or maximum from the file's type `stored` to the dataset's type `kind`.
+
+    Return None if the value cannot be converted.
+    """
     if bound is None or kind == stored:
         return bound
     if "VARCHAR" in {stored, kind}:

@@ -71,7 +71,9 @@ from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.type_names import FLOATS
 
 _ATTEMPTS: Final = 5
-"""The number of attempts to read all footers without the listing changing in the meantime."""
+"""The maximum number of attempts to read all footers. An attempt is repeated if files change during
+it.
+"""
 _MAY_BE_PARQUET: Final = re.compile(r"^[^.]*$|\.(parq|pq)", re.IGNORECASE)
 """Matches the names of files that may be Parquet. Hive's files have no extension."""
 _OVERRIDE: Final = "To read every file regardless, set the option ignore_table_format=true."
@@ -121,7 +123,11 @@ class ParquetSource(SnapshotSource):
         )
 
     def current_version(self) -> str:
-        """Return the snapshot ID plus a hash of the empty files, which appear in a notice."""
+        """Return the snapshot ID, followed by a hash of the paths of any empty files.
+
+        Empty files are not part of the snapshot, but a change to them must update the notice about
+        them.
+        """
         listing = self._list()
         snapshot = _snapshot_of(listing.files)
         if not listing.empty:
@@ -136,14 +142,14 @@ class ParquetSource(SnapshotSource):
             if snapshot is not None and snapshot != found:
                 raise SnapshotGone(
                     f"{self._where}: Snapshot {snapshot} is not available, because a directory "
-                    f"has no history. The current snapshot is {found}."
+                    f"has no history of earlier snapshots. The current snapshot is {found}."
                 )
             if not listing.files:
                 empty = f" ({_describe_empty(listing.empty)})" if listing.empty else ""
                 raise SchemaUnsupported(
-                    f"{self._where}: No Parquet files were found{empty}, so the columns are "
-                    "unknown. Write at least one file, or use a glob pattern if the names do "
-                    "not end in .parquet."
+                    f"{self._where}: No Parquet files were found{empty}. At least one file is "
+                    "needed to determine the columns. If the file names do not end in "
+                    ".parquet, use a glob pattern."
                 )
             outcome = self._read(listing)
             before, listing = listing, self._list()
@@ -165,7 +171,10 @@ class ParquetSource(SnapshotSource):
             return self._place.list()
 
     def _refuse_other_formats(self, listing: Listing) -> None:
-        """Raise `NotAcceleratable` if a file belongs to a table format or is not committed."""
+        """Raise `NotAcceleratable` if a file cannot be read as plain Parquet.
+
+        This applies to uncommitted files, and to the files of a table format such as Delta Lake.
+        """
         if not self._checks_format:
             return
         with errors_prefixed(self._dataset):
@@ -173,9 +182,10 @@ class ParquetSource(SnapshotSource):
             self._refuse_tables(t for t in tables.values() if t.format is not Format.SPARK_SINK)
             for path, reason in uncommitted_files(self._place, listing, tables):
                 raise NotAcceleratable(
-                    f"{self._where}: {path} {reason}, so its rows are not part of the data. "
-                    "Publish again when the writer has finished, or remove the files that it left "
-                    f"behind (on Databricks, with VACUUM). {_OVERRIDE}"
+                    f"{self._where}: {path} {reason}, so its rows are not part of the data. If "
+                    "the writer is still running, publish again when the writer has finished. "
+                    "Otherwise remove the leftover files (on Databricks, with VACUUM). "
+                    f"{_OVERRIDE}"
                 )
 
     def _refuse_tables(self, tables: Iterable[Table | None]) -> None:
@@ -189,7 +199,7 @@ class ParquetSource(SnapshotSource):
         values: Mapping[str, KeyValues],
         keys: PartitionKeys,
     ) -> None:
-        """Raise `SchemaUnsupported` if a column's values in a file and in its path disagree."""
+        """Raise `SchemaUnsupported` if a partition column disagrees with its directory name."""
         if self._hive_conflict != "error":
             return
         with errors_prefixed(self._dataset):
@@ -202,8 +212,8 @@ class ParquetSource(SnapshotSource):
             raise SchemaUnsupported(
                 f"{self._where}: Column {found.column!r} is {in_file} in {found.path}, but "
                 f"{in_directory} in the directory name. To use the values in the files, set the "
-                "option hive_conflict=file (or hive=false, which ignores all directory names). "
-                "To use the directory names, set hive_conflict=directory."
+                "option hive_conflict=file. To use the directory names, set "
+                "hive_conflict=directory. To ignore all directory names, set hive=false."
             )
 
     def _read(self, listing: Listing) -> Mapping[str, FileFacts] | SnapshotGone | NotAcceleratable:
@@ -222,12 +232,15 @@ class ParquetSource(SnapshotSource):
         except duckdb.Error as error:
             return NotAcceleratable(
                 f"{self._where}: A file is not valid Parquet or is still being written. Publish "
-                "again when it is complete; writers can avoid this by renaming finished files "
-                f"into place. Cause: {error}"
+                "again when it is complete. To avoid this error, write each file under a "
+                f"temporary name and then rename it. Cause: {error}"
             )
 
     def _refuse_unordered_keys(self, keys: PartitionKeys, unordered: Collection[str]) -> None:
-        """Raise `SchemaUnsupported` for an ordered category that is only in directory names."""
+        """Raise `SchemaUnsupported` if a partition key is an ordered categorical of unknown order.
+
+        Directory names do not store the order of the categories.
+        """
         for name, kind in keys.types.items():
             if folded(name) in unordered:
                 raise SchemaUnsupported(
@@ -427,7 +440,7 @@ def _describe_empty(paths: Sequence[str]) -> str:
 
 
 def _unread(others: Sequence[str], root: PurePath) -> tuple[str, ...]:
-    """Return a notice about files that may be Parquet but are skipped because of their names."""
+    """Return a notice about skipped files that may be Parquet but do not end in `.parquet`."""
     unread = [
         path
         for path in others
@@ -469,9 +482,9 @@ def _data_file(
             value = None if text is None else value_text(kind, text)
             if value is None and text is not None:
                 raise SchemaUnsupported(
-                    f"{file.path} has no column {name!r}, and its directory's value {text!r} is "
-                    f"not a {kind} as in the other files. Set hive=false or "
-                    "hive_conflict=directory."
+                    f"{file.path} has no column {name!r}, so the value {text!r} is taken from "
+                    f"the directory name. That value is not a {kind}, which is the column's "
+                    "type in the other files. Set hive=false or hive_conflict=directory."
                 )
             types[name] = kind
             constants += ((name, value),)

@@ -22,7 +22,7 @@ from accel_dask.errors import AccessRefused
 
 
 class Format(StrEnum):
-    """A table format, in which metadata determines which files are current."""
+    """A table format, whose metadata determines which data files belong to the table."""
 
     DELTA = "Delta Lake"
     ICEBERG = "Iceberg"
@@ -32,7 +32,9 @@ class Format(StrEnum):
     LANCE = "Lance"
     HIVE_ACID = "Hive ACID"
     SPARK_SINK = "Spark Structured Streaming"
-    """Unlike the other formats, this one can be read as Parquet files. See the module `commits`."""
+    """The output of a Spark streaming job. Unlike the other formats, it can be read as plain
+    Parquet files. See the module `commits`.
+    """
 
 
 _UUID: Final = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
@@ -47,7 +49,7 @@ _METADATA: Final = (
     (Format.LANCE, "_versions", r"/\d+\.manifest$"),
     (Format.SPARK_SINK, "_spark_metadata", r"(?:/|$)"),
 )
-"""Each format's metadata directory, and a pattern for the rest of a path that identifies it."""
+"""The name of each format's metadata directory, with a pattern that matches the paths inside it."""
 _DATA: Final = (
     (Format.DELTA, rf"deletion_vector_{_UUID}\.bin$"),
     (Format.HUDI, r"\.hoodie_partition_metadata[^/]*$"),
@@ -57,7 +59,9 @@ _DATA: Final = (
     (Format.HIVE_ACID, r"(?:base|(?:delete_)?delta_\d{7})_\d{7}(?:_\d{4})?(?:_v\d+)?(?:/|$)"),
     (Format.HIVE_ACID, r"_orc_acid_version$"),
 )
-"""Names that identify a table whose metadata is elsewhere, such as in a database."""
+"""Patterns for file names that are specific to a table format. They identify a table even if its
+metadata is stored elsewhere, such as in a database.
+"""
 _MARKERS: Final = (*((kind, re.escape(name) + rest) for kind, name, rest in _METADATA), *_DATA)
 _MARKER: Final = re.compile(f"/(?:{'|'.join(f'({pattern})' for _, pattern in _MARKERS)})")
 _METADATA_DIRECTORIES: Final = frozenset(name for _, name, _ in _METADATA)
@@ -75,11 +79,13 @@ class Table:
     directory: str
     format: Format
     has_metadata: bool = True
-    """Whether metadata was found. If not, `directory` may be only a part of the table."""
+    """Whether the table's metadata was found. If not, `directory` may be a subdirectory of the
+    table.
+    """
 
     @property
     def refusal(self) -> str:
-        """A message on why the files cannot be read as plain Parquet, and what to do instead."""
+        """A message that explains why the files cannot be read as plain Parquet, and what to do."""
         directory = self.directory if self.has_metadata else "DIRECTORY"
         remedy = {
             Format.DELTA: f"Declare it with --delta {directory}",
@@ -97,9 +103,10 @@ class Table:
 
 
 def find_tables(place: Place, listing: Listing) -> Mapping[str, Table]:
-    """Return the table of each listed file that belongs to one, by path.
+    """Map each listed file that belongs to a table, such as a Delta Lake table, to that table.
 
-    If the listing has no files, the table that contains `place` is returned under its directory.
+    If the listing has no files but `place` is inside a table, the result maps the directory of
+    `place` to that table.
     """
     above = (place.real_directory, *parents_of(place.real_directory))
     probes = [f"{path}/{name}" for path in above for name in _METADATA_DIRECTORIES]
@@ -137,7 +144,11 @@ def find_tables(place: Place, listing: Listing) -> Mapping[str, Table]:
 
 
 def table_by_footer(path: str, facts: FileFacts) -> Table | None:
-    """Return the Iceberg table of a data or delete file that has no metadata beside it."""
+    """Detect from its footer and name whether a file belongs to an Iceberg table.
+
+    This finds tables whose metadata is stored elsewhere. Return the table, or None if the file is
+    not an Iceberg data or delete file.
+    """
     has_ids = all(column.field_id is not None for column in facts.columns)
     if has_ids and (facts.has_iceberg_schema or _ICEBERG_FILE.search(path)):
         return Table(path.rpartition("/")[0], Format.ICEBERG, has_metadata=False)
@@ -152,9 +163,9 @@ def _tables_in(paths: Iterable[str]) -> Iterator[Table]:
 
 
 def _precedence(table: Table) -> tuple[bool, int, int]:
-    """Return a key for choosing among several tables that a file may belong to.
+    """Return a sort key for choosing among several tables that a file may belong to.
 
-    A table found by its metadata is preferred to one found by file names. Next comes the innermost
-    table, and then a supported format.
+    A table found by its metadata is preferred to one found by file names. Ties go to the table with
+    the deepest directory, and then to a supported format.
     """
     return not table.has_metadata, -len(table.directory), list(Format).index(table.format)

@@ -30,8 +30,10 @@ class _Type(IntEnum):
 
 
 Kinds = tuple[tuple[str, "Kinds"], ...]
-"""The Arrow type information of a nested column's children. Each child is a pair: a value as in
-`arrow_kinds`, and the `Kinds` of that child's own children.
+"""The Arrow type information of a nested column's children.
+
+Each child is a pair. The first item is a type name as returned by `arrow_kinds`. The second is the
+`Kinds` of the child's own children.
 """
 
 _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
@@ -40,7 +42,9 @@ _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
 _NATIVE_EXTENSIONS: Final = frozenset(
     {"arrow.uuid", "arrow.json", "google:sqlType:datetime", "google:sqlType:json"}
 )
-"""Extension types whose storage type has the same meaning. BigQuery clients write the last two."""
+"""The Arrow extension types that can be read as their storage type without changing their meaning.
+BigQuery clients write the `google:` types.
+"""
 _ZONE: Final = re.compile(r"[A-Za-z][\w+-]*(/[\w+-]+)*")
 _HOURS: Final = re.compile(r"([+-])(\d\d):00")
 _MAX_ZONE_LENGTH: Final = 40
@@ -53,13 +57,13 @@ T = TypeVar("T")
 
 @lru_cache(maxsize=256)  # files in one directory usually share a schema
 def arrow_kinds(value: bytes) -> Mapping[str, str]:
-    """Return, by top-level column, the type information that Arrow adds to the Parquet type.
+    """Return the Arrow type of each top-level column whose Parquet type alone is ambiguous.
 
-    The values are `DURATION`, `PERIOD`, `INT128` and `BOOL8`, and for timestamps `TZ` (with a time
-    zone), `NS` or `US`. Other columns are omitted.
+    The values are `DURATION`, `PERIOD`, `INT128` and `BOOL8`. For timestamps, they are `TZ` (with a
+    time zone), `NS` or `US`. Other columns are omitted.
 
     Args:
-        value: The value of the footer key `ARROW:schema`. An invalid one gives an empty result.
+        value: The value of the footer key `ARROW:schema`. If it is invalid, the result is empty.
     """
     return MappingProxyType({name: kind for name, kind in _read(value, _field) if kind})
 

@@ -15,7 +15,7 @@ from accel_dask.model.type_names import FLOATS, INTEGERS
 BoundKey = int | float | Decimal | str
 
 MEASURED_CHARACTERS: Final = 128
-"""Longer strings are truncated in the statistics that a loader reports."""
+"""The maximum length of a string bound in a loader's statistics. Longer strings are truncated."""
 
 # ISO strings with four-digit years sort chronologically. Other strings have no sort key.
 _ISO = {
@@ -28,7 +28,10 @@ _ISO["TIMESTAMP_NS"] = _ISO["TIMESTAMP"]
 
 
 def bound_key(column_type: str, text: str) -> BoundKey | None:
-    """Return a key that sorts like `text` cast to `column_type` in DuckDB, or None if unknown."""
+    """Convert the string `text` to a sort key for the type `column_type`.
+
+    The keys sort in the same order as the values do in DuckDB. Return None if the order is unknown.
+    """
     if column_type == "VARCHAR":
         return text  # code point order is UTF-8 byte order
     if column_type == "BOOLEAN":
@@ -55,7 +58,10 @@ def _number(column_type: str, text: str) -> BoundKey | None:
 
 
 def above_prefix(prefix: str) -> str | None:
-    """Return a string greater than all that begin with `prefix`, or None if there is none."""
+    """Return a string that is greater than every string that begins with `prefix`.
+
+    Return None if there is no such string.
+    """
     while prefix and ord(prefix[-1]) in {0xD7FF, 0x10FFFF}:  # these have no valid successor
         prefix = prefix[:-1]
     return prefix[:-1] + chr(ord(prefix[-1]) + 1) if prefix else None
@@ -74,9 +80,10 @@ def shortened(stats: ColumnStats, characters: int) -> ColumnStats:
 def merge_stats(
     name: str, column_type: str, parts: Iterable[tuple[ColumnStats | None, int]]
 ) -> ColumnStats:
-    """Merge one column's statistics over `parts`, each of which is given with its row count.
+    """Merge several sets of statistics for one column.
 
-    A statistic that is unknown for any part is unknown in the result.
+    Each item of `parts` is a pair of statistics and the number of rows that they describe. If a
+    statistic is unknown for any part, it is unknown in the result.
     """
     nulls: int | None = 0
     lowers: list[str] | None = []

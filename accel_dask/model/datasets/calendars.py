@@ -32,27 +32,29 @@ AMBIGUOUS: Final = (
     "later, with spark.sql.parquet.datetimeRebaseModeInWrite and int96RebaseModeInWrite set to "
     "CORRECTED)"
 )
-"""Describes the values on which the SQL of `Calendar` fails."""
+"""The error text for old dates and timestamps that `Calendar.sql` cannot convert reliably."""
 
 _INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
 _UTC: Final = re.compile(r"|(Etc/)?(UTC|UCT|GMT|Zulu|Universal|Greenwich|UT|Z)?([+-]?0+(:00)?)?")
 _OFFSET: Final = re.compile(r"(?:GMT|UTC|UT)?([+-])(\d\d):(\d\d)")
 _DAY_US: Final = 86_400_000_000
 _GREGORIAN_DAY: Final = -141_427
-"""1582-10-15, in days since 1970."""
+"""The first day of the Gregorian calendar (1582-10-15), in days since 1970."""
 _STANDARD_TIME_DAY: Final = -25_567
-"""1900-01-01. Before this day, time zone offsets depend on the writer's Java version."""
+"""1900-01-01, in days since 1970. For earlier times, time zone offsets depend on the writer's Java
+version.
+"""
 _JULIAN_MARCH: Final = 719_470
 """Days from 0000-03-01 in the Julian calendar to 1970-01-01."""
 
 
 @dataclass(frozen=True, slots=True)
 class Calendar:
-    """How a column's stored numbers differ from Parquet's definition."""
+    """The calendar and time zone corrections that a Parquet date or timestamp column needs."""
 
     is_certain: bool = True
-    """Whether the file is known to store old dates in the Julian calendar. If it is not known,
-    reading such a date fails.
+    """Whether the file is known to store old dates in the Julian calendar. If this is false, the
+    calendar is unknown, and reading an old date raises an error.
     """
     zone: str = ""
     """The writer's time zone. Empty if it is UTC or unknown, or if the column contains dates."""
@@ -60,10 +62,11 @@ class Calendar:
     """Whether values are wall-clock times that the writer converted from `zone` to UTC."""
 
     def sql(self, value: str, kind: str, failure: str) -> str:
-        """Return SQL that corrects `value`, an expression of the date or timestamp type `kind`.
+        """Return SQL that converts `value` to the standard calendar and time zone.
 
         Args:
-            failure: SQL that raises the error for `AMBIGUOUS` values.
+            value: A SQL expression of the date or timestamp type `kind`.
+            failure: SQL that raises an error. It is used for values that cannot be converted.
         """
         if kind == "DATE":
             day = f"({value} - DATE '1970-01-01')"
@@ -101,7 +104,9 @@ def _wall_clock(micros: str, zone: str) -> str:
 
 
 def calendar_of(kind: str, footer: Mapping[bytes, bytes]) -> Calendar | None:
-    """Return the calendar of a column with the stored type `kind`, or None if it is standard.
+    """Return the calendar correction for a column of the Parquet type `kind`.
+
+    Return None if the column needs no correction.
 
     Args:
         footer: The file's key-value metadata.

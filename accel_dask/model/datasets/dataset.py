@@ -48,11 +48,13 @@ class ColdPolicy(StrEnum):
     REFUSE = "refuse"
     """Such queries are rejected, and a snapshot that does not fit in memory fails to publish."""
     ALLOW = "allow"
-    """A cold executor reads the source's files, within the tenant's limits for cold reads."""
+    """Such queries read the source's files, subject to the tenant's limits for cold reads."""
 
 
 MAX_RETAINED: Final = 32
-"""The maximum number of retained epochs per dataset. Every executor attaches all of them."""
+"""The maximum number of old epochs that a dataset can retain. There is a limit because every
+executor must attach all retained epochs.
+"""
 EVERY_HOST: Final = 1_000_000
 """A replica count that stands for one replica on every host."""
 
@@ -70,7 +72,7 @@ class Rollup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hold:
-    """Keeps a dataset at one snapshot until it is released, even if the source changes."""
+    """An operator's instruction to keep a dataset at one snapshot, even if the source changes."""
 
     snapshot: str
     """The snapshot's ID at the source."""
@@ -168,15 +170,15 @@ class Dataset:
 
     @property
     def wanted_replicas(self) -> int:
-        """The number of replicas per shard. It can exceed the number of hosts."""
+        """The requested number of replicas of each shard. It can exceed the number of hosts."""
         return EVERY_HOST if self.spread is Spread.EVERYWHERE else self.replicas
 
     @property
     def merges_shards(self) -> bool:
         """Whether this dataset's small shards are merged into larger ones.
 
-        A dataset that allows cold reads is never merged, because a shard can only be evicted as a
-        whole.
+        Shards are never merged if the dataset allows cold reads. Memory is then managed by evicting
+        whole shards, which works better with small ones.
         """
         return self.merged_shard_bytes > 0 and self.cold is ColdPolicy.REFUSE
 
@@ -187,9 +189,10 @@ class Dataset:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishRequest:
-    """A notification that a dataset may have a new snapshot. The master always checks the source.
+    """A request that the master check a dataset's source and publish any new snapshot.
 
-    A dataset has at most one request. Later requests are coalesced into its `next` field.
+    A dataset has at most one such record. Requests that arrive while it is pending are combined
+    into its `next` field.
     """
 
     KIND: ClassVar[str] = "publish"
@@ -203,27 +206,29 @@ class PublishRequest:
     snapshot: str | None = None
     """The snapshot's ID at the source, or None for the latest snapshot."""
     turn: int = 0
-    """This request's position in an unbroken sequence of requests for the dataset. It is 0 if no
-    other request was pending, and one higher for each request that was queued behind another.
+    """This request's position in a series of back-to-back requests for the dataset. It is 0 if no
+    other request was pending. A request that is queued behind another has that request's number
+    plus one.
     """
     next: PublishRequest | None = None
-    """A request that arrived while this one was pending, and that runs afterward. It must run
-    separately, because this request may have read the source before the newer data was written.
+    """A request that arrived while this one was pending, and that runs afterward.
+
+    The two cannot be combined, because this request may have read the source before the newer data
+    was written.
     """
 
     def joined_by(self, notice: PublishRequest) -> PublishRequest:
-        """Return the request to store when `notice` arrives while this request is pending.
+        """Combine this pending request with the new request `notice`, and return the result.
 
-        If both name the same snapshot, or both want the latest one, `notice` is queued behind this
-        request, unless another request is already queued there. Otherwise `notice` replaces this
-        request.
+        If the two ask for different snapshots, `notice` replaces this request. Otherwise `notice`
+        is queued behind this request, or is dropped if another request is already queued.
         """
         if notice.snapshot != self.snapshot:
             return replace(notice, turn=self.turn)
         return self if self.next else replace(self, next=replace(notice, turn=self.turn + 1))
 
     def is_same(self, other: PublishRequest | None) -> bool:
-        """Return whether `other` is this request, ignoring any request queued behind either."""
+        """Return whether `other` equals this request, ignoring the `next` field."""
         return other is not None and replace(other, next=self.next) == self
 
     @property

@@ -27,7 +27,7 @@ class EpochState(StrEnum):
     VALIDATING = "VALIDATING"
     """All shards are on their hosts, and new executors are running a test query on them."""
     READY = "READY"
-    """The dataset's serving pointer refers to this epoch."""
+    """The epoch is being served: new queries on the dataset read it."""
     RETAINED = "RETAINED"
     """The epoch was replaced, but stays in memory for `AS OF` queries and rollbacks."""
     RETIRING = "RETIRING"
@@ -44,7 +44,9 @@ EPOCH_EDGES: Final[dict[EpochState, frozenset[EpochState]]] = {
     EpochState.RETIRING: frozenset(),
     EpochState.FAILED: frozenset(),
 }
-"""The allowed transitions. VALIDATING returns to LOADING if a host with a shard is lost."""
+"""The allowed state transitions. An epoch goes from VALIDATING back to LOADING if a host that
+stores one of its shards is lost.
+"""
 
 OPEN_STATES: Final = frozenset({EpochState.LOADING, EpochState.VALIDATING})
 """The states of an epoch that is being published. A dataset has at most one such epoch."""
@@ -69,7 +71,9 @@ class ShardSummary:
     rows: int | None
     source_bytes: int
     stats: tuple[ColumnStats, ...] = ()
-    """Statistics for pruning. If they are too large, only the most selective columns are kept."""
+    """The column statistics that let queries skip this shard. If they would take too much space,
+    only those of the most selective columns are kept.
+    """
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""
 
@@ -109,34 +113,36 @@ class Epoch:
     declaration: str = ""
     """A hash of the dataset settings that determined this epoch's contents and placement."""
     row_filter: str | None = None
-    """The dataset's row filter when the epoch was opened."""
+    """The dataset's row filter at the time when the epoch was created."""
     source_query: str = ""
     """For a database source, a digest of the table name or query. Otherwise empty."""
     plan_digest: str = ""
     """The SHA-256 hash of the stored load plan."""
     cold: ColdPolicy = ColdPolicy.REFUSE
-    """The dataset's `cold` setting when the epoch was opened. `hot_shards` is copied from the
-    dataset at the same time.
+    """The dataset's `cold` setting at the time when the epoch was created. `hot_shards` is copied
+    from the dataset at the same time.
     """
     hot_shards: int | None = None
     notices: tuple[str, ...] = ()
-    """The first few messages for the dataset's owner from the latest check of the source. See
-    `SourceSnapshot.notices`.
+    """Messages for the dataset's owner, produced when the source was last checked. Only the first
+    few are stored. See `SourceSnapshot.notices`.
     """
     contradictions: tuple[Contradiction, ...] = ()
     """Columns whose source statistics are known to be wrong, and are not used."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE
-    """Whether delete files that seem to match no rows were skipped or applied."""
+    """How Iceberg delete files were treated if their statistics showed that they match no rows."""
     watermark: Watermark | None = None
     """The maximum value of the dataset's watermark column, measured before this epoch began
     serving. None if the dataset had no watermark column.
     """
     incomplete: str = ""
-    """A warning about source files that should contain data but do not, from the latest check of
-    the source. Empty if there are no such files.
+    """A warning about source files that should contain data but are empty, or an empty string if
+    there are none. It is updated whenever the source is checked.
     """
     source_version: str = ""
-    """The source version that the preceding poll returned. Empty if the source was not polled."""
+    """The source's version string from the poll that preceded this epoch. Empty if the source was
+    not polled.
+    """
     committed_ns: int = 0
     """The Unix time at which the source committed the snapshot, or 0 if unknown."""
     noticed_ns: int = 0
@@ -146,18 +152,22 @@ class Epoch:
     served_before: tuple[ServedSnapshot, ...] = ()
     """Other snapshots of the same table that were served earlier, most recent first."""
     publish_nonce: str = ""
-    """The nonce of the publish request that created this epoch."""
+    """The unique ID (`nonce`) of the publish request that created this epoch."""
     same_rows_as: EpochNumber | None = None
-    """For an epoch created by a merge, the published epoch with the same rows. Otherwise None."""
+    """If this epoch was created by merging shards, the number of the published epoch that has the
+    same rows. Otherwise None.
+    """
     merges_between: tuple[EpochNumber, ...] = ()
-    """The epochs that other merges created between `same_rows_as` and this epoch. They also have
-    the same rows.
+    """The numbers of the epochs that earlier merges created between `same_rows_as` and this epoch.
+    All of them have the same rows as this epoch.
     """
     busy_hosts: tuple[WorkerId, ...] = ()
-    """While LOADING, the hosts whose Dask worker is too busy with other tasks to start the loads.
+    """The hosts that cannot start loading this epoch's shards, because their Dask worker is busy
+    with other tasks. Set only while the epoch is LOADING.
     """
     is_made_good: bool = False
-    """For a FAILED epoch, whether a later publish found that the right snapshot is already served.
+    """Whether the failure of this epoch no longer matters, because a later publish found that the
+    requested snapshot was already served.
     """
     served_from: int = 0
     """The metastore revision at which the master decided to start serving this epoch. Epochs of an
@@ -181,8 +191,8 @@ class Epoch:
     def earlier(self) -> tuple[ServedSnapshot, ...]:
         """The previously served snapshots to which the dataset can be rolled back.
 
-        Only snapshots older than this epoch's are included, so that each further rollback goes
-        further back.
+        Only snapshots older than this epoch's snapshot are included. Repeated rollbacks therefore
+        move further into the past.
         """
         return tuple(one for one in self.served_before if one.sequence < self.sequence)
 
@@ -214,8 +224,8 @@ class Epoch:
 class LastEpoch:
     """The highest epoch number of a deleted dataset.
 
-    If the dataset is created again, numbering continues from here, because tickets and users
-    identify an epoch by its number.
+    If a dataset with the same name is created, its epoch numbers continue from this one. Numbers
+    must not be reused, because tickets and users identify an epoch by its number.
     """
 
     KIND: ClassVar[str] = "last_epoch"

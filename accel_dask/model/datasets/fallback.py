@@ -7,7 +7,7 @@ from enum import StrEnum
 
 
 class FallbackPolicy(StrEnum):
-    """When the fallback engine is used. Each policy includes the cases of the one before it."""
+    """When the fallback engine is used. Each policy also covers the cases of earlier ones."""
 
     NEVER = "never"
     """The fallback engine is never used."""

@@ -1,4 +1,4 @@
-"""The statistics of a data file that apply to the values as they are served."""
+"""Adjusts a data file's statistics so that they describe the values that queries see."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from accel_dask.model.type_names import FLOATS
 
 
 def file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnStats]:
-    """Return a file's statistics by column, including columns that come from its partition."""
+    """Return a data file's statistics by column name, including those of its partition columns."""
     by_name = {stats.name: stats for stats in file.stats}
     all_columns = tuple(columns)
     types = {column.name: column.type for column in all_columns}

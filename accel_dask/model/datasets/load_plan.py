@@ -1,4 +1,4 @@
-"""Load plans, the orders that loaders receive, and the manifests that they produce."""
+"""Load plans, and the input (`LoadOrder`) and output (`ShardManifest`) of a loader."""
 
 from __future__ import annotations
 
@@ -36,22 +36,23 @@ class LoadTask:
     sort_by: tuple[str, ...] = ()
     rollups: tuple[Rollup, ...] = ()
     rows: int | None = None
-    """The expected row count, or None if a row filter or deletes make it unknown."""
+    """The expected row count. None if it is unknown because of a row filter or deleted rows."""
     source_bytes: int = 0
     """The total size of the data files."""
     stats: tuple[ColumnStats, ...] = ()
-    """The merged statistics of the files. The loader reports rows that contradict them."""
+    """The merged statistics of the source files. The loader reports any that turn out to be wrong.
+    """
     made_of: tuple[ShardId, ...] = ()
     """Existing shards that contain the rows of `files`. A host that has these shards builds the new
     shard from them instead of reading the source.
     """
     without: tuple[ValueRange, ...] = ()
-    """When the shard is built by copying the single shard in `made_of`, the value ranges to delete
-    from the copy. Rows in these ranges came from files that are not in `files`.
+    """The value ranges to delete when this shard is built by copying the only shard in `made_of`.
+    Rows in these ranges came from source files that are no longer part of the shard.
     """
     trimmed_bytes: int = 0
-    """The total size of the source files whose rows were deleted through `without`, now or in
-    earlier refreshes. Deleted rows may still occupy space in the shard file.
+    """The total size of the source files whose rows were deleted from this shard, in this or an
+    earlier refresh (see `without`). The deleted rows may still occupy space in the shard file.
     """
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""
@@ -90,15 +91,20 @@ class LoadOrder:
     discarded.
     """
     source: SourceSpec | None = None
-    """The source, for access to its object store. Secrets are referenced by name only."""
+    """The dataset's source, which the loader needs to access the object store. It contains only
+    references to secrets, not their values.
+    """
     is_merge: bool = False
-    """Whether the shard is for a `Merge`, in which case no epoch is waiting for it."""
+    """Whether the shard is being built for a background merge. If so, no epoch is waiting for it.
+    """
 
     # The host fills in the remaining fields.
     shard_dir: str = ""
     """The directory for the shard file, usually on an in-memory file system."""
     spill_dir: str = ""
-    """The directory to which sorts spill. It is never the shard directory."""
+    """The directory for the temporary files of sorts that do not fit in memory. It is never the
+    shard directory.
+    """
     memory_bytes: int = 0
 
     def __str__(self) -> str:
@@ -126,4 +132,4 @@ class ShardManifest:
     load_ms: int
     peak_memory_bytes: int
     rollup_rows: tuple[int, ...] = ()
-    """The row count of each rollup, in the task's order."""
+    """The row count of each rollup, in the order of `LoadTask.rollups`."""

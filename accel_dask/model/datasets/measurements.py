@@ -13,10 +13,10 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import EpochNumber
 
 ALL_COLUMNS: Final = ""
-"""The column name used when a contradiction concerns a whole file, such as a wrong row count."""
+"""The column name in a `Contradiction` that applies to a whole file, such as a wrong row count."""
 _DETAIL_CHARACTERS: Final = 160
 _MAX_COLUMNS: Final = 64
-"""The maximum number of contradictions in a replica, executor or epoch record."""
+"""The maximum number of `Contradiction` entries that a replica, executor or epoch record stores."""
 LONG_STRINGS: Final = (
     f"it contains strings longer than {MEASURED_CHARACTERS} characters; use another column"
 )
@@ -39,12 +39,15 @@ class Watermark:
     value: str | None = None
     """The measured value, or None if the column has no values or there is a `problem`."""
     problem: str = ""
-    """Why the maximum cannot be determined, followed by the remedy."""
+    """A message that explains why the maximum cannot be determined, and how to fix that."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InspectionResult:
-    """The result of a cold executor's inspection of an epoch's cold shards during validation."""
+    """The result of checking a new epoch's cold shards, which are not loaded into memory.
+
+    A cold executor performs the check while the epoch is being validated.
+    """
 
     dataset: str
     epoch: EpochNumber
@@ -63,10 +66,11 @@ def find_contradictions(
     measured: Iterable[ColumnStats],
     measured_rows: int,
 ) -> Iterator[Contradiction]:
-    """Yield a contradiction for each column whose `claimed` statistics exclude a measured value.
+    """Compare the source's statistics with measured ones, and yield each mismatch.
 
-    Pruning with such statistics could skip rows that match a query. The measured rows may be a
-    subset of the rows that `claimed` describes, for example after deletes.
+    `claimed` contains the source's statistics. They are wrong if they rule out a value that was
+    measured, because a query could then skip matching rows. The measured rows may be a subset of
+    the rows that `claimed` describes, for example after deletes.
     """
     claims: Mapping[str, ColumnStats] = {stats.name: stats for stats in claimed}
     facts = {stats.name: stats for stats in measured}
@@ -126,7 +130,7 @@ def distrusted_columns(
 
 
 def contradiction_notices(contradictions: Sequence[Contradiction]) -> tuple[str, ...]:
-    """Return the notice for the dataset's owner, if there are contradictions."""
+    """Return a notice that the source's statistics are wrong, or an empty tuple if they are not."""
     if not contradictions:
         return ()
     first, others = contradictions[0], len(contradictions) - 1
@@ -142,7 +146,10 @@ def contradiction_notices(contradictions: Sequence[Contradiction]) -> tuple[str,
 
 
 def greatest(column: Column, values: Iterable[str | None]) -> Watermark:
-    """Return the greatest of the measured maximums in `values`, where None means no rows."""
+    """Return the overall maximum of `column` as a `Watermark`, given several partial maximums.
+
+    An item of `values` is None if its part of the data has no values.
+    """
     keys: dict[str, Any] = {v: bound_key(column.type, v) for v in values if v is not None}
     for value, key in keys.items():
         if key is None:

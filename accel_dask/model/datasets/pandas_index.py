@@ -13,18 +13,24 @@ _UNNAMED: Final = re.compile(r"__index_level_\d+__|__null_dask_index__")
 
 @dataclass(frozen=True, slots=True)
 class StoredIndex:
-    """The levels of the index of a file, by column name."""
+    """The levels of the pandas index that is stored in a Parquet file."""
 
     unnamed: tuple[str, ...] = ()
-    """Levels with a generated name. These are row labels, not table data."""
+    """The columns that store unnamed index levels, such as `__index_level_0__`. They contain row
+    labels, not table data.
+    """
     named: tuple[str, ...] = ()
     ranges: tuple[str, ...] = ()
-    """Named levels that are recorded as a range in the footer, and have no column."""
+    """The names of `RangeIndex` levels. These are recorded only in the footer and have no column.
+    """
 
 
 @lru_cache(maxsize=256)
 def stored_index(value: bytes) -> StoredIndex:
-    """Return the index described by the footer key `pandas`, or an empty one if it is invalid."""
+    """Parse the DataFrame index from `value`, the pandas metadata in a Parquet footer.
+
+    If the metadata is invalid, the result has no levels.
+    """
     try:
         levels = json.loads(value)["index_columns"]
         columns = [level for level in levels if isinstance(level, str)]

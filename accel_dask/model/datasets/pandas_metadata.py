@@ -35,7 +35,10 @@ def nullable_columns(value: bytes) -> frozenset[str]:
 
 @lru_cache(maxsize=256)
 def ordered_categories(value: bytes) -> frozenset[str]:
-    """Return the columns that were ordered categoricals, given the footer key `pandas`."""
+    """Return the names of the columns that pandas wrote as ordered categoricals.
+
+    `value` is the value of the footer key `pandas`.
+    """
     try:
         columns = json.loads(value)["columns"]
         return frozenset(

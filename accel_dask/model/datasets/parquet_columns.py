@@ -30,14 +30,17 @@ SCHEMA_SQL: Final = (
     "repetition_type = 'REPEATED', num_children FROM parquet_schema($1) "
     "ORDER BY file_name, column_id"
 )
-"""Returns the schema rows for `top_level_columns`. The parameter is a list of glob patterns."""
+"""SQL that reads the schemas of Parquet files, for `top_level_columns`. Its parameter is a list of
+glob patterns.
+"""
 _ANNOTATION_KEYS: Final = (b"ARROW:schema", SPARK_SCHEMA, *CALENDAR_KEYS)
 _KEYS: Final = (b"pandas", b"iceberg.schema", *_ANNOTATION_KEYS)
 WRITERS_SQL: Final = (
     "SELECT file_name, key, coalesce(value, '') FROM parquet_kv_metadata($1) "  # noqa: S608
     f"WHERE key IN {tuple(key.decode() for key in _KEYS)}"
 )
-"""Returns the writers' key-value metadata for the same list of patterns."""
+"""SQL that reads the key-value metadata of Parquet files. Its parameter is a list of glob patterns.
+"""
 NULL_TYPE: Final = '"NULL"'
 """The type of a column that contains only NULLs."""
 MAX_DECIMAL_DIGITS: Final = 38
@@ -55,7 +58,7 @@ class FileColumn:
     type: str
     """DuckDB's name for the type, or a more specific name that `parquet_types` defines."""
     bytes16: bool = False
-    """Whether every value has 16 bytes, as unannotated UUIDs do."""
+    """Whether every value is exactly 16 bytes long. Such a column may contain UUIDs."""
     zone: str = ""
     """The time zone of a timestamp column. See `arrow_zones`."""
     has_na: bool | None = None
@@ -67,12 +70,14 @@ class FileColumn:
     calendar: Calendar | None = None
     """The correction for dates or timestamps, or None if they need none."""
     annotation: Annotation = _PLAIN
-    """For a top-level column, the annotation from the writer's metadata."""
+    """Extra information about the column from the writer's metadata. Set only for top-level
+    columns.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class _Node:
-    """A row of `SCHEMA_SQL` together with its children."""
+    """A node of a Parquet schema tree, built from one row of the `SCHEMA_SQL` result."""
 
     name: str
     field_id: int | None
@@ -192,8 +197,8 @@ def _file_column(
 def _parts(node: _Node, kind: str) -> list[tuple[str, _Node, str]]:
     """Return the name, node and type of each child of a nested column.
 
-    The result is empty for a scalar column or an unrecognized layout. Older writers omit levels of
-    the tree.
+    The result is empty for a scalar column or an unrecognized layout. Several layouts are accepted,
+    because older writers omit some levels of the schema tree.
     """
     if kind.endswith("[]"):
         element = kind.removesuffix("[]")

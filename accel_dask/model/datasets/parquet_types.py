@@ -63,7 +63,7 @@ _NAMED: Final = MappingProxyType(
         "BOOL8": "BOOLEAN",
     }
 )
-"""File types that are loaded as a different type."""
+"""Maps Parquet column types to the dataset type that they are loaded as, where the two differ."""
 _REFUSED: Final = MappingProxyType(
     {
         "DURATION": "write it as a number of seconds or microseconds",
@@ -76,13 +76,16 @@ _REFUSED: Final = MappingProxyType(
 INT96_AS: Final = "int96_as='struct'"
 """The `read_parquet` argument that preserves the nanoseconds of INT96 timestamps."""
 CONVERSION_ERROR_MARKER: Final = "of a Parquet file contains"
-"""The phrase that identifies the error of a failed checked conversion."""
+"""A phrase in the error message of a failed conversion, by which callers recognize that error."""
 _AMBIGUOUS: Final = "{ambiguous}"
 LOSS: Final = "values that would lose precision"
 
 
 def dataset_type(column: FileColumn) -> str | None:
-    """Return the dataset type that can represent every value of `column`, or None."""
+    """Return the dataset type that can represent every value of `column`.
+
+    Return None if the column's type is not supported.
+    """
     if column.parts:
         kinds = [_part_type(part) for part in column.parts]
         parts = [(p.name, kind) for p, kind in zip(column.parts, kinds, strict=True) if kind]
@@ -101,7 +104,7 @@ def _part_type(part: FileColumn) -> str | None:
 
 
 def refusal(column: FileColumn) -> str:
-    """Return why `column` is not supported, and how to write it instead."""
+    """Return a message that explains why `column` is not supported and how to rewrite it."""
     if wrong := part_names_refusal(part.name for part in column.parts):
         return wrong
     for part in column.parts:
@@ -117,7 +120,10 @@ def refusal(column: FileColumn) -> str:
 
 
 def common_type(first: str, second: str) -> str | None:
-    """Return a type that can represent all values of both dataset types, or None."""
+    """Return a type that can represent all values of the types `first` and `second`.
+
+    Return None if there is no such type.
+    """
     if second in {first, NULL_TYPE}:
         return first
     if first == NULL_TYPE:
@@ -140,7 +146,10 @@ def common_type(first: str, second: str) -> str | None:
 
 
 def _common_nested(first: str, second: str) -> str | None:
-    """Return the common type of two nested types. For structs it has the fields of both."""
+    """Return a type that can represent both nested types, or None if there is no such type.
+
+    Two structs are combined into a struct that has the fields of both.
+    """
     if _shape(first) != _shape(second):
         return None
     parts = {folded(name): (name, kind) for name, kind in parts_of(first)}
@@ -175,7 +184,10 @@ def _common_decimal(first: str, second: str) -> str | None:
 
 
 def _digits(kind: str) -> tuple[int, int] | None:
-    """Return the digits before and after the decimal point, or None if not an exact number."""
+    """Return how many digits the type `kind` has before and after the decimal point.
+
+    Return None if it is not an integer or decimal type.
+    """
     decimal = _DECIMAL.fullmatch(kind)
     if decimal:
         return int(decimal[1]) - int(decimal[2]), int(decimal[2])
@@ -189,7 +201,8 @@ class Conversion:
     read_as: str
     """The type to request from the Parquet reader."""
     expression: str = "{0}"
-    """SQL that converts the column `{0}`. It fails on any value that the conversion would change.
+    """The SQL expression for the conversion, in which `{0}` stands for the column. It raises an
+    error for any value that cannot be converted exactly.
     """
     is_int96: bool = False
     refuses: str = LOSS
@@ -288,7 +301,10 @@ def _convert_scalar(file_column: FileColumn, target: str) -> Conversion | None:
 
 
 def _declared(kind: str, target: str) -> Conversion | None:
-    """Return a conversion that applies only when the user declares the column's type."""
+    """Return a conversion that is allowed only if the user declares the column's type.
+
+    An example is VARCHAR to DATE. Return None if `kind` cannot be converted to `target`.
+    """
     if (kind, target) == ("BLOB", "VARCHAR"):  # old writers do not annotate strings
         found = _checked(kind, "decode({0})", "TRY(decode({0})) IS NOT NULL")
         return replace(found, refuses="bytes that are not valid UTF-8")
@@ -315,7 +331,10 @@ def _declared(kind: str, target: str) -> Conversion | None:
 def _convert_nested(
     file_column: FileColumn, target: str, parts: Sequence[Column], find: Find
 ) -> Conversion | None:
-    """Return the conversion of a nested column, which rebuilds it if any of its children differ."""
+    """Return the conversion of a struct, list or map column to the type `target`.
+
+    The value is rebuilt if any of its children must be converted, added or dropped.
+    """
     existing, shape = file_column.parts, _shape(target)
     if _shape(file_column.type) != shape or len({folded(p.name) for p in existing}) < len(existing):
         return None
@@ -348,7 +367,10 @@ def _convert_nested(
 
 
 def _rebuild_sql(shape: str, parts: Sequence[Column], values: Sequence[str]) -> str:
-    """Return SQL that rebuilds the nested value `{0}` from converted children."""
+    """Return SQL that builds a struct, list or map from the SQL expressions in `values`.
+
+    In these expressions and in the result, `{0}` stands for the original value.
+    """
     element = f"x{sum(value.count('lambda') for value in values)}"  # unique per nesting level
     if shape == "[]":
         return f"list_transform({{0}}, lambda {element}: {values[0].replace('{0}', element)})"

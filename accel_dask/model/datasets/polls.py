@@ -42,7 +42,10 @@ class Reading:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Polls:
-    """The status of all polls and slow requests. The leading master writes it periodically."""
+    """The status of all source polls, and the progress of slow publish requests.
+
+    The leading master writes this record periodically.
+    """
 
     KIND: ClassVar[str] = "polls"
 

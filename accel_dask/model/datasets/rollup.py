@@ -24,7 +24,8 @@ from accel_dask.model.type_names import FLOATS, INTEGERS, enum_labels
 
 GRAINS: Final = ("minute", "hour", "day", "week", "month", "quarter", "year")
 MAX_ROLLUPS: Final = 8
-"""The maximum number of rollups per dataset. Each adds a few bytes per shard to the epoch record.
+"""The maximum number of rollups per dataset. There is a limit because each rollup adds a few bytes
+per shard to the epoch record.
 """
 _MAX_PARTS: Final = 32
 _NAME: Final = r'(?:"(?:[^"]|"")+"|[^\W\d]\w*)'
@@ -106,7 +107,7 @@ def rollup_name(table: str) -> str:
 
 
 def grains_of(kind: str) -> tuple[str, ...]:
-    """Return the time grains that a column of this type supports, finest first."""
+    """Return the time units to which a column of type `kind` can be truncated, smallest first."""
     return _GRAINS_OF.get(kind, ())
 
 
@@ -120,8 +121,8 @@ def parse_rollup(text: str) -> Rollup:
     dimensions, semicolon, measures = rest.partition(";")
     if not colon or not semicolon:
         raise ConfigError(
-            f"Invalid rollup {text!r}. Use the form \"name: date_trunc('day', ts), carrier; "
-            'count(*), sum(delay)".'
+            f"Invalid rollup {text!r}. Use the form NAME: DIMENSIONS; MEASURES, for example "
+            "\"name: date_trunc('day', ts), carrier; count(*), sum(delay)\"."
         )
     return Rollup(name=name.strip(), dimensions=_elements(dimensions), measures=_elements(measures))
 
@@ -160,7 +161,7 @@ def describe_rollup(rollup: Rollup) -> str:
 
 
 def check_rollups(dataset: DatasetId, rollups: Sequence[Rollup]) -> None:
-    """Validate `rollups` as far as possible without the snapshot's columns.
+    """Run the checks on `rollups` that do not depend on the dataset's columns.
 
     Raises:
         ConfigError: If a rollup is invalid.
@@ -179,19 +180,22 @@ def check_rollups(dataset: DatasetId, rollups: Sequence[Rollup]) -> None:
                 "and underscores."
             )
         if names[folded(rollup.name)] > 1:
-            raise ConfigError(f"{where}: The name is used by more than one rollup.")
+            raise ConfigError(
+                f"{where}: The name is used by more than one rollup. Give each rollup a "
+                "different name."
+            )
         if not rollup.dimensions or not rollup.measures:
             raise ConfigError(f"{where}: At least one dimension and one measure are required.")
         if len(rollup.dimensions) + len(rollup.measures) > _MAX_PARTS:
             raise ConfigError(
-                f"{where}: A rollup can have at most {_MAX_PARTS} dimensions and measures."
+                f"{where}: A rollup can have at most {_MAX_PARTS} dimensions and measures in total."
             )
         columns = Counter(folded(_dimension(where, text).column) for text in rollup.dimensions)
         duplicate = next((name for name, count in columns.items() if count > 1), None)
         if duplicate is not None:
             raise ConfigError(
-                f"{where}: Column {duplicate!r} is used in two dimensions. Keep only the finer "
-                "grain; coarser grains are derived from it."
+                f"{where}: Column {duplicate!r} is used in two dimensions. Keep only the one "
+                "with the smaller time unit. Queries that group by larger units can use it too."
             )
         for text in rollup.measures:
             _measure(where, text)
@@ -220,7 +224,10 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
         measures[measure] = Column(name=name, type=column_type, nullable=not is_count)
     names = Counter(folded(c.name) for c in [*(c for _, c in dimensions), *measures.values()])
     if max(names.values()) > 1:
-        raise SchemaUnsupported(f"{where}: A column has the same name as one of the measures.")
+        raise SchemaUnsupported(
+            f"{where}: A column has the same name as one of the measures. Rename the column at "
+            "the source, or remove it from the rollup."
+        )
     return RollupTable(
         name=rollup.name, dimensions=tuple(dimensions), measures=tuple(measures.items())
     )
@@ -229,7 +236,10 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
 def resolve_rollups(
     dataset: DatasetId, rollups: Sequence[Rollup], columns: Sequence[Column]
 ) -> tuple[Rollup, ...]:
-    """Return `rollups` in canonical form, so that shard IDs do not depend on their spelling.
+    """Return `rollups` with their dimensions and measures in a canonical spelling.
+
+    Rollups are part of the hash that forms a shard's ID, so equivalent rollups must be spelled
+    alike.
 
     Raises:
         ConfigError, SchemaUnsupported: See `rollup_table`.
@@ -297,7 +307,10 @@ def _measure(where: str, text: str) -> Measure:
 def _stored_measures(
     where: str, text: str, by_name: dict[str, Column]
 ) -> list[tuple[Measure, str]]:
-    """Return the measures that must be stored to compute `text`, with their types."""
+    """Return the aggregates, with their types, that a rollup must store for the measure `text`.
+
+    For example, an average is stored as a sum and a count.
+    """
     measure = _measure(where, text)
     if measure.column is None:
         return [(COUNT, "BIGINT")]

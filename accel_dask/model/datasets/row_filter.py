@@ -59,7 +59,7 @@ def unstable_part(row_filter: str) -> str | None:
 
 
 def refusal(dataset: str, row_filter: str | None) -> str | None:
-    """Return why the filter is not allowed, with a remedy, or None if it is allowed."""
+    """Return an error message if `row_filter` is not allowed, or None if it is allowed."""
     if row_filter is None:
         return None
     problem = duckdb_workarounds.refusal(row_filter)

@@ -1,4 +1,4 @@
-"""The record of an epoch set's publish, from the first request to the switch."""
+"""The record that tracks the publish of an epoch set until its datasets switch epochs."""
 
 from __future__ import annotations
 
@@ -8,15 +8,17 @@ from typing import ClassVar, Final
 from accel_dask.model.ids import EpochNumber, Path, TenantId
 
 MAX_SET_MEMBERS: Final = 32
-"""The maximum size of an epoch set, whose members all switch in one metastore transaction."""
+"""The maximum number of datasets in an epoch set. All of them must switch epochs in a single
+metastore transaction.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetSwitch:
-    """A publish in progress of all datasets (members) of an epoch set.
+    """A publish in progress for all datasets (members) of an epoch set.
 
-    It covers one publish request of each member. The record is stored under the first member's
-    name, and the master completes the publish when it reconciles that member.
+    It handles one publish request for each member. The record is stored under the name of the first
+    member. The master completes the publish when it processes that member.
     """
 
     KIND: ClassVar[str] = "set_switch"
@@ -27,7 +29,9 @@ class SetSwitch:
     unanswered: tuple[str, ...]
     """The members whose sources have not been checked yet."""
     epochs: tuple[tuple[str, EpochNumber], ...] = ()
-    """The epochs created so far, including failed ones. A member without new data has none."""
+    """The epoch created for each member so far, including failed epochs. Members without new data
+    are not listed.
+    """
 
     @property
     def path(self) -> Path:

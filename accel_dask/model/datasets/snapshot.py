@@ -10,7 +10,7 @@ from enum import StrEnum
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotId:
-    """The identity of a snapshot, which does not include a timestamp."""
+    """Identifies a snapshot by its table, its ID at the source and its schema."""
 
     table_uuid: str
     snapshot: str
@@ -33,8 +33,8 @@ class Column:
     field_id: int | None = None
     """The Iceberg field ID, or None if the column is matched by name."""
     zone: str = ""
-    """For timestamps with a time zone, the writer's IANA zone if all files agree. Empty for UTC. It
-    affects only how the values are displayed.
+    """The IANA time zone in which a timestamp column was written. It affects only how the values
+    are displayed. Empty if the zone is UTC or differs between files.
     """
     has_na: bool = False
     """Whether the column has a pandas nullable type, such as `Int64`, in all files that pandas
@@ -44,8 +44,8 @@ class Column:
     """The value for files that lack the column, as a string that DuckDB can cast. None means NULL.
     """
     is_ordered: bool = False
-    """For an ENUM, whether the source also compares values in label order. MySQL sorts in label
-    order but compares the values as strings.
+    """For an ENUM column, whether the source compares values by the order of the labels. This is
+    false for MySQL, which sorts by label order but compares values as strings.
     """
     is_padded: bool = False
     """Whether it is a `char(n)` column at the source. Trailing spaces are removed on reading."""
@@ -66,7 +66,7 @@ class ColumnStats:
     """
 
     name: str
-    """The name of a column, or the `field_name` of a struct field."""
+    """The name of the column. For a struct field, this is the name that `field_name` returns."""
     null_count: int | None = None
     lower: str | None = None
     upper: str | None = None
@@ -81,14 +81,14 @@ class ColumnStats:
 def field_name(column: str, way: Iterable[str]) -> str:
     """Return the name under which the statistics of a struct field are stored.
 
-    `way` is the path of case-folded field names within `column`. The separator is NUL, which no
-    column name contains.
+    `way` is the sequence of lower-case field names that leads from `column` to the field. The names
+    are joined with NUL characters, which cannot occur in a column name.
     """
     return "\0".join((column, *way))
 
 
 class IdleDeletes(StrEnum):
-    """The treatment of delete files that, according to the statistics, match no rows."""
+    """How a snapshot treats delete files whose statistics show that they match no rows."""
 
     NONE = "none"
     SKIPPED = "skipped"
@@ -105,10 +105,10 @@ class Matching(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EqualityDelete:
-    """The scope of an Iceberg equality delete file.
+    """Describes which rows an Iceberg equality delete file deletes.
 
-    The file deletes each row that equals one of its own rows in all of `field_ids`. NULL equals
-    NULL.
+    A data row is deleted if it matches a row of the delete file in all the columns in `field_ids`.
+    NULL matches NULL.
     """
 
     field_ids: tuple[int, ...]
@@ -126,7 +126,7 @@ class DeleteFile:
     size_bytes: int
     record_count: int
     equality: EqualityDelete | None = None
-    """The scope of an equality delete file, or None for a position delete file."""
+    """The key columns and scope of an equality delete file. None for a position delete file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,8 +138,8 @@ class EqualityScope:
     columns: tuple[Column, ...] = ()
     """Columns that the equality deletes compare, but that the dataset itself does not load.
 
-    They have names that no column of the dataset uses. The data file's `names` and `constants` have
-    entries for these columns too.
+    Their names are chosen to differ from those of the dataset's columns. `DataFile.names` and
+    `DataFile.constants` have entries for these columns too.
     """
 
 
@@ -154,7 +154,7 @@ class DeletionVector:
     path: str = ""
     """The file that contains the bitmap, if it is not inline."""
     offset: int = 0
-    """The position in that file of the 4-byte length that precedes the bitmap."""
+    """The byte offset in `path` at which the bitmap starts, including its 4-byte length prefix."""
     size_bytes: int = 0
     """The size of the bitmap, excluding the 4-byte length and the 4-byte checksum."""
 
@@ -172,11 +172,11 @@ class DataFile:
     size_bytes: int
     record_count: int
     version: str = ""
-    """A value that changes with the content, such as a modification time. Empty for immutable
-    files.
+    """A value that changes when the file's content changes, such as its modification time. Empty
+    for immutable files.
     """
     partition: str = ""
-    """The file's partition, as a string that sorts in partition order."""
+    """The file's partition values, formatted as a string by which files can be sorted."""
     matching: Matching = Matching.NAME
     names: tuple[tuple[str, str], ...] | None = None
     """Pairs of a dataset column's name and that column's name in this file, for the columns that
@@ -196,7 +196,9 @@ class DataFile:
     stats: tuple[ColumnStats, ...] = ()
     deletes: tuple[DeleteFile, ...] = ()
     equality: EqualityScope | None = None
-    """The scope for equality deletes, or None if none apply to this file."""
+    """The information that determines which equality deletes apply to this file. None if no
+    equality deletes apply.
+    """
     deletion_vector: DeletionVector | None = None
 
     @property

@@ -14,18 +14,20 @@ from types import MappingProxyType
 from typing import Any, Final
 
 SPARK_SCHEMA: Final = b"org.apache.spark.sql.parquet.row.metadata"
-"""The footer key of the schema."""
+"""The key under which Spark stores its schema in a Parquet footer."""
 _CHAR: Final = re.compile(r"\bchar\(\d+\)", re.IGNORECASE)
 _BINARY: Final = re.compile(r"(spark\.)?UTF8_BINARY(\.[\d.]+)?", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
 class Annotation:
-    """The annotations of a top-level column."""
+    """Information from the writer's metadata that affects the meaning of a column's values."""
 
     caveat: str = ""
-    """Why serving the column's stored values would lose part of their meaning, or empty if it would
-    not. The text continues a sentence that begins with "The column".
+    """A warning that the stored values alone do not have the column's full meaning, for example
+    because the column has a collation. Empty if there is no warning.
+
+    The text continues a sentence that begins with "The column".
     """
     is_padded: bool = False
     """Whether the column has the type `char(n)`, in which trailing spaces are not significant."""

@@ -36,7 +36,7 @@ _PATTERNS: Final[Mapping[str, str]] = MappingProxyType(
         "UUID": "[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}",
     }
 )
-"""Regular expressions that are valid in both Python and DuckDB."""
+"""The string format of each type, as a regular expression that works in both Python and DuckDB."""
 TEXT_TYPES: Final = ("VARCHAR", *_PATTERNS, "DECIMAL(p,s)", "ENUM('a', 'b')")
 """The types that a string can be converted to."""
 _ALIASES: Final[Mapping[str, str]] = MappingProxyType(
@@ -53,7 +53,10 @@ _ALIASES: Final[Mapping[str, str]] = MappingProxyType(
 
 
 def known_type(text: str) -> str | None:
-    """Return the canonical name of one of `TEXT_TYPES` given any SQL alias, or None if unknown."""
+    """Return the canonical name of the SQL type `text`, such as INTEGER for `int`.
+
+    Return None if the type is not one of `TEXT_TYPES`.
+    """
     if labels := enum_labels(text.strip()):
         return None if enum_refusal(labels) else enum_type(labels)
     kind = " ".join(text.upper().split())

@@ -32,11 +32,15 @@ class FunctionCall(NamedTuple):
 
 
 def calls_of(sql: str, names: Set[str]) -> Iterator[FunctionCall]:
-    """Yield the calls to the functions in `names` (lower case), ordered by where they end."""
+    """Yield each call in `sql` to one of the functions in `names`, which must be in lower case.
+
+    Calls are ordered by the position of their closing parenthesis.
+    """
     tokens = [token for token in _TOKEN.finditer(sql) if token["skipped"] is None]
     open_calls: list[list[int] | None] = []
-    """One entry per open bracket: the token indexes of a call's `(` and commas, or None if the
-    bracket does not start a call."""
+    """One entry for each open bracket. For a function call, the entry lists the token indexes of
+    the `(` and of the commas. For any other bracket, it is None.
+    """
     for index, token in enumerate(tokens):
         match token["other"]:
             case "(" | "[" | "{":
@@ -73,7 +77,10 @@ def text_of(token: Token) -> str:
 
 
 def column_of(tokens: tuple[Token, ...]) -> str:
-    """Return the unqualified, lower-case column name in `tokens`, or else an empty string."""
+    """Return the lower-case column name that `tokens` refer to, without its table qualifier.
+
+    Return an empty string if the tokens are not a plain column reference.
+    """
     names, dots = tokens[::2], tokens[1::2]
     is_column = all(map(name_of, names)) and all(dot["other"] == "." for dot in dots)
     return name_of(tokens[-1]) if is_column and len(tokens) % 2 else ""

@@ -15,7 +15,7 @@ _NAMES: Final = frozenset(["avg", "mean"])
 
 
 class Average(NamedTuple):
-    """An average whose argument is a plain column reference."""
+    """A call to `avg` whose argument is a plain column reference."""
 
     end: int
     """The position just after the column name."""
@@ -28,12 +28,12 @@ class Average(NamedTuple):
 
     @property
     def edits(self) -> tuple[tuple[int, int, str], ...]:
-        """The edits to apply, each as start, end and replacement."""
+        """The text edits that fix the call, as `(start, end, replacement)` tuples."""
         return ((self.end, self.end, "::TIMESTAMP"),)
 
 
 def averages_of_columns(sql: str) -> list[Average]:
-    """Return the averages of plain columns in `sql`, ordered by where they end."""
+    """Return the `avg` calls in `sql` whose argument is a column, ordered by end position."""
     if not any(name in sql.lower() for name in _NAMES):
         return []
     averages = []

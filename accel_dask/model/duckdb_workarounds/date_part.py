@@ -28,15 +28,19 @@ _SPELLINGS: Final = {
 GROWING_PARTS: Final[Mapping[str, str]] = {
     spelling: part for part, spellings in _SPELLINGS.items() for spelling in spellings.split()
 }
-"""Maps each spelling of an affected part to the equivalent function."""
+"""Maps each spelling of a date part that triggers the bug to the equivalent function, such as `yr`
+to `year`.
+"""
 
 
 class PartOfTime(NamedTuple):
-    """A call that extracts an affected part, or whose part cannot be determined."""
+    """A call to `date_part` or `extract` that may trigger the DuckDB bug."""
 
     start: int
     end: int
-    """The start of the last argument. It equals `start` if the call has an unsupported form."""
+    """The position at which the call's last argument starts. It equals `start` if the call has an
+    unsupported form.
+    """
     function: str
 
     @property
@@ -45,12 +49,18 @@ class PartOfTime(NamedTuple):
 
     @property
     def edits(self) -> tuple[tuple[int, int, str], ...]:
-        """The edits that turn `date_part('year',` into `year(`, as start, end and replacement."""
+        """The text edits that turn `date_part('year',` into `year(`.
+
+        Each edit is a `(start, end, replacement)` tuple.
+        """
         return ((self.start, self.end, f"{self.function}("),)
 
 
 def parts_of_times(sql: str) -> list[PartOfTime]:
-    """Return the affected calls in `sql`, ordered by where they end."""
+    """Return the `date_part` and `extract` calls in `sql` that may trigger the DuckDB bug.
+
+    Calls are ordered by their end position.
+    """
     text = sql.lower()
     if "part" not in text and "extract" not in text:
         return []
@@ -59,7 +69,7 @@ def parts_of_times(sql: str) -> list[PartOfTime]:
 
 
 def _part(call: FunctionCall) -> PartOfTime | None:
-    """Return the description of an affected call, or None if its part is not affected."""
+    """Return how to rewrite a `date_part` or `extract` call, or None if it needs no rewrite."""
     start = call.name.start()
     first = call.arguments[0]
     if name_of(call.name) == "extract":

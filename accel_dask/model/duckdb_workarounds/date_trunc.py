@@ -25,7 +25,8 @@ _DAY_OR_LONGER: Final = frozenset(
     for unit in ("day", "week", "month", "quarter", "year", "decade")
     for plural in ("", "s")
 )
-"""Units whose ranges end on day boundaries. Any other unit is treated as shorter than a day."""
+"""The `date_trunc` units that are a day or longer. Any other unit is treated as shorter than a day.
+"""
 
 
 class Truncation(NamedTuple):
@@ -47,7 +48,7 @@ class Truncation(NamedTuple):
 
     @property
     def edits(self) -> tuple[tuple[int, int, str], ...]:
-        """The edits, as start, end and replacement. They leave the argument's text unchanged."""
+        """The `(start, end, replacement)` text edits that wrap the argument in `coalesce`."""
         return (
             (self.comma, self.comma + 1, ", coalesce("),
             (self.close, self.close + 1, ", NULL))"),
@@ -55,7 +56,10 @@ class Truncation(NamedTuple):
 
 
 def short_truncations(sql: str) -> list[Truncation]:
-    """Return the affected calls in `sql`, ordered by where they end."""
+    """Return the `date_trunc` calls in `sql` whose unit is shorter than a day.
+
+    Calls are ordered by their end position.
+    """
     if "trunc" not in sql.lower():
         return []
     truncations = (_truncation(call) for call in calls_of(sql, _NAMES))
@@ -63,7 +67,10 @@ def short_truncations(sql: str) -> list[Truncation]:
 
 
 def _truncation(call: FunctionCall) -> Truncation | None:
-    """Describe an affected call. Return None for long units and for constant arguments."""
+    """Return how to rewrite a `date_trunc` call, or None if it needs no rewrite.
+
+    No rewrite is needed if the unit is a day or longer, or if the argument is a constant.
+    """
     if len(call.arguments) != 2:
         return Truncation(-1, call.close.start(), "")
     unit, argument = call.arguments

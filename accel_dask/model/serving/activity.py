@@ -10,10 +10,12 @@ from dataclasses import dataclass
 from typing import Final
 
 RECENT_MINUTES: Final = 5
-"""How long a slow or failed query is reported. It can remain for up to one more minute."""
+"""The number of minutes for which a slow or failed query stays in the gateway's report. It can stay
+up to one minute longer.
+"""
 FAILURE_SECONDS: Final = 60.0
-"""A query failure counts as resolved once it has not recurred for this long, unless its cause is
-known to persist.
+"""The number of seconds without a recurrence after which a query failure is considered resolved.
+This does not apply if the cause is known to still exist.
 """
 
 
@@ -43,7 +45,7 @@ class Failures:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetFailure:
-    """Queries on one dataset that are failing because of the cluster rather than their SQL."""
+    """A group of queries on one dataset that fail because of a cluster problem, not their SQL."""
 
     tenant: str
     dataset: str

@@ -1,4 +1,4 @@
-"""Executor plans, which describe the desired state, and the records of running executors."""
+"""Records of the executors that should run (`ExecutorPlan`) and that do run (`Executor`)."""
 
 from __future__ import annotations
 
@@ -35,14 +35,17 @@ class ExecutorKind(StrEnum):
     """Where an executor reads its shards from."""
 
     HOT = "hot"
-    """Shard files in the host's memory."""
+    """The executor reads shard files in the host's memory."""
     COLD = "cold"
-    """The source's files, which every query reads again."""
+    """The executor reads the source's files for every query."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class ExecutorPlan:
-    """One generation of a tenant's executor on a host. A plan is never modified, only replaced."""
+    """Specifies an executor that a host must run for a tenant, and the shards that it serves.
+
+    A plan is never modified. It is replaced by a plan with the next generation number.
+    """
 
     KIND: ClassVar[str] = "executor_plan"
 
@@ -101,11 +104,13 @@ class Executor:
     resident_bytes: int = 0
     reason: str = ""
     inspected: tuple[InspectionResult, ...] = ()
-    """For a cold executor, the results of checking the cold shards of the epochs that were
-    VALIDATING when the executor started.
+    """For a cold executor, the results of checking the cold shards of new epochs. It covers the
+    epochs that were VALIDATING when the executor started.
     """
     unread: tuple[tuple[str, str], ...] = ()
-    """For a cold executor, each `dataset@epoch` whose files it cannot read, with the error."""
+    """For a cold executor, the epochs whose source files it cannot read. Each is a pair of
+    `dataset@epoch` and the error message.
+    """
 
     @property
     def path(self) -> Path:

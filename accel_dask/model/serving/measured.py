@@ -9,10 +9,12 @@ import msgspec
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeasuredPart:
-    """The measurements of one part of a query that a peer executor computed."""
+    """The measurements for a partial result that another executor computed for a query."""
 
     address: str
-    """The address of the peer. Receipts show its host and generation instead."""
+    """The address of the executor that computed the part. Receipts show that executor's host and
+    generation instead.
+    """
     rows: int
     bytes: int
     ms: float
@@ -20,21 +22,24 @@ class MeasuredPart:
     cpu_ms: float
     scanned_rows: int | None = None
     alternatives: int = 0
-    """The number of peers that were tried first and failed."""
+    """The number of other executors that failed to compute this part before one succeeded."""
 
 
 # Created and encoded for every query. A dataclass would take twice as long.
 class Measured(msgspec.Struct, frozen=True, kw_only=True):
-    """The cost of one ticket in the executor that ran it. Times are in milliseconds."""
+    """The time and resources that one executor used to run a query. Times are in milliseconds."""
 
     queue_ms: float
     """The time spent waiting for a DuckDB thread."""
     gather_ms: float
-    """The time spent fetching inputs from peers, or 0 if there were none."""
+    """The time spent fetching partial results from other executors, or 0 if there were none."""
     engine_ms: float
-    """The time spent binding and executing, excluding waits for the client to read."""
+    """The time that DuckDB spent binding and executing the query. It excludes time spent waiting
+    for the client to read.
+    """
     cpu_ms: float
-    """The CPU time of all threads. DuckDB's shared threads are split evenly among running queries.
+    """The CPU time of all threads. The time of DuckDB's shared worker threads is divided evenly
+    among the running queries.
     """
     rows: int
     bytes: int
@@ -48,5 +53,5 @@ class Measured(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def total_cpu_ms(self) -> float:
-        """The CPU time including that of all parts."""
+        """The CPU time of this executor and of the executors that computed partial results."""
         return self.cpu_ms + sum(part.cpu_ms for part in self.parts)

@@ -10,10 +10,11 @@ from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Merge:
-    """The master's order to merge shards. A dataset has at most one.
+    """The master's instruction to hosts to merge several shards into one.
 
-    A merge belongs to no epoch, so refreshes ignore it until one of them adopts the merged shard.
-    It uses only unreserved memory, and is deleted when that memory is needed.
+    A dataset has at most one merge at a time. The merged shard belongs to no epoch until a new
+    epoch starts to use it. A merge uses only unreserved memory, and is canceled when that memory is
+    needed.
     """
 
     KIND: ClassVar[str] = "merge"
@@ -28,7 +29,7 @@ class Merge:
     """The hosts that build and store the merged shard."""
     max_file_bytes: int
     plan_digest: str
-    """The SHA-256 hash of a stored load plan whose only task is the merged shard."""
+    """The SHA-256 hash that identifies the stored load plan for building the merged shard."""
 
     @property
     def dataset_id(self) -> DatasetId:

@@ -53,7 +53,7 @@ class Placement:
     from the source until executors have attached them.
     """
     failed_admission: FailedAdmission | None = None
-    """The latest failed admission, if any."""
+    """The most recent failed attempt to load a cold shard into memory, if any."""
 
     @cached_property
     def groups(self) -> Mapping[tuple[WorkerId, ...], tuple[ShardId, ...]]:

@@ -34,10 +34,10 @@ REPLICA_EDGES: Final[dict[ReplicaState, frozenset[ReplicaState]]] = {
     ReplicaState.READY: frozenset({ReplicaState.FAILED}),
     ReplicaState.FAILED: frozenset({ReplicaState.LOADING}),
 }
-"""The allowed transitions.
+"""The allowed state transitions.
 
-LOADING restarts if the loader died with its host, and READY fails if the file is found to be
-corrupt. A replica that is no longer needed is deleted from any state.
+A replica enters LOADING again if its host failed during the load. It goes from READY to FAILED if
+its file is found to be corrupt. A replica that is no longer needed can be deleted in any state.
 """
 
 
@@ -50,8 +50,8 @@ class Replica:
     worker: WorkerId
     shard_id: ShardId
     worker_incarnation: Revision
-    """The incarnation (registration revision) of the host when it reported this replica. If the
-    host has registered again since, the replica does not count as ready.
+    """The metastore revision at which the host registered, as of when it reported this replica. If
+    the host has registered again since then, the replica does not count as ready.
     """
     state: ReplicaState
     attempt: int = 1

@@ -1,4 +1,4 @@
-"""A reference to one shard of one epoch, used to restrict a query such as a Dask task's."""
+"""A reference to one shard of one epoch. Dask tasks use it to query a single shard."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Tickets: signed, self-contained requests, which are the only thing that an executor runs.
+"""Tickets, which are signed, self-contained query requests. An executor runs only valid tickets.
 
-A signed payload begins with its HMAC-SHA-256 signature (RFC 2104). For a large payload, the
-signature covers only the size and hash that follow it, so that the receiver can authenticate the
-sender before allocating memory for the rest.
+A signed payload begins with its HMAC-SHA-256 signature (RFC 2104). A large payload has a header
+with its size and hash, and the signature covers only that header. The receiver can therefore
+authenticate the sender before it allocates memory for the payload.
 
 Each tenant has its own ticket key, derived from the cluster's key. An executor has only its own
 tenant's key, so it cannot sign anything that a gateway or another tenant's executor accepts.
@@ -30,7 +30,9 @@ _SIZE = struct.Struct("<Q")
 HEAD_BYTES: Final = _SIGNATURE_BYTES + _SIZE.size + 32
 """The length of the header that precedes a large signed payload."""
 MAX_SMALL_BYTES: Final = 64 * 1024
-"""A signed payload that exceeds this size is signed as a large payload."""
+"""The maximum size of a payload that is signed directly. For a larger payload, only a header with
+its size and hash is signed.
+"""
 _LARGE = "large"
 _MAX_CACHED_KEYS = 4096
 """The maximum number of cached keys."""
@@ -56,50 +58,56 @@ class Source:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Piece:
-    """The share of an input's rows that is fetched from one other executor."""
+    """The subset of an `Input`'s rows that is fetched from one other executor."""
 
     alternatives: tuple[Source, ...]
-    """The executors that can provide this piece. They are tried in order until one returns a batch.
+    """The executors that can provide these rows. They are tried in order until one of them responds
+    with data.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Input:
-    """A relation that a ticket's SQL refers to by `name`.
+    """A table of rows that is fetched from other executors. A ticket's SQL refers to it by `name`.
 
-    Its rows are those of its pieces, in order. All pieces have the same schema.
+    The table is the concatenation of `pieces`, which all have the same schema.
     """
 
     name: str
     """The name of the input in the statement, such as `input_0`."""
     pieces: tuple[Piece, ...]
     max_rows: int
-    """The limit on the total rows of all the ticket's inputs while this input is fetched."""
+    """The row limit that applies while this input is fetched. Rows already fetched for the ticket's
+    other inputs count toward it.
+    """
     max_bytes: int
-    """The limit on the total Arrow bytes of all the ticket's inputs while this input is fetched."""
+    """The size limit, in Arrow bytes, that applies while this input is fetched. Data already
+    fetched for the ticket's other inputs counts toward it.
+    """
     enough_rows: int | None = None
-    """If set, the executor may skip the remaining pieces once the fully fetched pieces contain this
-    many rows.
+    """The number of rows that the query needs from this input, or None if it needs all of them.
+    Once the completed pieces contain this many rows, the executor may skip the remaining pieces.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ticket:
-    """One fragment of a query for one executor."""
+    """A request to one executor to run a query or a part of a query."""
 
     version: int
     query_id: str
     tenant: TenantId
     sql: str
-    """Physical SQL, in which every table is an input or a shard named by `shard_relation`."""
+    """The SQL to run. Each table in it is either one of `inputs` or a shard (see `shard_relation`).
+    """
     parameters: bytes = b""
     """An Arrow IPC stream with one row and one column per parameter. Empty if there are none."""
     tokens: tuple[EpochToken, ...]
     expires_at_ms: int
     """The wall-clock time after which the ticket is rejected."""
     timeout_ms: int
-    """The timeout from when the executor accepts the ticket, excluding waits for the client to
-    read.
+    """The query's timeout, counted from when the executor accepts the ticket. Time spent waiting
+    for the client to read is not counted.
     """
     client_idle_ms: int = 60_000
     """How long the executor waits for the client to read more of the result."""
@@ -117,13 +125,13 @@ class Ticket:
     """The inputs that the executor fetches from its peers before it runs the SQL."""
     is_part: bool = False
     """Whether this ticket computes a partial result for another executor. Such a ticket has no
-    inputs of its own, and does not count against the slots of ordinary queries.
+    inputs of its own, and does not count toward the concurrency limit of ordinary queries.
     """
     store_unreachable: bool = False
     """Whether the gateway has lost its connection to the metastore.
 
-    Other gateways may then have taken over its share of the tenant's concurrency, so an executor
-    whose host can reach the metastore rejects the ticket.
+    Other gateways may then have taken over this gateway's share of the tenant's concurrency limit.
+    To enforce that limit, an executor rejects the ticket if its own host can reach the metastore.
     """
 
 
@@ -149,7 +157,10 @@ def purpose_key(cluster_key: bytes, purpose: str) -> bytes:
 
 @lru_cache(maxsize=_MAX_CACHED_KEYS)
 def tenant_key(cluster_key: bytes, tenant: TenantId) -> bytes:
-    """Return the key that signs the tickets of `tenant`. It is the only key its executors have."""
+    """Return the key that signs the tickets of `tenant`.
+
+    The tenant's executors receive only this key, not the cluster's key.
+    """
     return purpose_key(cluster_key, f"ticket/{tenant}")
 
 
@@ -207,7 +218,7 @@ def _digest(payload: bytes | memoryview, key: bytes) -> bytes:
 
 @lru_cache(maxsize=_MAX_CACHED_KEYS)
 def _keyed(key: bytes) -> hmac.HMAC:
-    """Return an HMAC that is initialized with `key`, for callers to copy."""
+    """Return a cached HMAC object for `key`. Callers must copy it before updating it."""
     return hmac.new(key, digestmod=hashlib.sha256)
 
 
@@ -239,7 +250,8 @@ def check_inputs(ticket: Ticket) -> None:
         return
     if ticket.is_part:
         raise InvariantViolated(
-            f"Ticket {ticket.query_id} is a part, so it must not have inputs of its own."
+            f"Ticket {ticket.query_id} computes a partial result, so it must not have inputs of "
+            "its own."
         )
     names = [source.name for source in ticket.inputs]
     if len(set(names)) != len(names) or not all(map(_INPUT_NAME.fullmatch, names)):
@@ -249,5 +261,6 @@ def check_inputs(ticket: Ticket) -> None:
     for given in ticket.inputs:
         if not given.pieces or not all(piece.alternatives for piece in given.pieces):
             raise InvariantViolated(
-                f"Input {given.name} of ticket {ticket.query_id} has no executor to fetch from."
+                f"Input {given.name} of ticket {ticket.query_id} lists no executor to fetch its "
+                "rows from."
             )

@@ -1,4 +1,4 @@
-"""Incremental views, in which the cost of a change does not depend on the size of the cluster.
+"""Views of the cluster's records that are updated incrementally.
 
-Start with `view`.
+The cost of an update does not depend on the size of the cluster. Start with `view`.
 """

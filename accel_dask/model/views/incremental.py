@@ -1,6 +1,7 @@
 """Caches a function's result for each of many subjects, such as datasets, as the view changes.
 
-The function is called a decision. It is run again only for the subjects whose inputs have changed.
+The cached function is called a decision. It runs again only for the subjects whose inputs have
+changed.
 """
 
 from __future__ import annotations
@@ -19,11 +20,12 @@ W = TypeVar("W", bound=View)
 
 
 class Incremental(Generic[V]):
-    """The cached results of one decision, by subject. Not thread-safe.
+    """Caches the result of a function for each subject, such as each dataset. Not thread-safe.
 
-    A subject is the first `depth` names of a path in one of `sources`, such as a tenant and a
-    dataset. It is recomputed when anything that its last decision read has changed, or when the
-    time that the decision passed to `View.expire` is reached.
+    A subject is identified by the first `depth` parts of a record's path in one of `sources`, for
+    example a tenant name and a dataset name. Its result is recomputed when a record that the
+    function read has changed. It is also recomputed at the time that the function passed to
+    `View.expire`.
     """
 
     def __init__(self, sources: Iterable[type | Index[Any, Any]], depth: int) -> None:
@@ -32,16 +34,16 @@ class Incremental(Generic[V]):
         self.results: Final[dict[Path, V]] = {}
         """The results that are not None, in the order in which they were first computed."""
         self.decided = 0
-        """The number of decisions computed so far."""
+        """The number of times that a result has been computed."""
         self._roots: dict[object, Any] = {}
-        """For each record kind and index that a decision has read, its root node in the previous
-        view.
+        """The root node, in the previous view, of each record kind and index that has been read.
+        Comparing it with the new root shows what has changed.
         """
         self._own = set(self._sources)
-        """The record kinds and indexes in which decisions read the path of their own subject.
+        """The record kinds and indexes in which a subject has read records under its own path.
 
-        A change at such a path identifies the affected subject directly, so these reads, which are
-        the majority, need no entry in `_readers`.
+        The path of a changed record then identifies the affected subject directly. Most reads are
+        of this kind, and they need no entry in `_readers`.
         """
         self._read: dict[Path, tuple[Address, ...]] = {}
         self._readers: dict[Address, set[Path]] = {}
@@ -86,7 +88,10 @@ class Incremental(Generic[V]):
         return [self.results[subject] for subject in sorted(self.results)]
 
     def follow(self, view: View, now: float = 0.0) -> bool:
-        """Mark the subjects that are stale in `view` at `now`, and return whether there are any."""
+        """Mark the results that `view` or the time `now` makes outdated.
+
+        Return whether any result must be recomputed.
+        """
         if not self._roots:
             self._roots = {source: view.read((source,)) for source in self._sources}
             self._stale.update(*(prefixes(root, self._depth) for root in self._roots.values()))
@@ -103,10 +108,11 @@ class Incremental(Generic[V]):
         return bool(self._stale)
 
     def touch(self, address: Address) -> None:
-        """Mark every subject that read `address` as stale.
+        """Mark every result that depends on `address` as outdated.
 
-        State outside the view can be tracked through an address that has no record: decisions read
-        that address, and the owner of the state touches it after each change.
+        This also supports dependencies on state outside the view. The cached function reads an
+        address that has no record, and the owner of the state calls `touch` with that address after
+        each change.
         """
         self._stale.update(self._readers.get(address, ()))
         if address[0] in self._own and len(address) == self._depth + 1:

@@ -1,4 +1,4 @@
-"""The indexes that several decisions share."""
+"""Secondary indexes over the cluster's records that are used by several modules."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ _BUCKETS: Final = tuple(map(str, range(512)))
 
 
 def bucket_of(shard_id: ShardId) -> Path:
-    """Return the bucket of a shard in `REPLICAS_BY_SHARD`.
+    """Return the hash bucket of a shard in the index `REPLICAS_BY_SHARD`.
 
-    Every change copies the nodes above it, so buckets keep the number of children per node small.
+    Updating the index copies every tree node on the path to the change. Buckets keep those nodes
+    small, and therefore cheap to copy.
     """
     number = hash(shard_id)
     return _BUCKETS[number & 511], _BUCKETS[number >> 9 & 511]
@@ -44,4 +45,7 @@ COLD_PLANS_BY_TENANT: Final = Index(
 EXECUTORS_BY_TENANT: Final = Index(
     Executor, lambda executor: {_by_tenant(executor): replace(executor, resident_bytes=0)}
 )
-"""Executors without their resident memory, which changes constantly and affects no decision."""
+"""Executors by tenant, host and generation.
+
+`resident_bytes` is set to 0 here, so that its frequent changes do not invalidate cached results.
+"""

@@ -12,7 +12,10 @@ V = TypeVar("V")
 
 
 class Lookup(Mapping[K, V]):
-    """A mapping that fetches values lazily, so that a reader depends only on the keys it uses."""
+    """A mapping that fetches each value only when it is accessed.
+
+    A cached computation that uses the mapping therefore depends only on the keys that it accesses.
+    """
 
     __slots__ = ("_find", "_keys")
 

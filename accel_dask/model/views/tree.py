@@ -48,7 +48,10 @@ class Node:
         return self._values
 
     def changed(self, changes: Iterable[tuple[Path, Any]], depth: int = 0) -> Node:
-        """Return a tree with each value set at its path. A value of None deletes the entry."""
+        """Return a copy of the tree with `changes` applied.
+
+        Each change is a path and its new value. A value of None deletes the entry.
+        """
         updates: dict[str, Any] = {}
         deeper: dict[str, list[tuple[Path, Any]]] = {}
         for change in changes:

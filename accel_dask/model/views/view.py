@@ -1,7 +1,7 @@
-"""Stores, indexes and reads the records at one revision, independent of their kinds.
+"""Stores, indexes and reads records of any kind at one metastore revision.
 
-Every read goes through `View.read`, where a tracked view records it. The dependencies of a decision
-are therefore derived automatically and cannot be incomplete.
+Every read goes through `View.read`, which can record what was read. The dependencies of a cached
+result are therefore found automatically, and none can be missed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ P = ParamSpec("P")
 W = TypeVar("W", bound="View")
 
 Address = tuple[Any, ...]
-"""A record kind or an `Index`, followed by a path prefix within it."""
+"""A location in a view: a record kind or an `Index`, followed by a path prefix within it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,13 +37,15 @@ class Versioned(Generic[R]):
 class Index(Generic[R, V]):
     """A secondary index over the records of one type.
 
-    It is built on first use and then updated incrementally. A write that leaves the indexed values
-    unchanged does not invalidate any reader.
+    It is built on first use and then updated incrementally. Cached results that use the index stay
+    valid unless a write changes the indexed values.
     """
 
     record_type: type[R]
     entries: Callable[[R], Mapping[Path, V]]
-    """Returns a record's index entries. All paths must be unique and have the same length."""
+    """A function that returns the index entries of a record. The paths of all entries must be
+    unique and have the same length.
+    """
 
     def changes(self, old: Node | None, new: Node | None) -> Iterator[tuple[Path, V | None]]:
         """Yield the changes to the index when its records change from `old` to `new`."""
@@ -60,7 +62,7 @@ class Index(Generic[R, V]):
 
 @dataclass(slots=True)
 class Reads:
-    """The parts of a view that were read to compute one result, and the time when it expires."""
+    """The dependencies of a cached result: what it read from a view, and when it expires."""
 
     seen: dict[Address, object] = field(default_factory=dict)
     until: float = math.inf
@@ -74,17 +76,17 @@ class _Derived:
     value: object
     reads: Reads
     checked: object
-    """The `stamp` of a view's root node. Everything in `reads` is known to be unchanged in that
-    view, so it need not be checked again there.
+    """The `stamp` of the last view in which `reads` was found to be unchanged. The check is skipped
+    for a view with the same stamp.
     """
 
 
 @dataclass(slots=True)
 class _Caches:
-    """Computed values that a view shares with all views derived from it.
+    """The cached indexes and results that are shared by a view and its later versions.
 
-    Each entry is validated against the view that reads it, so threads with views of different
-    revisions need no lock.
+    An entry is always checked against the view that reads it. Threads can therefore use views of
+    different revisions without a lock.
     """
 
     indexes: dict[Index[Any, Any], tuple[Node | None, Node]] = field(default_factory=dict)
@@ -114,7 +116,7 @@ class View:
         return view
 
     def tracked(self, reads: Reads | None) -> Self:
-        """Return a copy of this view that records every read in `reads`."""
+        """Return a copy of this view that logs each access to the object `reads`."""
         view = object.__new__(type(self))
         view._revision = self._revision
         view._root = self._root
@@ -129,15 +131,16 @@ class View:
         return self._reads
 
     def expire(self, at: float = -math.inf) -> None:
-        """Make the result that is being computed expire at the monotonic time `at`.
+        """Set the monotonic time at which the cached result that is now being computed expires.
 
-        By default it expires immediately, and so is computed again the next time it is needed.
+        By default the result expires immediately, so it is computed again the next time it is
+        needed.
         """
         if self._reads is not None:
             self._reads.until = min(self._reads.until, at)
 
     def read(self, address: Address) -> Any:
-        """Return the node or value at `address`, or None."""
+        """Return the tree node or value at `address`, or None if nothing is stored there."""
         if not address:
             self.expire()
             return self._root
@@ -173,11 +176,14 @@ class View:
         return self._revision
 
     def of(self, record_type: type[R], *under: str) -> tuple[Versioned[R], ...]:
-        """Return the versioned records of one type below the path `under`, in path order."""
+        """Return the records of one type, with their revisions, in path order.
+
+        If `under` is given, only records whose paths start with these names are returned.
+        """
         return values_of(self.read((kind_of(record_type), *under)))
 
     def records(self, record_type: type[R], *under: str) -> Iterator[R]:
-        """Return the same records as `of`, without their revisions."""
+        """Return the records of one type whose paths have the prefix `under`, in path order."""
         return (entry.record for entry in self.of(record_type, *under))
 
     def find(self, record_type: type[R], path: Path) -> R | None:
@@ -186,11 +192,14 @@ class View:
         return record if isinstance(record, record_type) else None
 
     def indexed(self, index: Index[Any, V], *under: str) -> tuple[V, ...]:
-        """Return the values of `index` whose paths begin with `under`, in path order."""
+        """Return the values of `index` whose paths have the prefix `under`, in path order."""
         return values_of(self.read((index, *under)))
 
     def names(self, source: type | Index[Any, Any], *under: str) -> tuple[str, ...]:
-        """Return the sorted names directly below `under` in a record type or an index."""
+        """Return the sorted names of the children of a path in a record type or an index.
+
+        `under` is the path. For example, `names(Dataset, tenant)` returns a tenant's dataset names.
+        """
         node: Node = self.read((head_of(source), *under)) or EMPTY
         return node.names
 
@@ -229,11 +238,11 @@ class View:
 def derived(
     owner: type | None = None,
 ) -> Callable[[Callable[Concatenate[W, P], V]], Callable[Concatenate[W, P], V]]:
-    """Cache a pure function's result across all views in which its reads are unchanged.
+    """Return a decorator that caches the result of a pure function of a view.
 
-    The function takes a view and, if `owner` is given, the name of a host or tenant. The cached
-    result is dropped when that owner is deleted. The result must not refer to a view, and callers
-    must not modify it.
+    The result is reused until a record that the function read has changed. If `owner` is given, the
+    function also takes the name of a host or tenant, and its result is dropped when that host or
+    tenant is deleted. The result must not refer to a view, and callers must not modify it.
     """
     kind = (kind_of(owner),) if owner else ()
 
