@@ -28,7 +28,10 @@ def cluster_store(config: Path | None) -> Iterator[StateStore]:
 
 
 def settings_file(config: Path | None) -> Path | None:
-    """Return the selected settings file, or None if the local cluster is selected by default."""
+    """Return the settings file that `--config` or `ACCEL_CONFIG` names.
+
+    Return None if neither is set. Commands then use the local cluster.
+    """
     named = config or os.environ.get("ACCEL_CONFIG")
     return Path(named) if named else None
 

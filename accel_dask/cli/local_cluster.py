@@ -284,16 +284,17 @@ def _stop_supervisor(current: Current) -> None:
         while find_current() is not None or start_ticks(current.pid) == current.start_ticks:
             if time.monotonic() > deadline:
                 raise AccelError(
-                    f"Process {current.pid} is still running after 60 s. Check its output."
+                    f"The cluster (process {current.pid}) is still running 60 s after it was "
+                    "asked to stop. Run `accel-dask logs` for details."
                 )
             time.sleep(0.1)
     console.print("Stopped the cluster.")
 
 
 def own_command() -> str:
-    """Return the command that runs this program from the user's shell.
+    """Return the command that the user must type to run this program.
 
-    This is a full path if the program is not on PATH, for example when started by `make`.
+    This is normally `accel-dask`. If the program is not on PATH, it is the program's path.
     """
     started = Path(sys.argv[0])
     found = shutil.which("accel-dask")
@@ -343,7 +344,11 @@ def _print_up(
     options: StartOptions,
     last_options: StartOptions,
 ) -> None:
-    """Print the options in use, the addresses, what changed since the last start, and a hint."""
+    """Print a summary of the cluster that `accel-dask up` has started.
+
+    The summary lists the options, the addresses, any changes since the previous start, and the
+    command to run next.
+    """
     console.print(f"directory  {current.directory}")
     console.print(f"options    {options}")
     console.print(f"gateway    {', '.join(current.gateways)}")

@@ -18,9 +18,11 @@ from accel_dask.system.access import read_token
 def credentials(
     user: str | None, token: str | None, config: Path | None, gateway: str | None = None
 ) -> tuple[str, str]:
-    """Return the user name and token, using saved values for those that were not given.
+    """Return the user name and token with which to log in.
 
-    Saved tokens are never sent to a gateway of another cluster.
+    A value that was not given is taken from the logins saved for the local cluster. Saved tokens
+    are
+    never sent to a gateway of another cluster.
 
     Raises:
         ConfigError: If the user or token cannot be determined, or the local cluster is selected but
@@ -54,8 +56,9 @@ def _missing_user_message(saved: tuple[str, ...], *, is_local: bool) -> str:
         )
     if is_local:
         return (
-            "No user is saved on this machine. Create a tenant with `accel-dask tenant create "
-            "NAME`, or pass --user and --token-file."
+            "No user was given, and no login is saved on this machine. Pass --user and "
+            "--token-file, or create a tenant and its user with `accel-dask tenant create "
+            "NAME`."
         )
     return (
         "Specify a user and token. Pass --user and --token-file, or set ACCEL_USER and ACCEL_TOKEN."
@@ -91,7 +94,11 @@ def forget_tokens(users: Sequence[str]) -> None:
 
 
 def _write(current: Current) -> None:
-    """Write the tokens to the connection file and, for the next start, to the cluster directory."""
+    """Save the users' tokens in two files.
+
+    Commands read the connection file while the cluster runs. The copy in the cluster's directory
+    restores the tokens at the next start.
+    """
     write_current(current)
     file = Path(current.directory) / "tokens"
     file.touch(mode=0o600)
@@ -100,7 +107,7 @@ def _write(current: Current) -> None:
 
 
 def read_tokens(directory: Path) -> tuple[dict[str, str], dict[str, str]]:
-    """Return the tokens and the tenants that are saved in `directory`, each keyed by user."""
+    """Return the logins saved in `directory` as two mappings: user to token and user to tenant."""
     file = directory / "tokens"
     lines = [line.split() for line in file.read_text().splitlines()] if file.exists() else []
     return {line[0]: line[1] for line in lines}, {

@@ -89,7 +89,10 @@ app.add_typer(configs, name="config")
 
 
 def _hide_token(arguments: list[str]) -> None:
-    """Re-execute with `--token` moved to the environment, because any user can read arguments."""
+    """Remove `--token` from the command line, which other users can see in the process list.
+
+    If `arguments` contain a token, the program restarts itself with the token in `ACCEL_TOKEN`.
+    """
     for at, argument in enumerate(arguments):
         name, equals, token = argument.partition("=")
         after = at + 1 if equals else at + 2

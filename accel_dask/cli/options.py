@@ -28,7 +28,10 @@ ConfigOption = Annotated[
 
 
 def _dataset_names(incomplete: str) -> list[str]:
-    """Return matching dataset names for shell completion, or none if the cluster is unavailable."""
+    """Return the dataset names that start with `incomplete`, for shell completion.
+
+    The list is empty if the cluster is unavailable.
+    """
     from accel_dask.cli.connection import cluster_store
     from accel_dask.metastore.records import read_view
     from accel_dask.model.datasets.dataset import Dataset
@@ -91,7 +94,7 @@ def parse_names(text: str) -> tuple[str, ...]:
 
 
 def parse_integer(field: str, value: str) -> int:
-    """Parse the value of `field` as an integer, or raise ConfigError."""
+    """Parse `value` as an integer, or raise a ConfigError that names the setting `field`."""
     try:
         return int(value)
     except ValueError as error:

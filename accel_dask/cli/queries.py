@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from accel_dask.client.transport import FlightTransport, ResultStream
 
 _TIMEOUT_MS: Final = 24 * 3600 * 1000
-"""Effectively no client-side timeout, so that the tenant's deadline applies."""
+"""The client's timeout. It is so long that only the tenant's query deadline applies in practice."""
 
 _SHOW_TABLES: Final = re.compile(r"\s*show\s+(?:all\s+)?tables\s*;?\s*", re.IGNORECASE)
 _DESCRIBE: Final = re.compile(
@@ -114,12 +114,13 @@ def query(
 
 
 def _print_first(transport: FlightTransport, sql: str, limit: int) -> ResultStream:
-    """Print the first `limit` rows of the result.
+    """Run the query `sql` and print the first `limit` rows of the result.
 
-    One extra row is requested to detect truncation, unless that exceeds the tenant's row limit.
+    One extra row is requested, to find out whether the result has more rows. If that exceeds the
+    tenant's row limit, the query runs again without the extra row.
 
     Raises:
-        RowLimit: If `limit` rows also exceed the tenant's row limit.
+        RowLimit: If even `limit` rows exceed the tenant's row limit.
     """
     from accel_dask.cli.query_output import first_rows, print_rows
 
@@ -138,9 +139,11 @@ def _print_first(transport: FlightTransport, sql: str, limit: int) -> ResultStre
 def _run_query(
     transport: FlightTransport, sql: str, bounded: str | None
 ) -> tuple[ResultStream, bool]:
-    """Run `bounded` if it is given and valid, or else `sql`.
+    """Run a query, and return its result and whether a LIMIT was added to it.
 
-    Return the result and whether it came from `bounded`.
+    `bounded` is the query `sql` with an added LIMIT. It is tried first. If it is None or the
+    gateway
+    rejects it, the original `sql` runs instead.
     """
 
     def run(text: str) -> ResultStream:
@@ -184,9 +187,9 @@ def _listing(transport: FlightTransport, sql: str) -> pa.Table | None:
 
 
 def _zones(transport: FlightTransport, table: str) -> dict[str, str]:
-    """Return the original time zone of each timestamp column of `table`.
+    """Return the time zone that each timestamp column of `table` has at the source.
 
-    Query results contain the same instants in UTC.
+    Query results do not show these time zones, because their timestamps are converted to UTC.
     """
     wanted = folded(table[1:-1].replace('""', '"') if table.startswith('"') else table)
     schema = next((one for name, one in transport.tables().items() if folded(name) == wanted), ())
@@ -231,8 +234,8 @@ def suggest(
     tenant = users.get(user, TenantId(user))
     if wanted and wanted != tenant:
         raise ConfigError(
-            f"User {user} belongs to tenant {tenant}, not {wanted}. Pass --user with a user of "
-            f"{wanted}."
+            f"User {user} belongs to tenant {tenant}, not {wanted}. Use --user to log in as a "
+            f"user of tenant {wanted}."
         )
     dataset = parse_dataset_id(target) if name else None
     suggestions = fetch_suggestions(view, tenant, (user, token), dataset)

@@ -33,10 +33,10 @@ _BOUNDED_BY: Final = frozenset(["limit", "fetch", "offset", "sample"])
 
 
 def first_rows(sql: str, count: int) -> str | None:
-    """Return `sql` with a LIMIT of `count` rows, or None if the statement must be sent unchanged.
+    """Return the query `sql` with `LIMIT count` appended.
 
-    A statement is sent unchanged if it has its own limit, contains several statements, or reads no
-    table.
+    Return None if no LIMIT should be added. That is the case if `sql` already limits its rows,
+    contains several statements, or reads no table.
     """
     depth = end = 0
     is_over = reads = False
@@ -153,7 +153,10 @@ def _as_json(column: pa.Array) -> pa.Array:
 
 
 def _for_json(value: object, kind: pa.DataType) -> object:
-    """Convert a value for JSON: keys become strings, and decimals become floats if exact."""
+    """Convert a value of the Arrow type `kind` so that it can be written as JSON.
+
+    Map keys become strings. A decimal becomes a float if no digits are lost.
+    """
     match value:
         case dict():
             return {name: _for_json(one, kind.field(name).type) for name, one in value.items()}
@@ -175,7 +178,7 @@ def _rows(batch: pa.RecordBatch) -> Iterable[_Row]:
 
 
 def _cells(column: pa.Array) -> list[str | Text]:
-    """Format a column's values. NULL is styled so that it differs from a string."""
+    """Format a column's values for display. NULL is dimmed to distinguish it from a string."""
     import pyarrow as pa
 
     if pa.types.is_timestamp(column.type) or pa.types.is_time(column.type):

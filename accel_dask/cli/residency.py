@@ -31,13 +31,15 @@ def residency(
         str,
         typer.Argument(
             metavar="[TENANT[.DATASET]]",
-            help="Tenant to show, or a dataset to list its shards. Default: all.",
+            help="A tenant, to show its datasets, or a dataset, to show its shards. Default: "
+            "all tenants.",
         ),
     ] = "",
     more: Annotated[
         str,
         typer.Option(
-            help="Estimate the gain from giving each tenant this much more memory in total."
+            help="Estimate the query time that each tenant would save with this much "
+            "additional memory."
         ),
     ] = "1GiB",
     as_json: JsonOption = False,

@@ -56,5 +56,5 @@ def status_table(described: StatusTable[R], rows: Iterable[R]) -> Table:
 
 
 def _text(cell: Cell | str) -> Text:
-    """Wrap a cell in `Text`, so that brackets are not interpreted as markup."""
+    """Convert a table cell to a rich `Text`, so that brackets in it are not treated as markup."""
     return Text(cell) if isinstance(cell, str) else Text(cell.text, _STYLES.get(cell.tone, ""))

@@ -88,7 +88,7 @@ def fetch_suggestions(
 
 
 def collect_history(histories: Iterable[Iterable[Mapping[str, Any]]]) -> tuple[QueryShape, ...]:
-    """Merge the gateways' histories, excluding queries that a rollup already served."""
+    """Merge the query histories of several gateways. Queries that used a rollup are left out."""
     totals: dict[str, QueryShape] = {}
     for history in histories:
         for entry in history:
@@ -113,9 +113,10 @@ def suggest(
     run_query: ScalarQuery,
     dataset: DatasetId | None = None,
 ) -> tuple[Suggestion, ...]:
-    """Return the best rollups in order of time saved, up to each dataset's rollup limit.
+    """Return the suggested rollups, starting with the one that saves the most time.
 
-    Each query counts toward only the first suggestion that covers it.
+    No dataset gets more suggestions than it has room for. If several rollups could serve a query,
+    the query's time counts only toward the first of them.
     """
     context = PlanContext(tenant=tenant, routing=routing)
     measured = []
@@ -168,7 +169,10 @@ def _without(one: Suggestion, covered: set[tuple[DatasetId, str]]) -> Suggestion
 def _measure(
     candidate: Candidate, route: DatasetRoute, run_query: ScalarQuery
 ) -> Suggestion | None:
-    """Estimate the size of a candidate, or return None if the sizing queries fail."""
+    """Estimate the number of rows in a candidate rollup by querying its dataset.
+
+    Return None if one of the queries fails.
+    """
     table = rollup_table(candidate.dataset, candidate.rollup, route.columns)
     keys = ", ".join(_sql(dimension) for dimension, _ in table.dimensions)
     name = f"{CATALOG}.{candidate.dataset.tenant}.{quoted(candidate.dataset.name)}"
@@ -190,7 +194,10 @@ def _sql(dimension: Dimension) -> str:
 
 
 def _overlap(dimension: Dimension, route: DatasetRoute) -> float:
-    """Estimate how many shards contain each group, from the shards' bounds on `dimension`."""
+    """Estimate the average number of shards in which each value of a rollup dimension occurs.
+
+    The estimate uses the minimum and maximum of the dimension's column in each shard.
+    """
     count = max(len(route.shards), 1)
     ranges = []
     for shard in route.shards:

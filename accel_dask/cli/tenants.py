@@ -76,7 +76,8 @@ def tenant_create(
         typer.Option(
             "--cold-memory",
             "--cold-mib",
-            help="Memory for the executor that performs cold reads from the source.",
+            help="Memory for the executor that reads the source's files when shards are not in "
+            "memory.",
         ),
     ] = "384MiB",
     max_cold_scan: Annotated[
@@ -84,7 +85,8 @@ def tenant_create(
         typer.Option(
             "--max-cold-scan",
             "--max-cold-scan-mib",
-            help="Maximum size of the source files that one query may read cold.",
+            help="Maximum total size of the source files that one query may read when shards "
+            "are not in memory.",
         ),
     ] = "512MiB",
     is_replacing: Annotated[
@@ -288,7 +290,10 @@ def user_list(as_json: JsonOption = False, config: ConfigOption = None) -> None:
 
 
 def _old_token_until(user: User) -> str | None:
-    """Return the UTC time when the last old token expires, or None if no old token is valid."""
+    """Return the UTC time until which the user's previous tokens remain valid after a rotation.
+
+    Return None if no previous token is still valid.
+    """
     until_ms = max((token.until_ms for token in user.old_tokens), default=0)
     if until_ms <= time.time() * 1000:
         return None

@@ -41,7 +41,7 @@ class PlainConsole(Console):
         super().__init__(markup=False, emoji=False, highlight=False, **options)
 
     def print(self, *objects: Any, **options: Any) -> None:
-        """Print without wrapping strings, so that they can be copied and searched.
+        """Print `objects`. Strings are not wrapped, so that they can be copied and searched.
 
         Long values in tables are wrapped instead of truncated.
         """
@@ -54,7 +54,7 @@ class PlainConsole(Console):
 
     @property
     def size(self) -> ConsoleDimensions:
-        """The terminal's size, or a width larger than rich's 80 columns if output is redirected."""
+        """The size of the terminal. Redirected output is 250 columns wide instead of rich's 80."""
         found = super().size
         is_known = self.is_terminal or self._width is not None or "COLUMNS" in os.environ
         return found if is_known else ConsoleDimensions(_FILE_WIDTH, found.height)
@@ -77,7 +77,10 @@ class PlainConsole(Console):
 
 
 class _PlainStatus(Status):
-    """A spinner with literal text. Rich's own spinner ignores the console's `markup=False`."""
+    """A spinner that shows its text literally.
+
+    Rich's own spinner interprets markup even if the console has `markup=False`.
+    """
 
     def __init__(self, status: RenderableType, **options: Any) -> None:
         super().__init__(_literal(status), **options)
@@ -124,7 +127,10 @@ def ignore_interrupts() -> None:
 
 @contextmanager
 def until_interrupted() -> Iterator[threading.Event]:
-    """Leave the block on Ctrl-C, SIGTERM or SIGHUP. Yields an event that the signal sets."""
+    """Run the `with` block until it ends or the process receives Ctrl-C, SIGTERM or SIGHUP.
+
+    Yield an event that is set when one of these signals arrives.
+    """
     interrupted = threading.Event()
 
     def stop(number: int, frame: object) -> None:

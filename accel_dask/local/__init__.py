@@ -15,7 +15,10 @@ __all__ = ["LocalAccelCluster", "LocalOptions"]
 
 
 def __getattr__(name: str) -> Any:
-    """Import the cluster lazily, so that commands that only locate a cluster do not load Dask."""
+    """Import the `cluster` module on first use.
+
+    That module imports Dask, which commands that only connect to a running cluster do not need.
+    """
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from accel_dask.local import cluster

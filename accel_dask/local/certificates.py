@@ -54,13 +54,16 @@ def _check_private(directory: Path) -> None:
     status = directory.lstat()
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
         raise ConfigError(
-            f"{directory} contains the cluster's keys, so it must be a directory that is owned "
-            "by the current user and closed to all others. Remove it to generate new keys."
+            f"The key directory {directory} is not private. It must be a directory that the "
+            "current user owns and no other user can access. Remove it to generate new keys."
         )
 
 
 def _create(directory: Path) -> None:
-    """Create the directory atomically, so that concurrent starts end up with the same files."""
+    """Create `directory` with new certificates in it.
+
+    The directory appears atomically, so clusters that start at the same time use the same files.
+    """
     staging = Path(
         tempfile.mkdtemp(prefix=f"{directory.name}.", dir=directory.parent)
     )  # Mode 0700.
@@ -88,7 +91,10 @@ def _seconds_left(certificate: Path) -> float:
 
 
 def _issue() -> dict[str, bytes]:
-    """Generate a CA certificate, a signed certificate and its key. Return PEM data by file name."""
+    """Generate a CA certificate, and the cluster's certificate and private key.
+
+    Return a mapping from file name to PEM data.
+    """
     now = dt.datetime.now(dt.UTC)
     authority_key = ec.generate_private_key(ec.SECP256R1())
     key = ec.generate_private_key(ec.SECP256R1())

@@ -72,19 +72,21 @@ class LocalOptions:
     is used if it is free, and otherwise any free port.
     """
     dashboard_port: int | None = None
-    """Port of the Dask dashboard. None and 0 work as for `gateway_port`."""
+    """Port of the Dask dashboard. See `gateway_port` for the meaning of None and 0."""
     postgres: bool = False
     """Whether the first gateway also serves the PostgreSQL protocol."""
     postgres_port: int | None = None
-    """Port of that protocol. None and 0 work as for `gateway_port`."""
+    """Port of the PostgreSQL protocol. See `gateway_port` for the meaning of None and 0."""
     mysql: bool = False
     """Whether the first gateway also serves the MySQL protocol."""
     mysql_port: int | None = None
-    """Port of that protocol. None and 0 work as for `gateway_port`."""
+    """Port of the MySQL protocol. See `gateway_port` for the meaning of None and 0."""
     host_memory_bytes: int = 0
     """Memory per worker host. With 0, half of the machine's memory is divided among the hosts."""
     directory: Path | None = None
-    """Directory in which the cluster's state persists between starts. None uses a temporary one."""
+    """Directory that stores the cluster's state between starts. If None, a temporary directory is
+    used.
+    """
 
 
 class LocalAccelCluster:
@@ -105,7 +107,10 @@ class LocalAccelCluster:
         if self.options.masters not in (1, 3):
             raise ConfigError(f"masters must be 1 or 3, not {self.options.masters}.")
         if self.options.workers < 1 or self.options.gateways < 1:
-            raise ConfigError("A cluster needs at least one worker host and one gateway.")
+            raise ConfigError(
+                "A cluster needs at least one worker host and one gateway. Set workers and "
+                "gateways to 1 or more."
+            )
         self._is_temporary = self.options.directory is None
         self.directory = (self.options.directory or temporary_directory()).absolute()
         self._etcd: EmbeddedEtcd | None = None
@@ -302,7 +307,10 @@ class LocalAccelCluster:
         )
 
     def wait_served(self, timeout_seconds: float = 30.0) -> bool:
-        """Wait until all previously served datasets are available. Return False on timeout."""
+        """Wait until the datasets that were served before a restart can be queried again.
+
+        Return False on timeout.
+        """
         if not build_routing(self.view).datasets:
             return True
         try:
@@ -315,7 +323,11 @@ class LocalAccelCluster:
     # Control of individual processes, for drills and tests
 
     def pids(self) -> dict[str, int]:
-        """Return process IDs by name: `scheduler`, `worker-<i>` (the nanny) and `gateway-<i>`."""
+        """Return the process ID of each of the cluster's processes, by name.
+
+        The names are `scheduler`, `worker-<i>` and `gateway-<i>`. A worker's ID is that of its Dask
+        nanny.
+        """
         return self._running().pids()
 
     @property
@@ -436,13 +448,16 @@ class LocalAccelCluster:
                 if restarts < 3 and time.monotonic() < deadline:
                     continue
                 raise AccelError(
-                    f"{component} did not start ({log} was restarted {restarts} times). Last log "
-                    f"lines:\n{self.log_tail(log)}"
+                    f"{component} did not start. Its process, {log}, was restarted {restarts} "
+                    f"times. Last log lines:\n{self.log_tail(log)}"
                 ) from None
             return
 
     def _web_token_file(self) -> Path:
-        """Return the dashboard's token file, which persists so that links stay valid."""
+        """Return the file with the dashboard's access token, creating the file if necessary.
+
+        The token is reused after a restart, so that saved dashboard links remain valid.
+        """
         file = self.directory / "web-token"
         if not file.exists():
             file.touch(mode=0o600)
@@ -469,7 +484,7 @@ def _is_fully_served(view: ClusterView) -> bool:
 
 
 def forget_members(store: StateStore) -> None:
-    """Delete all leased records of the cluster's previous run.
+    """Delete the etcd records that the processes of the cluster's previous run attached to leases.
 
     If that run was killed, its leases remain valid for several seconds. Without this cleanup, a
     dead master would stay leader and dead gateways would keep the tenants' slots during that time.
@@ -481,7 +496,7 @@ def forget_members(store: StateStore) -> None:
 
 
 def _release_pins(view: ClusterView) -> None:
-    """Remove the snapshot pins that a temporary cluster created at its sources."""
+    """Remove the pins, such as Iceberg tags, that a temporary cluster created at its sources."""
     if any(view.records(Epoch)):
         # Imported lazily because the connectors take a second to load.
         from accel_dask.connectors.registry import open_source

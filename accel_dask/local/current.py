@@ -22,9 +22,10 @@ if TYPE_CHECKING:
 def remember(
     cluster: LocalAccelCluster, tokens: dict[str, str], tenants: dict[str, str] | None = None
 ) -> None:
-    """Write the connection file for `cluster`, which this process supervises.
+    """Record `cluster` as the running local cluster, so that commands and clients can find it.
 
-    `tokens` and `tenants` are keyed by user name.
+    The calling process must be the one that runs the cluster. `tokens` and `tenants` map each user
+    name to the user's token and tenant.
     """
     write_current(
         Current(
@@ -51,7 +52,7 @@ def write_current(current: Current) -> None:
 
 
 def forget_current(pid: int) -> None:
-    """Remove the connection file if process `pid` supervises the running cluster."""
+    """Remove the record of the running local cluster if process `pid` runs that cluster."""
     current = find_current()
     if current is not None and current.pid == pid:
         connection_path().unlink(missing_ok=True)

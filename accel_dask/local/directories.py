@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 _SHM = Path("/dev/shm")  # noqa: S108 - a memory file system is required
 _PREFIX: Final = "accel-dask-"
 CLUSTER_NAME: Final = "cluster-name"
-"""A file created at the first start, which identifies a cluster's directory."""
+"""The name of the file that marks a directory as a cluster's. It is created at the first start."""
 
 
 def temporary_directory() -> Path:
@@ -37,9 +37,9 @@ def make_cluster_directory(directory: Path) -> None:
     is_open = directory.is_dir() and directory.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO)
     if is_open and not (directory / CLUSTER_NAME).exists() and any(directory.iterdir()):
         raise ConfigError(
-            f"{directory} contains unrelated files and is accessible to other users, but a "
-            "cluster's directory must be private. Use a new directory, such as "
-            f"{directory / 'accel-dask'}"
+            f"Cannot use {directory} for the cluster. It contains unrelated files and is "
+            "accessible to other users, but a cluster's directory must be private. Use a new "
+            f"directory, such as {directory / 'accel-dask'}"
         )
     make_own_directory(directory.resolve())
 
@@ -66,7 +66,10 @@ def make_shard_root(cluster_name: str, directory: Path, *, is_temporary: bool) -
 
 
 def remove_orphaned_shards() -> None:
-    """Remove the shards of killed temporary clusters and of clusters whose directory is gone."""
+    """Remove shard files that no cluster will use again.
+
+    They belong to a temporary cluster that was killed, or to a cluster whose directory was deleted.
+    """
     for stale in _shard_parent().glob(f"{_PREFIX}*/owner.json"):
         _remove_if_orphaned(stale)
 

@@ -85,7 +85,7 @@ def port_notices(
 def protocol_notices(
     given: Mapping[str, int | None], last: Ports, urls: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield a notice for each protocol whose port changed without the user requesting it."""
+    """Yield a notice if the PostgreSQL or MySQL port changed because the old port was in use."""
     for protocol, url in urls.items():
         port, before = urlsplit(url).port, last.protocols.get(protocol)
         if given.get(protocol) is None and before not in (None, port):
@@ -93,16 +93,19 @@ def protocol_notices(
 
 
 class ReservedPorts:
-    """Reserves ports for child processes, from before they start listening until `close`."""
+    """Reserves TCP ports for child processes, so that no other program takes them.
+
+    The ports stay reserved until `close` is called.
+    """
 
     def __init__(self) -> None:
         self._reserved: list[ReservedPort] = []
 
     def reserve_all(self, requested: RequestedPorts, last: Ports, gateways: int) -> Ports:
-        """Reserve the ports for the scheduler, the dashboard and `gateways` gateways.
+        """Reserve the ports for the scheduler, the dashboard and the given number of gateways.
 
-        Each port is the first available of: the requested port, the port of the `last` start, the
-        default port, any free port.
+        Each process gets the requested port, if there is one. Otherwise, it gets its port from the
+        previous start (`last`), its default port, or any free port, in that order of preference.
 
         Raises:
             ConfigError: If a port that was requested, now or previously, is in use.
@@ -135,7 +138,7 @@ class ReservedPorts:
     def reserve_protocol(
         self, protocol: str, requested: int | None, last: Ports, default: int
     ) -> int:
-        """Reserve the port for `protocol`, with the same preferences as `reserve_all`.
+        """Reserve the port for the PostgreSQL or MySQL protocol. It is chosen as in `reserve_all`.
 
         Raises:
             ConfigError: If the requested port is in use.

@@ -23,7 +23,7 @@ _SETTING_PREFIXES: Final = tuple(f"ACCEL_{section.name.upper()}_" for section in
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StartOptions:
-    """The options of one start, named as on the command line."""
+    """The options of one run of `accel-dask up`. The fields are named after its flags."""
 
     workers: int = 1
     masters: int = 1
@@ -38,7 +38,7 @@ class StartOptions:
     """
 
     def updated(self, given: Mapping[str, Any], environ: Mapping[str, str]) -> StartOptions:
-        """Return a copy in which each `given` option that is not None replaces the saved value.
+        """Return a copy of these options, overridden by the values in `given` that are not None.
 
         Raises:
             ConfigError: If a port is given for a protocol that is explicitly disabled.
@@ -78,7 +78,12 @@ def load_options(directory: Path) -> StartOptions:
 
 
 def save_options(directory: Path, options: StartOptions) -> None:
-    """Save `options`. Port 0 is not saved, so later starts reuse the port that was picked."""
+    """Save `options` in the cluster's directory for the next start.
+
+    Port 0, which means any free port, is not saved. The next start therefore reuses the port that
+    was
+    chosen.
+    """
     saved = replace(
         options, postgres_port=options.postgres_port or None, mysql_port=options.mysql_port or None
     )

@@ -548,7 +548,7 @@ def test_unreadable_source_requires_no_check(run: Run, store: MemoryStore, tmp_p
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ("row_filter=regoin = 'EU'", "row_filter: .*regoin"),
+        ("row_filter=regoin = 'EU'", "row_filter.*regoin"),
         ("sort_by=days", "sort_by names 'days'"),
         ("columns=day,nothing", "nothing"),
     ],

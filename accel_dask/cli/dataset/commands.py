@@ -115,7 +115,8 @@ def dataset_create(
     spread: Annotated[
         Spread,
         typer.Option(
-            help="Place the shards together on one host, spread over hosts, or all on every host."
+            help="How to place the shards: together on one host, spread over several hosts, or "
+            "copied to every host."
         ),
     ] = Spread.TOGETHER,
     rollup: Annotated[
@@ -137,7 +138,8 @@ def dataset_create(
     max_staleness: Annotated[
         str,
         typer.Option(
-            help="Target time for serving new data, even when hosts are busy, such as 30s or 1h."
+            help="Target for the maximum delay before new source data is served, such as 30s "
+            "or 1h. Applies even when hosts are busy."
         ),
     ] = "5m",
     cold: Annotated[
@@ -159,8 +161,8 @@ def dataset_create(
     watermark: Annotated[
         str,
         typer.Option(
-            help="Column whose maximum must be equal in all datasets of the epoch set before "
-            "they switch."
+            help="Column that keeps the datasets of an epoch set in step. They switch to new "
+            "snapshots only when this column has the same maximum in all of them."
         ),
     ] = "",
     retain_epochs: Annotated[

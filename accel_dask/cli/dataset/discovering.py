@@ -62,8 +62,8 @@ def discover(
 
     if sum(map(bool, (catalog_uri, below, engine, connector or location))) != 1:
         raise ConfigError(
-            "Specify where to search with exactly one of --catalog-uri, --below, --engine, and "
-            "--connector with --location."
+            "Specify exactly one place to search. Use --catalog-uri, --below, --engine, or "
+            "--connector together with --location."
         )
     source = source_of(
         connector=connector,

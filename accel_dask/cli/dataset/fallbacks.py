@@ -45,7 +45,10 @@ def fallback(
     dataset_id = parse_dataset_id(dataset)
     options = dict(parse_key_value(text) for text in option or [])
     if off == bool(engine or policy or options):
-        raise ConfigError("Pass either --off, or at least one of --engine, --policy and --option.")
+        raise ConfigError(
+            "To set a fallback engine, pass --engine, --policy or --option. To remove the "
+            "fallback engine, pass only --off."
+        )
 
     def decide(dataset: Dataset) -> Dataset:
         if off:

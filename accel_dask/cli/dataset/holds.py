@@ -95,9 +95,10 @@ def rollback(
         view = read_view(store)
         if len(members := _set_members(view, dataset_id)) > 1:
             raise ConfigError(
-                f"{', '.join(map(str, members))} must roll back together, but not all of them "
-                "have the earlier epoch in memory. Set retain_epochs=1 on each to allow this "
-                "in the future. To roll back this dataset alone, first remove it from the set: "
+                f"Cannot roll back {dataset_id}. The datasets {', '.join(map(str, members))} "
+                "form an epoch set and must roll back together, but not all of them have the "
+                "earlier epoch in memory. To allow future rollbacks, set retain_epochs=1 on "
+                "each dataset. To roll back this dataset alone, first remove it from the set: "
                 f"accel-dask dataset set {dataset_id} epoch_set="
             )
         wanted = snapshot or named or _previous_snapshot(view, dataset_id)

@@ -132,14 +132,14 @@ def publish_held(
     view = read_view(store)
     if len(members := members_of(view, dataset)) > 1:
         raise ConfigError(
-            "Cannot publish a specific snapshot, because "
-            f"{', '.join(str(member.dataset_id) for member in members)} switch together. Omit "
-            "--snapshot, or first remove the dataset from the set: accel-dask dataset set "
-            f"{dataset} epoch_set="
+            f"Cannot publish a specific snapshot of {dataset}. The datasets "
+            f"{', '.join(str(member.dataset_id) for member in members)} form an epoch set and "
+            "must switch together. Omit --snapshot, or first remove the dataset from the set: "
+            f"accel-dask dataset set {dataset} epoch_set="
         )
     declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None
-    if check and declared is not None and snapshot != served:  # The served one is loaded.
+    if check and declared is not None and snapshot != served:  # No need to check it.
         check_snapshot(declared, snapshot)
     hold = admin.hold_dataset(store, dataset, snapshot, because)
     publish_now(store, dataset, wait=wait, timeout=timeout)
@@ -147,8 +147,9 @@ def publish_held(
         # An earlier pending request failed to load the snapshot, which removed the hold before this
         # request ran.
         raise LoadError(
-            f"{dataset} is not held at snapshot {snapshot}. Either the snapshot failed to load "
-            "or the hold was changed concurrently. Run `accel-dask status --all` for details."
+            f"{dataset} is not held at snapshot {snapshot}. Either the snapshot failed to load, "
+            "or another command changed the hold in the meantime. Run `accel-dask status "
+            "--all` for details."
         )
     console.print(f"The dataset is held until you run: accel-dask dataset release {dataset}")
 
@@ -188,7 +189,11 @@ def publish_now(
 
 
 class Progress:
-    """Shows progress in a spinner on a terminal, and otherwise as occasional lines."""
+    """Displays the progress of a publish.
+
+    On a terminal, it updates a spinner. If the output is redirected, it prints a line every few
+    seconds.
+    """
 
     def __init__(self, spinner: Status, clock: Callable[[], float] = time.monotonic) -> None:
         self._spinner = spinner

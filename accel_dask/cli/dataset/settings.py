@@ -138,7 +138,11 @@ def differences(previous: Dataset, updated: Dataset) -> dict[str, str]:
 
 
 def masked(name: str, text: str) -> str:
-    """Mask `text` if the setting's name indicates a secret, and mask any password in a URL."""
+    """Return the value `text` of the setting `name`, with secrets replaced by `***`.
+
+    The whole value is replaced if the name indicates a secret. Otherwise, only a password in a URL
+    is replaced.
+    """
     text = re.sub(r"(://[^:/@\s]+:)[^@/\s]+@", r"\1***@", text)
     return "***" if text and _SECRET.search(name) else text
 

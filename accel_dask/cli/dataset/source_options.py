@@ -57,8 +57,8 @@ QueryOption = Annotated[
 PartitionOption = Annotated[
     str | None,
     typer.Option(
-        help="Partition column of the database table, such as a date. Only changed partitions "
-        "reload."
+        help="Column by which to partition the database table, such as a date. A refresh "
+        "reloads only the partitions that changed."
     ),
 ]
 ConnectorOption = Annotated[
@@ -66,7 +66,10 @@ ConnectorOption = Annotated[
 ]
 LocationOption = Annotated[
     str | None,
-    typer.Option(help="Path or URI of the source. A URI's scheme can replace --connector."),
+    typer.Option(
+        help="Path or URI of the source. --connector is optional if the URI's scheme "
+        "identifies the connector."
+    ),
 ]
 FurtherOption = Annotated[
     list[str] | None,
@@ -100,8 +103,8 @@ def source_of(
         sources.append((connector or "", location or ""))
     if len(sources) > 1:
         raise ConfigError(
-            "More than one source was given. Use only one of --parquet, --delta, --catalog-uri, "
-            "--engine, and --connector with --location."
+            "More than one source was given. Use only one of these: --parquet, --delta, "
+            "--catalog-uri, --engine, or --connector together with --location."
         )
     name, location = sources[0] if sources else ("", "")
     flags = {flag: value for flag, value in option_flags.items() if value}

@@ -47,7 +47,7 @@ sources = typer.Typer(help="List connectors and test connections to sources.", n
 _HERE: Final = "this machine"
 _CONNECT_SECONDS: Final = 10
 _HOSTS_SECONDS: Final = 30
-"""Time to wait for hosts, which take a few seconds to connect after `up`."""
+"""How long to wait for hosts to connect. They need a few seconds after `accel-dask up`."""
 
 
 @sources.callback()
@@ -141,7 +141,11 @@ def _has_cluster(config: Path | None) -> bool:
 def _test_everywhere(
     dataset: Dataset, config: Path | None
 ) -> Iterator[tuple[str, ConnectivityResult]]:
-    """Yield the result from each location. Hosts with identical results are grouped."""
+    """Test the connection to the source from this machine, the master and the hosts.
+
+    Yield the name of each location with its test result. Hosts with identical results are reported
+    together.
+    """
     from accel_dask.connectors.connectivity import (
         ConnectivityResult,
         check_connectivity,

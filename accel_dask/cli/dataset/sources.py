@@ -1,4 +1,4 @@
-"""Inspect a source and validate a dataset's declaration against it."""
+"""Inspect a source, and check that a dataset's settings match the source's columns."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _UNREACHABLE: Final = f"{_UNCHANGED} If only the cluster can read the source, ad
 
 
 def inspect_source(dataset: Dataset) -> SourceDescription:
-    """Describe the dataset's source, and validate the columns that the declaration refers to.
+    """Describe the dataset's source, and check that it has the columns that the settings use.
 
     Raises:
         LoadError, ConfigError: If the source cannot be read from this machine, or lacks a column
@@ -164,4 +164,6 @@ def _check_row_filter(dataset: Dataset, row_filter: str, description: SourceDesc
             database.execute(f"SELECT count(*) FROM data WHERE ({row_filter})")  # noqa: S608 - the user's own SQL
         except duckdb.Error as error:
             reason = str(error).splitlines()[0]
-            raise SchemaUnsupported(f"{dataset.dataset_id}: row_filter: {reason}") from error
+            raise SchemaUnsupported(
+                f"The row_filter of dataset {dataset.dataset_id} is invalid: {reason}"
+            ) from error

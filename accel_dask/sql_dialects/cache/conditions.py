@@ -21,12 +21,13 @@ _C = TypeVar("_C")
 _C_contra = TypeVar("_C_contra", contravariant=True)
 
 Values = Sequence[Any]
-"""The values of the literals of a statement, followed by those of its parameters. A *slot* is an
-index into this sequence."""
+"""The values of a statement's literals, followed by the values of its parameters. A *slot* is an
+index into this sequence.
+"""
 
 
 def identity(values: Values, slots: Sequence[int]) -> str:
-    """Return a cache key for the values in `slots`.
+    """Return a cache key for the items of `values` at the indexes `slots`.
 
     The values `1`, `1.0` and `1.00` get different keys, although they are equal in Python.
     """
@@ -34,21 +35,23 @@ def identity(values: Values, slots: Sequence[int]) -> str:
 
 
 class Verbatim(NamedTuple):
-    """A class of values, such as all strings, that can be copied into SQL without translation.
+    """A set of values, such as all strings, that can be copied into SQL without translation.
 
     For example, if `name` is a string column, the translation of `name = 'x'` is the same for every
     string, apart from the string itself.
     """
 
     render: Callable[[Any], str | None]
-    """Returns the SQL of a value, or None if the value is not in the class."""
+    """Returns the SQL for a value, or None if the value does not belong to this set."""
     sample: Callable[[int], object]
-    """Returns a distinctive test value for a slot, which can be found again in translated SQL."""
+    """Returns a test value for the literal with the given index. The value is unusual, so that it
+    is easy to find in the translated SQL.
+    """
     extremes: tuple[object, object]
 
 
 def integers(digits: int = 18, convert: Callable[[int], object] = str) -> Verbatim:
-    """Return the class of non-negative integers that have at most `digits` digits.
+    """Return a `Verbatim` that accepts non-negative integers of at most `digits` digits.
 
     `convert` turns an integer into the Python type that the dialect uses for such a value.
     """
@@ -91,37 +94,46 @@ class Term(Protocol[_C_contra]):
     def translate(
         self, context: _C_contra, values: Values, observe: Callable[[Any], Any] | None
     ) -> str | None:
-        """Translate the predicate for `values` with the dialect's ordinary rules.
+        """Translate the predicate to DuckDB's SQL, with `values` as its literals and parameters.
 
-        If `observe` is given, the rules must use `observe(context)`, which records what they read.
+        If `observe` is given, the translation must read the context through `observe(context)`,
+        which
+        records each read.
+
         Return None if the result is not a Boolean expression, or if translating the predicate
         affects the rest of the statement.
         """
 
     def verbatim(self, slot: int) -> Verbatim | None:
-        """Return the class of values that can be copied into `slot` without translation.
+        """Return which values of one literal or parameter can be copied into the SQL untranslated.
 
-        Return None unless the predicate compares the slot with a plain integer or string column.
+        `slot` is the index of the literal or parameter. Return None unless the predicate compares
+        it
+        directly with an integer or string column.
         """
 
 
 @dataclass(frozen=True, slots=True)
 class Condition(Generic[_C]):
-    """A predicate and its cached translations, with which most queries need not translate it."""
+    """A WHERE predicate and its cached translations to DuckDB's SQL."""
 
     term: Term[_C]
     slots: tuple[int, ...]
     first_values: str
-    """The `identity` of the values for which the translation is `first_sql`."""
+    """The cache key of the literal values that `first_sql` was translated with (see `identity`)."""
     first_sql: str
     reads: Reads
-    """The context values that were read to produce `first_sql` and `template`."""
+    """The session state, such as settings, on which `first_sql` and `template` depend."""
     template: SqlTemplate | None
     classes: tuple[tuple[int, Verbatim], ...]
-    """The class that the value in each slot must be in for `template` to apply."""
+    """The values that `template` accepts for each literal or parameter, as (index, values) pairs.
+    """
 
     def known_sql(self, context: _C, values: Values) -> str | None:
-        """Return the SQL for `values`, or None if the term must be translated."""
+        """Return the predicate's cached SQL for the literal values `values`.
+
+        Return None if no cached translation applies.
+        """
         if self.reads and not are_unchanged(self.reads, context):
             return None
         if self.template is not None and (sql := _filled(self.template, self.classes, values)):
@@ -132,7 +144,7 @@ class Condition(Generic[_C]):
 def condition_of(
     term: Term[_C], slots: tuple[int, ...], context: _C, values: Values, log: ReadLog
 ) -> Condition[_C] | None:
-    """Translate `term` and return it as a `Condition` for the cache.
+    """Translate the WHERE predicate `term`, and return a `Condition` that caches the result.
 
     Return None if the predicate cannot be translated separately from its statement.
     """
@@ -166,8 +178,9 @@ def _verbatim_template(
 ) -> SqlTemplate | None:
     """Return SQL for a comparison such as `id = 7`, with a placeholder for each value.
 
-    The template is tested with extreme values. Return None if filling them in gives different SQL
-    than translating them.
+    As a check, the template is filled with extreme values and compared with the ordinary
+    translation
+    of the same values. Return None if the two differ.
     """
     samples, low, high = list(values), list(values), list(values)
     for slot, kind in classes:

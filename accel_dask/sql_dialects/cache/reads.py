@@ -1,7 +1,7 @@
-"""Records what a translation reads from its context, so that a cache can check it again.
+"""Records which session state a translation reads, such as the time zone.
 
-Every attribute is recorded unless it is excluded by name. A translation rule that starts to depend
-on another part of the context therefore cannot make a cached translation wrong.
+The cache reuses a translation only if that state is unchanged. Every attribute of the context is
+recorded unless it is excluded by name, so new translation rules are covered automatically.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ _C = TypeVar("_C")
 _MISSING: Final = object()
 
 Reads = Sequence[tuple[Callable[[Any], object], object]]
-"""Functions that read from a context, each with the result that it must have."""
+"""Recorded reads of a context. Each pairs a function that repeats the read with the value that was
+read.
+"""
 
 
 def are_unchanged(reads: Reads, context: object) -> bool:
-    """Return whether `context` gives the recorded result for each of `reads`."""
+    """Repeat the recorded `reads` on `context`, and return whether all results are the same."""
     try:
         for read, expected in reads:
             found = read(context)
@@ -37,7 +39,7 @@ class ReadLog:
     """The values that one translation read from its context, in order and without duplicates."""
 
     def __init__(self, excluded: Set[str]) -> None:
-        """Create a log that ignores the attributes in `excluded`, which are not inputs."""
+        """Create an empty log. Reads of the attributes named in `excluded` are not recorded."""
         self.excluded: Final = excluded
         self._reads: dict[tuple[object, ...], tuple[Callable[[Any], object], object]] = {}
         self.is_repeatable = True
@@ -51,7 +53,7 @@ class ReadLog:
         return (path,) in self._reads
 
     def observe(self, context: _C) -> _C:
-        """Return a proxy for `context` that records its use in this log."""
+        """Return a proxy for `context` that records every attribute read in this log."""
         return cast("_C", _Observed(context, "", self))
 
     def add(self, key: tuple[object, ...], read: Callable[[Any], object], result: object) -> None:
@@ -59,7 +61,10 @@ class ReadLog:
 
 
 class _Observed:
-    """A proxy for a context, or for a record in it."""
+    """A proxy that records each attribute read in a `ReadLog`.
+
+    It wraps a translation context, or a dataclass inside the context.
+    """
 
     def __init__(self, target: object, prefix: str, log: ReadLog) -> None:
         self.__dict__["_observed"] = target, prefix, log

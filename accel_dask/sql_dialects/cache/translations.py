@@ -46,21 +46,30 @@ _C = TypeVar("_C")
 _R = TypeVar("_R")
 
 _MAX_VARIANTS: Final = 4
-"""The maximum number of templates with the same key, each for a different context."""
+"""The maximum number of templates for one cache key. Sessions with different settings can need
+different templates.
+"""
 _TEMPLATE_BYTES: Final = 4096
-"""The estimated size of a template without its SQL and its conditions."""
+"""The estimated memory overhead of a cached template, excluding its SQL and its predicates."""
 
 
 class TemplateBuilder(Generic[_C]):
-    """Collects a query's predicates and context reads while it is translated into a template."""
+    """Collects information about a query while it is translated into a cache template.
+
+    It records the query's WHERE predicates and the session state that the translation reads.
+    """
 
     def __init__(self, context: _C, values: Values, excluded: Set[str], *, defers: bool) -> None:
         self.defers: Final = defers
-        """Whether the dialect should call `defer` for each predicate instead of translating it."""
+        """Whether WHERE predicates are translated separately. If so, the dialect passes each to
+        `defer`.
+        """
         self.log: Final = ReadLog(excluded)
         self.conditions: Final[list[Condition[_C]]] = []
         self.uses: Final = Counter[int]()
-        """How often each slot occurs in the whole query. The dialect must fill this in."""
+        """How often each literal or parameter occurs in the query, by index. The dialect fills this
+        in.
+        """
         self._context, self._values = context, values
         self._deferred: dict[Hashable, Sequence[int]] = {}
         self._rejected: set[int] = set()
@@ -89,9 +98,10 @@ class TemplateBuilder(Generic[_C]):
         return marker(len(self.conditions) - 1)
 
     def fixed_slots(self) -> tuple[int, ...]:
-        """Return the slots whose values must be part of the cache key.
+        """Return the indexes of the literals and parameters whose values belong in the cache key.
 
-        These are all slots except those that occur only in predicates that `defer` accepted.
+        A value is left out of the key only if every use of it is in a predicate that is translated
+        separately (see `defer`).
         """
         deferred = Counter(slot for slots in self._deferred.values() for slot in slots)
         free = {slot for slot, count in deferred.items() if count == self.uses[slot]}
@@ -109,9 +119,11 @@ class _Template(NamedTuple, Generic[_C, _R]):
 
 
 class TranslationCache(Generic[_C, _R]):
-    """The translations of one dialect, whose context has the type `_C`. Thread-safe.
+    """A thread-safe cache of the translations from one SQL dialect.
 
-    A translation is a pair of SQL and metadata of type `_R`, such as the result columns.
+    Each translation consists of SQL and metadata, such as the result columns. `_C` is the type of
+    the
+    dialect's translation context, and `_R` is the type of the metadata.
     """
 
     def __init__(
@@ -120,24 +132,27 @@ class TranslationCache(Generic[_C, _R]):
         """Create an empty cache.
 
         Args:
-            budget: The capacity.
-            excluded: The attributes of a context that are not inputs, or are covered by the key.
-            volatile: The attributes of a context that differ for every statement.
+            budget: The maximum number of entries and bytes.
+            excluded: Context attributes that need not be checked on a cache hit, because they do
+                not affect the translation or are part of the key.
+            volatile: Context attributes that differ for every statement, such as the current time.
+                A query that reads one is not cached.
         """
         self._excluded, self._volatile = excluded, tuple(volatile)
         self._fixed = BoundedCache[Hashable, tuple[int, ...] | bool](budget.split(4))
-        """For each form, the slots whose values are added to its key, or False if it cannot be
-        cached.
+        """Maps each statement form to the indexes of the literals whose values belong in its cache
+        key. The value is False if the form cannot be cached.
         """
         self._templates = BoundedCache[Hashable, tuple[_Template[_C, _R], ...]](
             CacheBudget(budget.entries, budget.bytes * 3 // 4)
         )
 
     def find(self, key: Hashable, values: Values, context: _C, turn: Turn) -> tuple[str, _R] | None:
-        """Return the cached translation for `values`, or None if the query must be translated.
+        """Return the cached translation of a query, or None on a cache miss.
 
-        `turn` limits the tenant's compilation work (see `Turn`). It is entered only if unusually
-        long predicates must be translated.
+        `key` identifies the statement form, and `values` are the query's literals and parameters.
+        `turn` is a context manager that limits the tenant's concurrent compilation work. It is
+        entered only if unusually long predicates must be translated.
         """
         fixed = self._fixed.get(key)
         if not isinstance(fixed, tuple):
@@ -157,7 +172,9 @@ class TranslationCache(Generic[_C, _R]):
         translate: Callable[[TemplateBuilder[_C]], tuple[str, _R]],
         length: int,
     ) -> None:
-        """Build a template of a query, and cache it if it yields the same SQL as `expected`.
+        """Add a query to the cache as a template.
+
+        The template is cached only if it reproduces the ordinary translation, `expected`.
 
         Args:
             key: The statement form, and any other input that `translate` does not record.
@@ -200,11 +217,13 @@ class TranslationCache(Generic[_C, _R]):
                 return
 
     def _is_worthwhile(self, key: Hashable, values: Values, length: int) -> bool:
-        """Return whether to build a template, which costs more than a translation.
+        """Return whether a query is worth caching, given that this costs more than translating it.
 
-        A new form always gets a template. A known form can have new values outside of WHERE, as
-        when a client pages with OFFSET. It then gets a template only when the same values occur
-        again.
+        The first query of each statement form is always cached. Later queries of that form can
+        differ
+        in literals outside WHERE, as when a client pages with OFFSET. Such a query is cached only
+        when
+        the same literals occur a second time.
         """
         fixed = self._fixed.get(key)
         if not isinstance(fixed, tuple):

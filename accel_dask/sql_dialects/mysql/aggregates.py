@@ -38,8 +38,8 @@ class Rows:
     over: str
     """The OVER clause, or the empty string for an aggregate over a group."""
     anchor: str = ""
-    """A FILTER clause that is always true. It names a column of one of the nested SELECTs, so that
-    DuckDB aggregates the rows of that SELECT.
+    """An always-true FILTER clause that ties the aggregate to one of several nested SELECTs. The
+    clause names a column of that SELECT, which makes DuckDB aggregate that SELECT's rows.
     """
     accumulates: bool = False
     """Whether MySQL stores the aggregate's intermediate result in a temporary table."""
@@ -99,7 +99,7 @@ def _offset_value(
     name: str, rows: Rows, value: Value, by: Value = _ONE, other: Value = NULL
 ) -> Value:
     (value, other), kind = unified([value, other])
-    return rows.call(name, kind, value, constant_integer(by, "an offset"), other)
+    return rows.call(name, kind, value, constant_integer(by, "a LAG or LEAD offset"), other)
 
 
 def _rank(name: str, kind: Type, rows: Rows) -> Value:
@@ -121,10 +121,10 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "MAX": partial(_extreme, "max"),
     "MIN": partial(_extreme, "min"),
     "NTH_VALUE": lambda rows, x, n: rows.call(
-        "nth_value", x.type, x, constant_integer(n, "a row number")
+        "nth_value", x.type, x, constant_integer(n, "an NTH_VALUE row number")
     ),
     "NTILE": lambda rows, n: rows.call(
-        "ntile", INTEGER, constant_integer(n, "a number of buckets")
+        "ntile", INTEGER, constant_integer(n, "an NTILE bucket count")
     ),
     "PERCENT_RANK": partial(_rank, "percent_rank", DOUBLE),
     "RANK": partial(_rank, "rank", INTEGER),
@@ -137,4 +137,4 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
 SPREADS: Final = frozenset(
     ["STD", "STDDEV", "STDDEV_POP", "STDDEV_SAMP", "VARIANCE", "VAR_POP", "VAR_SAMP"]
 )
-"""The aggregates that accumulate doubles."""
+"""The standard deviation and variance aggregates, which MySQL computes with doubles."""

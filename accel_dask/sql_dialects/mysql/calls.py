@@ -78,7 +78,10 @@ def _concat_with(separator: Value, first: Value, *others: Value) -> Value:
 
 def _field(value: Value, first: Value, *others: Value) -> Value:
     if len(value.sql) * len(others) > MAX_TEXT_BYTES:
-        raise TextLimit("FIELD has too many arguments. Join a table of the values instead.")
+        raise TextLimit(
+            "FIELD has too many arguments. Put the values in a table and join with that table "
+            "instead."
+        )
     # FIELD compares dates as strings
     if {one.kind for one in (value, first, *others)} <= {Kind.TEXT, *MOMENTS}:
         return _field_position(*map(as_text, (value, first, *others)))
@@ -166,13 +169,18 @@ def _argument_scope(scope: Scope) -> Scope:
 
 
 def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
-    """Return the scope of the SELECT whose rows an aggregate reads, and a FILTER clause for it.
+    """Determine which SELECT an aggregate belongs to. Return its scope and a FILTER clause.
 
-    In a subquery, an aggregate can belong to an enclosing SELECT. MySQL starts at the innermost
-    SELECT whose columns the arguments reference, and moves inward until it finds a clause that
-    allows aggregates. DuckDB ignores references inside subqueries and could choose another SELECT.
-    The FILTER clause prevents that: it is always true, and names a column of the right SELECT. It
-    is empty if it is not needed.
+    An aggregate that is written in a subquery can belong to an enclosing SELECT. MySQL starts at
+    the
+    innermost SELECT whose columns the arguments reference, and moves inward until it finds a clause
+    that allows aggregates.
+
+    DuckDB ignores references inside subqueries, so it could choose another SELECT. The FILTER
+    clause
+    prevents that by naming a column of the right SELECT. The clause is always true, and is the
+    empty
+    string if it is not needed.
 
     `counts` is the result of `scope.reference_counts()` before the arguments were translated.
     """
@@ -185,14 +193,19 @@ def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
             anchor = f" FILTER (WHERE {owner.columns[0].value} IS NULL OR TRUE)"
         elif owner is not scope:
             raise refused(
-                "an aggregate of a subquery without FROM", "move the aggregate to the outer query"
+                "an aggregate in a subquery that has no FROM clause",
+                "move the aggregate to the outer query",
             )
     owner.usage.has_aggregates = True
     return owner, anchor
 
 
 def _any_value(node: exp.Expr, scope: Scope) -> Value:
-    """Translate ANY_VALUE, which in MySQL is not an aggregate and so stays in its own SELECT."""
+    """Translate ANY_VALUE.
+
+    MySQL does not treat ANY_VALUE as an aggregate. In a subquery, it therefore never aggregates the
+    rows of the outer query.
+    """
     counts = scope.reference_counts()
     value = _argument_scope(scope).value(node)
     if not scope.rounding.is_grouped:
@@ -265,7 +278,8 @@ def _sort_keys(order: exp.Expr, scope: Scope) -> list[tuple[Value, str]]:
         (key,) = comparable(as_shown(scope.value(ordered.this)))
         if key.is_constant:
             raise refused(
-                "ORDER BY a constant inside a function call", "order by an expression instead"
+                "a constant in the ORDER BY of a window or GROUP_CONCAT",
+                "order by an expression instead",
             )
         keys.append((key.sort_key, direction(ordered)))
     return keys
@@ -283,7 +297,7 @@ def window(node: exp.Expr, scope: Scope) -> Value:
     parts = {key: part for key, part in node.args.items() if part}
     if node.alias:
         if node.alias.lower() not in scope.windows:
-            raise InvalidQuery(f"Unknown window {node.alias[:64]!r}.")
+            raise InvalidQuery(f"Unknown window {node.alias[:64]!r}. Define it in a WINDOW clause.")
         named = scope.windows[node.alias.lower()]
         only(named, "this", "partition_by", "order", "spec")
         parts = named.args | parts

@@ -1,4 +1,4 @@
-"""Translates the clauses of a SELECT other than FROM, each with MySQL's name resolution rules."""
+"""Translates every clause of a SELECT except FROM, following MySQL's rules for resolving names."""
 
 from __future__ import annotations
 
@@ -40,7 +40,9 @@ def selected(node: exp.Expr, scope: Scope) -> list[Named]:
             more = [column._replace(value=as_shown(column.value)) for column in more]
         found.extend(more)
         if len(found) > MAX_COLUMNS:
-            raise TextLimit(f"The SELECT exceeds the limit of {MAX_COLUMNS:,} columns.")
+            raise TextLimit(
+                f"The SELECT exceeds the limit of {MAX_COLUMNS:,} columns. Select fewer columns."
+            )
     if not found:
         raise InvalidQuery("Syntax error: the select list is empty.")
     return found
@@ -68,10 +70,11 @@ def _name(item: exp.Expr) -> str:
 
 
 def conditions(condition: exp.Expr, scope: Scope) -> list[str]:
-    """Translate a WHERE or ON condition to a list of tests that must all be true.
+    """Translate a WHERE or ON condition to a list of predicates that must all be true.
 
-    MySQL moves a test that refers to only one subquery in FROM into that subquery. Such a test
-    therefore uses the subquery's aggregates before they are rounded for display.
+    If a predicate refers to only one subquery in FROM, MySQL evaluates it inside that subquery. The
+    predicate then sees the subquery's aggregates before they are rounded, and so does its
+    translation.
     """
     unrounded = {column.value.sql: column.unrounded for column in scope.columns if column.unrounded}
     if not unrounded:
@@ -102,9 +105,12 @@ def _key(node: exp.Expr, scope: Scope) -> Value:
 
 
 def _reference(key: Value, outputs: Sequence[Named]) -> str:
-    """Return the position of `key` in the select list, or its SQL if it is not selected.
+    """Return the SQL with which GROUP BY or ORDER BY refers to the expression `key`.
 
-    A constant is replaced, so that DuckDB does not interpret it as a position.
+    This is the expression's position in the select list if it is selected, and otherwise its own
+    SQL.
+    A constant that is not selected becomes a CAST, because DuckDB would read a number as a
+    position.
     """
     for position, output in enumerate(outputs, 1):
         if output.value.sql == key.sql:
@@ -113,16 +119,19 @@ def _reference(key: Value, outputs: Sequence[Named]) -> str:
 
 
 def group_keys(node: exp.Expr, scope: Scope) -> list[Value]:
-    """Return the distinct keys of GROUP BY, in which columns take precedence over aliases."""
+    """Translate the GROUP BY expressions, and return them without duplicates.
+
+    A name that matches both a column and an alias refers to the column.
+    """
     group = node.args.get("group") or exp.Group()
     only(group, "expressions", "rollup")
     return list(dict.fromkeys(_key(key, scope) for key in group.expressions))
 
 
 def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[str, Value]:
-    """Return the values that the select list must use for grouped columns that hold quotients.
+    """Return the unrounded values of the GROUP BY columns that are results of a division.
 
-    MySQL groups such a column by its rounded value, but the select list computes with the unrounded
+    MySQL groups such a column by its rounded value. The select list, however, uses the unrounded
     value from one row of the group. The result maps each column's SQL to that unrounded value.
     """
     found = {}
@@ -157,7 +166,10 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
     if rollup := group.args.get("rollup"):
         only(rollup[0])
         if len(keys) < len(group.expressions) or any(key.is_constant for key in keys):
-            raise refused("a constant or repeated key WITH ROLLUP", "remove the key from GROUP BY")
+            raise refused(
+                "a constant or repeated GROUP BY key together with WITH ROLLUP",
+                "remove the key from GROUP BY",
+            )
         sql = f"ROLLUP ({', '.join(map(str, keys))})"
         tests.append("count(*) > 0")  # MySQL returns no total row for empty input
         if not node.args.get("order"):  # MySQL returns each total after its group
@@ -189,7 +201,7 @@ def count_calls(node: exp.Expr, name: str) -> int:
 
 
 def ordering(node: exp.Expr, scope: Scope) -> str:
-    """Translate ORDER BY, in which a bare alias takes precedence over a column of the same name."""
+    """Translate ORDER BY. A name that matches both an alias and a column refers to the alias."""
     keys = []
     for ordered in (node.args.get("order") or exp.Order()).expressions:
         bare = ordered.this.unnest()

@@ -66,8 +66,9 @@ def as_number(value: Value) -> Value:
     if value.enum:  # MySQL uses the position of the label, even if the label is a number
         raise refused(
             "an ENUM where a number is expected",
-            "compare the column with a quoted label, use FIELD(x, 'first', 'second') for its "
-            "position, or use CAST(CAST(x AS CHAR) AS DOUBLE) for a numeric label",
+            "compare the column with a quoted label instead. For the position of the label, "
+            "use FIELD(x, 'first', 'second'). If the label is itself a number, use CAST(CAST(x "
+            "AS CHAR) AS DOUBLE)",
         )
     if value.kind in MOMENTS:
         raise _mismatch(value, "a number", "use DATEDIFF, TIMESTAMPDIFF or + INTERVAL 1 DAY")
@@ -164,9 +165,11 @@ def as_moment(value: Value) -> Value:
 
 
 def read_moment(value: Value) -> Value:
-    """Convert `value` as `as_moment` does, but parse any non-constant string as DATETIME(6).
+    """Convert `value` to a date or a datetime, accepting string columns of any date format.
 
-    Use this function when the result type does not depend on the format of the string.
+    Unlike `as_moment`, this parses every non-constant string as DATETIME(6). Use it when the
+    caller's
+    result type does not depend on whether the string includes a time.
     """
     if value.kind is Kind.TEXT and not value.is_constant:
         return checked(value, MOMENT).cast(datetime(6))
@@ -194,7 +197,12 @@ def as_time(value: Value) -> Value:
 
 
 def checked(text: Value, pattern: str) -> Value:
-    """Return SQL for `text` that makes a later cast fail unless the string matches `pattern`."""
+    """Return SQL that validates the string `text` against the regular expression `pattern`.
+
+    A matching string is unchanged. Any other string gets the prefix `malformed: `, so that casting
+    it
+    fails.
+    """
     return Value(
         f"CASE WHEN regexp_full_match({text}, {quoted_text(pattern)}) THEN {text} "
         f"ELSE 'malformed: ' || {text} END",
@@ -213,7 +221,9 @@ def comparable(*values: Value) -> list[Value]:
     if kinds & MOMENTS:
         strings = [value for value in values if value.kind is Kind.TEXT]
         if values[0] in strings and strings[1:] and not all(text.is_constant for text in strings):
-            raise refused("comparing a string with both strings and dates", "CAST it AS DATETIME")
+            raise refused(
+                "comparing a string with both strings and dates", "use CAST(x AS DATETIME)"
+            )
         return [read_moment(value) for value in values]
     if Kind.TIME in kinds:
         return [as_time(value) for value in values]

@@ -14,9 +14,10 @@ from accel_dask.sql_dialects.mysql.values import Kind, Type
 from accel_dask.wire.arrow_types import result_arrow_type
 
 _TEXT_LENGTH: Final = 16_383
-"""The length of MySQL's longest VARCHAR.
+"""The length reported for string columns, which is that of MySQL's longest VARCHAR.
 
-Longer strings are still sent in full. LONGTEXT is avoided because tools do not group by it.
+Longer strings are still sent in full. The columns are not reported as LONGTEXT, because BI tools
+do not group by columns of that type.
 """
 _ANY_PLACES: Final = 31
 _INTEGERS: Final = {
@@ -87,7 +88,10 @@ def sql_type(engine: str) -> Type:
 
 @lru_cache(maxsize=4096)
 def definition(name: str, kind: MySqlType, *, is_listed: bool = False) -> bytes:
-    """Return a column definition packet. `is_listed` selects the format of COM_FIELD_LIST."""
+    """Return the MySQL protocol packet that describes a column.
+
+    Set `is_listed` for a response to COM_FIELD_LIST, whose packet format differs.
+    """
     is_text = kind.code is ColumnType.VAR_STRING
     flags = ColumnDefinition(0) if is_text else ColumnDefinition.BINARY_FLAG
     if kind.name.endswith("unsigned"):

@@ -39,7 +39,7 @@ _COMPARISONS: Final[dict[type[exp.Expr], str]] = {
     exp.NullSafeEQ: "IS NOT DISTINCT FROM",
 }  # fmt: skip
 _BARE_FUNCTIONS: Final = frozenset(["UTC_DATE", "UTC_TIME", "UTC_TIMESTAMP"])
-"""The functions without parentheses that sqlglot parses as columns."""
+"""Functions that can be called without parentheses. sqlglot parses such a call as a column name."""
 _PREDICATES: Final = (exp.Between, exp.In, exp.Like, exp.RegexpLike)
 """The predicates that MySQL and sqlglot group differently when they follow BETWEEN. MySQL applies
 them to the upper bound, but sqlglot applies them to the whole BETWEEN expression.
@@ -54,13 +54,19 @@ def translate_expression(node: exp.Expr, scope: Scope) -> Value:
             raise InvalidQuery("Syntax error: an expression is missing.")
         raise refused(_NAMES.get(node.key, f"the expression {type(node).__name__}"))
     if isinstance(node, _PREDICATES) and _is_between(node.this):
-        raise refused("a predicate on the result of BETWEEN", "use >= and <= in parentheses")
+        raise refused(
+            "BETWEEN followed directly by IN, LIKE, REGEXP or another BETWEEN",
+            "replace BETWEEN with >= and <=, and add parentheses",
+        )
     value = rule(node, scope)
     return _negated(value) if node.args.get("negate") else value
 
 
 def _is_between(node: exp.Expr) -> bool:
-    """Return whether `node` is BETWEEN, or NOT BETWEEN, which sqlglot wraps in parentheses."""
+    """Return whether `node` is a BETWEEN or NOT BETWEEN expression.
+
+    sqlglot wraps NOT BETWEEN in a parenthesis node, which this function looks through.
+    """
     inner = node.unnest()
     return isinstance(inner.this if isinstance(inner, exp.Not) else node, exp.Between)
 
@@ -144,7 +150,7 @@ def _sum(sign: str, node: exp.Expr, scope: Scope) -> Value:
 def _comparison(node: exp.Expr, scope: Scope) -> Value:
     operator, left, right = _COMPARISONS[type(node)], scope.value(node.this), node.expression
     if type(right) in _COMPARISONS:  # left-associative in MySQL, but not in sqlglot
-        raise refused("a chain of comparisons", "add parentheses")
+        raise refused("a chain of comparisons such as a = b < c", "add parentheses")
     if isinstance(right, exp.Any | exp.All):
         return _compare_with_subquery(left, f"{operator} {right.key.upper()}", right.this, scope)
     return calls.compare(operator, left, scope.value(right))
@@ -228,9 +234,11 @@ def _is(node: exp.Expr, scope: Scope) -> Value:
 
 
 def _escaped(node: exp.Expr, scope: Scope) -> Value:
-    test, escape = node.this, constant_text(scope.value(node.expression), "an ESCAPE")
+    test, escape = node.this, constant_text(scope.value(node.expression), "an ESCAPE character")
     if not isinstance(test, exp.Like) or len(escape) != 1 or escape in "%_":
-        raise refused("this ESCAPE", "use LIKE with a single escape character other than % and _")
+        raise refused(
+            "this ESCAPE clause", "use LIKE with a single escape character other than % and _"
+        )
     value = strings.like(scope.value(test.this), scope.value(test.expression), escape)
     return _negated(value) if test.args.get("negate") else value
 
@@ -268,7 +276,10 @@ def _trim(node: exp.Expr, scope: Scope) -> Value:
 
 
 def _call_rule(name: str, *keys: str) -> Callable[[exp.Expr, Scope], Value]:
-    """Return a rule that translates a node as a call of `name` with the arguments under `keys`."""
+    """Return a translation rule that treats a syntax node as a call of the function `name`.
+
+    `keys` are the entries of the node's `args` that contain the function's arguments.
+    """
 
     def rule(node: exp.Expr, scope: Scope) -> Value:
         only(node, *keys)

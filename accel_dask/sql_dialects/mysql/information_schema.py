@@ -1,4 +1,7 @@
-"""MySQL's information_schema for one tenant, queried in the tenant's catalog process."""
+"""MySQL's information_schema for one tenant.
+
+Queries on it run in the tenant's catalog process, which contains only metadata.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,8 @@ from accel_dask.sql_dialects.mysql.values import (
 from accel_dask.wire.arrow_types import result_arrow_type
 
 Row = Mapping[str, Constant]
-"""Values by lowercase column name. Omitted columns are NULL."""
+"""One row of a table, as a mapping from lowercase column name to value. Omitted columns are NULL.
+"""
 
 _SCHEMA: Final = 'accel."mysql metadata"'  # not a valid tenant name
 _TABLE: Final = "table_catalog table_schema table_name"
@@ -128,7 +132,10 @@ def _select(table: str, rows: Iterable[Row]) -> str:
 
 
 def column_row(column: Column) -> Row:
-    """Return the row of information_schema.columns for `column`, without table and position."""
+    """Return the row of information_schema.columns that describes `column`.
+
+    The caller must add the table's name and the column's position.
+    """
     kind = mysql_type(result_arrow_type(column.type))
     row: dict[str, Constant] = {
         **dict.fromkeys(["column_key", "extra", "column_comment", "generation_expression"], ""),
@@ -152,7 +159,7 @@ def column_row(column: Column) -> Row:
 
 
 def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
-    """Return the statements that create information_schema in a catalog process."""
+    """Yield the SQL statements that create and fill a tenant's information_schema in DuckDB."""
     schema: Row = {
         "catalog_name": "def", "schema_name": tenant, "default_character_set_name": "utf8mb4",
         "default_collation_name": COLLATION, "default_encryption": "NO",

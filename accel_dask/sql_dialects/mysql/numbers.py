@@ -60,9 +60,10 @@ def arithmetic(operator: str, left: Value, right: Value) -> Value:
 
 
 def _wide(number: Value) -> Value:
-    """Cast an integer to 64 bits, because DuckDB computes in the width of the operands.
+    """Cast an integer to BIGINT, so that arithmetic on it has MySQL's 64-bit range.
 
-    Results of arithmetic, which are recognized by their parentheses, already have 64 bits.
+    DuckDB would otherwise compute with the operands' own, narrower types. An expression in
+    parentheses is the result of earlier arithmetic, and so needs no cast.
     """
     is_computed = number.sql.startswith("(") and not number.sql.startswith("(SELECT")
     return number.cast(INTEGER) if number.kind is Kind.INTEGER and not is_computed else number
@@ -79,7 +80,11 @@ def negative(value: Value) -> Value:
 
 
 def divide(left: Value, right: Value) -> Value:
-    """Translate `/`. Decimals are divided as integers, because DuckDB would use doubles."""
+    """Translate the `/` operator.
+
+    DuckDB divides decimals as doubles, which is inexact. Decimals are therefore scaled to integers
+    before they are divided.
+    """
     a, b = as_number(left), as_number(right)
     if Kind.DOUBLE in {a.kind, b.kind}:
         return Value(f"({as_double(a)} / nullif({as_double(b)}, 0))", DOUBLE)
@@ -106,7 +111,12 @@ def divide(left: Value, right: Value) -> Value:
 
 
 def _narrow_quotient(a: Value, b: Value, places: int, otherwise: str) -> str:
-    """Return `a / b` rounded to `places`, in 64-bit arithmetic for the rows in which it fits."""
+    """Return SQL for `a / b`, rounded to `places` decimal places.
+
+    The SQL uses fast 64-bit arithmetic when `a` is small enough, and the expression `otherwise` for
+    all
+    other rows.
+    """
     factor = 2 * 10 ** (places - a.type.carried + b.type.carried)
     limit = 10**_BIGINT_DIGITS // factor
     if not limit:
@@ -120,19 +130,23 @@ def _narrow_quotient(a: Value, b: Value, places: int, otherwise: str) -> str:
 
 
 def _is_column_like(*numbers: Value) -> bool:
-    """Return whether `numbers` are columns, constants or arithmetic on these, without any call."""
+    """Return whether `numbers` consist only of columns, constants and arithmetic operators."""
     return all(_is_repeatable(one) and not re.search(r"[a-z]\(", one.sql) for one in numbers)
 
 
 def _is_repeatable(number: Value) -> bool:
-    """Return whether the generated SQL may repeat the expression `number` several times."""
+    """Return whether the SQL of `number` can safely be written several times in a query.
+
+    It must be short, and must not contain a subquery or `random()`.
+    """
     return len(number.sql) <= _MAX_REPEATED and not re.search(r"SELECT|random\(", number.sql)
 
 
 def _rounded_ratio(function: str, dividend: str, divisor: Fraction) -> str:
-    """Return integer arithmetic that rounds a quotient as `round`, `trunc`, `floor` or `ceil` does.
+    """Return SQL that computes `dividend / divisor` as an integer, using only integer arithmetic.
 
-    DuckDB's `//` truncates toward zero, and its `%` has the sign of the dividend.
+    `function` selects the rounding: `round`, `trunc`, `floor` or `ceil`. The SQL relies on DuckDB's
+    `//` truncating toward zero, and on its `%` having the sign of the dividend.
     """
     if divisor.denominator > 1:
         narrow, wide = (
@@ -205,7 +219,7 @@ def _whole_digits(number: Value) -> int:
 
 
 def _is_narrow(number: Value) -> bool:
-    """Return whether `number` is a decimal whose digits can be computed cheaply in 64 bits."""
+    """Return whether the decimal `number` can be scaled to an integer with 64-bit arithmetic."""
     fits = _precision(number) <= _BIGINT_DIGITS and number.type.carried < _WORD
     return fits and _is_repeatable(number)
 
@@ -259,7 +273,12 @@ def _absolute(value: Value) -> Value:
 
 
 def _unary_function(name: str, domain: str, value: Value) -> Value:
-    """Translate a function of a double. Outside `domain`, the result is NULL, as in MySQL."""
+    """Translate a mathematical function of one floating-point argument, such as SQRT.
+
+    `domain` is a SQL condition for valid arguments, such as `>= 0`. For other arguments, the result
+    is
+    NULL, as in MySQL.
+    """
     x = as_double(value)
     return Value(f"{name}({f'CASE WHEN {x} {domain} THEN {x} END' if domain else x})", DOUBLE)
 

@@ -17,9 +17,11 @@ from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 VERSION: Final = 80036
 """The emulated MySQL version, in the notation of `/*!80036 ... */` comments."""
 WRITTEN: Final = "written"
-"""The `meta` key for the original text of a select item. MySQL names the column after it."""
+"""The key under which a syntax node's `meta` stores the original text of a selected expression.
+MySQL uses that text as the column name.
+"""
 OFFSET: Final = "offset"
-"""The `meta` key for the offset of a `?` in the SQL text."""
+"""The key under which a syntax node's `meta` stores the offset of a `?` in the SQL text."""
 
 _DIALECT: Final = MySQL()
 _MAX_RETREAT: Final = 50_000
@@ -37,7 +39,10 @@ _OWN_SYNTAX: Final = (
 
 
 class _Parser(MySQLParser):
-    """A parser that keeps calls as written, because sqlglot's nodes can alter their arguments."""
+    """A MySQL parser that leaves function calls as they were written.
+
+    sqlglot normally converts each call to a specialized node, which can change the arguments.
+    """
 
     FUNCTIONS: ClassVar[dict[str, Any]] = {}
     FUNCTION_PARSERS: ClassVar = {name: MySQLParser.FUNCTION_PARSERS[name] for name in _OWN_SYNTAX}
@@ -70,7 +75,9 @@ class _Parser(MySQLParser):
     def _retreat(self, index: int) -> None:
         self._retreated += self._index - index
         if self._retreated > _MAX_RETREAT:
-            raise TextLimit("The SQL text is nested too deeply.")
+            raise TextLimit(
+                "The SQL text is nested too deeply. Use fewer levels of parentheses and subqueries."
+            )
         super()._retreat(index)
 
     def _warn_unsupported(self) -> None:
@@ -78,7 +85,9 @@ class _Parser(MySQLParser):
 
 
 def statements(text: str) -> list[str]:
-    """Return the statements of `text`, without comments but with the code in `/*! ... */`.
+    """Split `text` into statements and remove the comments.
+
+    The code inside MySQL's executable comments (`/*! ... */`) is kept.
 
     Raises:
         InvalidQuery: If a comment is not terminated.
@@ -114,7 +123,9 @@ def _parse(statement: str) -> exp.Expr:
         near = str(error.errors[0]["highlight"]) if error.errors else statement
         raise InvalidQuery(f"Syntax error near {near[:60]!r}.") from error
     except RecursionError as error:
-        raise TextLimit("The SQL text is nested too deeply.") from error
+        raise TextLimit(
+            "The SQL text is nested too deeply. Use fewer levels of parentheses and subqueries."
+        ) from error
     except (TokenError, AttributeError, TypeError, ValueError, LookupError) as error:
         raise InvalidQuery("The SQL text cannot be parsed.") from error
     if tree is None:
@@ -133,7 +144,8 @@ def marks(tree: exp.Expr) -> list[int]:
 def refused(what: str, instead: str = "") -> UnsupportedQuery:
     """Return the error for an unsupported MySQL feature.
 
-    `what` is a noun phrase, and `instead` is the remedy as a sentence without its full stop.
+    `what` names the feature, such as "FULL JOIN". `instead` tells the user what to do. It is a
+    sentence without a final period.
     """
     instead = instead or "Flight SQL and the PostgreSQL protocol support more SQL features"
     return UnsupportedQuery(

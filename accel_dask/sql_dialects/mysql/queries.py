@@ -27,8 +27,10 @@ from accel_dask.sql_dialects.mysql.scope import Context, Named, Output, Relation
 from accel_dask.sql_dialects.mysql.values import TEXT, Kind, Type, Value, decimal
 
 _BUDGET: Final = 4 << 20
-"""The limit on the work of one translation, counted as characters generated plus names compared.
-Translation rules repeat their operands, so the SQL of a short query could otherwise grow
+"""The maximum amount of work for one translation. Each generated character and each name comparison
+counts as one unit.
+
+Some translation rules repeat their operands. Without a limit, the SQL for a short query could grow
 exponentially.
 """
 _MAX_EXPRESSION: Final = 128 << 10
@@ -57,7 +59,9 @@ def translate(tree: exp.Expr, context: Context) -> Relation:
     try:
         return translator.query(tree, Scope(translator=translator), Use.STORED)
     except RecursionError as error:
-        raise TextLimit("The SQL text is nested too deeply.") from error
+        raise TextLimit(
+            "The SQL text is nested too deeply. Use fewer levels of parentheses and subqueries."
+        ) from error
 
 
 class _From(NamedTuple):
@@ -91,7 +95,10 @@ class QueryTranslator:
         self.spend(len(value.sql) if len(value.sql) <= _MAX_EXPRESSION else _BUDGET + 1)
         random_calls = value.sql.count("random()")
         if random_calls > 1 and random_calls > clauses.count_calls(node, "RAND"):
-            raise refused("RAND() in this position", "compute the random value in a subquery")
+            raise refused(
+                "RAND() in an expression whose translation would evaluate it more than once",
+                "compute the random value in a subquery",
+            )
         return value
 
     def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation:
@@ -166,11 +173,15 @@ class QueryTranslator:
         return rows
 
     def _set_operation(self, node: exp.Expr, scope: Scope) -> Relation:
-        """Translate a set operation, converting each operand directly to the final column types."""
+        """Translate a UNION, INTERSECT or EXCEPT.
+
+        If set operations are nested, each SELECT is cast only once, to the types of the final
+        result.
+        """
         operands = [self.query(operand, scope, Use.VALUES) for operand in _operands(node)]
         if len({len(rows.columns) for rows in operands}) > 1:
             raise InvalidQuery(
-                f"The operands of {node.key.upper()} have different numbers of columns."
+                f"The queries combined by {node.key.upper()} have different numbers of columns."
             )
         sources = [self._aliased(f"({rows.sql})", rows, "") for rows in operands]
         common = [
@@ -281,10 +292,10 @@ def _rounded(outputs: Sequence[Named]) -> list[Named]:
 
 
 def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: bool) -> list[Named]:
-    """Return the output columns of a SELECT, rounded wherever MySQL would round them.
+    """Return the output columns of a SELECT, with decimals rounded wherever MySQL would round them.
 
-    `exact` contains the columns with all computed decimal places. Whether MySQL drops the places
-    that it does not display depends on `use`, which describes what reads the rows.
+    `exact` contains the unrounded columns. Whether MySQL rounds them depends on `use`, which says
+    whether the rows go to the client, to an outer FROM clause or into an expression.
     """
     is_mergeable = has_tables and all(c.subqueries is not Subqueries.PER_ROW for c in exact)
     if keeps_places(node, use) and (is_mergeable or use is Use.VALUES):
@@ -324,7 +335,10 @@ def _operands(node: exp.Expr) -> Iterator[exp.Expr]:
 
 
 def _combined(node: exp.Expr, parts: Iterator[str]) -> str:
-    """Return the SQL of a tree of set operations, given the SQL of its `_operands`."""
+    """Return the SQL for the nested set operations in `node`.
+
+    `parts` yields the translated SQL of each operand, from left to right.
+    """
     sides = []
     for side in node.this, node.expression:
         nested = _nested_operation(side)
@@ -341,7 +355,10 @@ def _stored(values: Sequence[Value]) -> tuple[list[Value], Type]:
     """
     converted, kind = unified(values)
     if kind.kind is Kind.TEXT and any(as_shown(value) != value for value in values):
-        raise refused("a quotient or AVG combined with strings", "apply ROUND or CAST(x AS CHAR)")
+        raise refused(
+            "a set operation that combines strings with the result of a division or AVG",
+            "apply ROUND or CAST(x AS CHAR)",
+        )
     if kind.kind is not Kind.DECIMAL or kind.carried == kind.places:
         return converted, kind
     kind = decimal(kind.places)
@@ -349,7 +366,10 @@ def _stored(values: Sequence[Value]) -> tuple[list[Value], Type]:
 
 
 def _using(first: _From, second: _From, names: set[str], scope: Scope) -> tuple[str, list[Named]]:
-    """Return the condition of a USING join and the columns of `*`, shared columns first."""
+    """Return the join condition for `JOIN ... USING (names)`, and the columns that `*` expands to.
+
+    The columns in `names` come first.
+    """
     pairs = {}
     for name in sorted(names):
         a, b = scope.find(first.visible, "", name), scope.find(second.visible, "", name)

@@ -21,7 +21,7 @@ _IGNORE_DISTINCT: Final = ("MIN", "MAX")
 
 
 class Use(Enum):
-    """The consumer of a query's rows, which determines whether MySQL rounds its quotients."""
+    """Where a query's rows go. This determines whether MySQL rounds the results of divisions."""
 
     STORED = auto()
     """The rows go to the client or into a temporary table. All columns are rounded."""
@@ -35,12 +35,12 @@ class Use(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Rounding:
-    """The stages of one SELECT at which MySQL rounds quotients to their displayed places."""
+    """Describes at which steps of a SELECT MySQL rounds the results of divisions."""
 
     is_grouped: bool = False
     has_windows: bool = False
     accumulates: bool = False
-    """Whether the running values of aggregates are stored in a temporary table."""
+    """Whether MySQL keeps the intermediate results of aggregates in a temporary table."""
     stores_arguments: bool = False
     """Whether the arguments of aggregates are rounded."""
     stores_results: bool = False
@@ -51,10 +51,11 @@ class Rounding:
         return self.has_windows or self.accumulates or self.stores_results
 
     def stores(self, node: exp.Expr) -> bool:
-        """Return whether MySQL stores `node` in a temporary table, which rounds it.
+        """Return whether MySQL rounds the expression `node` by storing it in a temporary table.
 
-        This can happen if `node` is combined with a window function or an aggregate, as `a / b` is
-        in `a / b + sum(c) OVER ()`.
+        This can happen if the expression is combined with a window function or an aggregate. An
+        example
+        is `a / b` in `a / b + sum(c) OVER ()`.
         """
         parent = node.parent
         if isinstance(parent, exp.If) and isinstance(parent.parent, exp.Case):
@@ -66,7 +67,7 @@ class Rounding:
 
 
 def rounding_of(select: exp.Expr) -> Rounding:
-    """Return the stages at which MySQL rounds quotients in `select`."""
+    """Determine at which steps of the query `select` MySQL rounds the results of divisions."""
     group, has_windows = select.args.get("group"), _has_window(select)
     if group is None:
         return Rounding(has_windows=has_windows and not has_aggregate(select))
@@ -93,7 +94,10 @@ def rounding_of(select: exp.Expr) -> Rounding:
 
 
 def keeps_places(select: exp.Expr, use: Use) -> bool:
-    """Return whether a SELECT can pass on its quotients unrounded, judging by its clauses."""
+    """Return whether MySQL can pass the decimals of a SELECT to the outer query without rounding.
+
+    This depends on the SELECT's clauses, and on `use`, which says where its rows go.
+    """
     if use is Use.STORED or select.args.get("distinct") or _has_window(select):
         return False
     if use is Use.VALUES:
@@ -104,7 +108,7 @@ def keeps_places(select: exp.Expr, use: Use) -> bool:
 
 
 def accepts_conditions(select: exp.Expr, use: Use) -> bool:
-    """Return whether MySQL moves conditions of the outer query into this SELECT."""
+    """Return whether MySQL pushes the outer query's conditions down into the subquery `select`."""
     if use is not Use.TABLE or not keeps_places(select, Use.VALUES) or select.args.get("limit"):
         return False
     cte = select.parent
@@ -115,7 +119,10 @@ def accepts_conditions(select: exp.Expr, use: Use) -> bool:
 
 
 def is_pushed_down(term: exp.Expr) -> bool:
-    """Return whether MySQL moves a condition on a single derived table into that table."""
+    """Return whether MySQL pushes the condition `term` down into a subquery in FROM.
+
+    The condition must refer only to the columns of that subquery.
+    """
     clause = term.find_ancestor(exp.Where, exp.Join)
     if term.find(exp.Select) or clause is None or clause.text("side"):
         return False
@@ -158,7 +165,12 @@ def _needs_sorted_groups(node: exp.Expr) -> bool:
 
 
 def _resolved(key: exp.Expr, select: exp.Expr) -> exp.Expr | str:
-    """Return the expression that a position or an alias stands for; for a column, its name."""
+    """Return the expression that a GROUP BY or ORDER BY key refers to.
+
+    Positions and aliases are looked up in the select list. If the expression is a column, return
+    the
+    column's name.
+    """
     key = key.unnest()
     for position, item in enumerate(select.expressions, 1):
         is_alias = isinstance(key, exp.Column) and folded(key.name) == folded(item.alias)
@@ -169,7 +181,7 @@ def _resolved(key: exp.Expr, select: exp.Expr) -> exp.Expr | str:
 
 
 def _fixed_columns(select: exp.Expr) -> Iterator[str]:
-    """Yield the names of the columns that WHERE sets equal to a literal."""
+    """Yield the names of the columns that WHERE restricts to one value, as in `a = 1`."""
     where = select.args.get("where")
     condition = where.this.unnest() if where else exp.true()
     for test in condition.flatten() if isinstance(condition, exp.And) else [condition]:

@@ -17,9 +17,11 @@ from accel_dask.sql_dialects.mysql.values import Constant, Type, Value
 
 
 class Subqueries(Enum):
-    """Whether a selected expression contains subqueries.
+    """Describes whether an expression in the select list contains subqueries.
 
-    MySQL does not merge a query into the outer query if it selects a `PER_ROW` expression.
+    MySQL normally merges a subquery in FROM into the outer query. It does not do so if that
+    subquery
+    selects a `PER_ROW` expression.
     """
 
     NONE = auto()
@@ -35,11 +37,11 @@ class Output(NamedTuple):
     engine_name: str
     type: Type
     enum: str = ""
-    """See `Value.enum`."""
+    """The DuckDB ENUM type of the column, or the empty string if the column is not an ENUM."""
     subqueries: Subqueries = Subqueries.NONE
     unrounded: Output | None = None
-    """A hidden column that has this column's value before rounding. It is used by conditions of the
-    outer query that MySQL would evaluate inside this query.
+    """A hidden column with this column's value before rounding. Conditions of the outer query use
+    it if MySQL would push them down into this query.
     """
 
 
@@ -64,7 +66,8 @@ class Context:
     """The results of session functions such as DATABASE(), by function name."""
     now: dt.datetime
     parameters: Mapping[int, Constant] | None = None
-    """The parameter values by the offset of their `?`, or None if the statement is being prepared.
+    """Maps the offset of each `?` in the SQL text to the parameter's value. It is None while the
+    statement is being prepared.
     """
     check: Callable[[], None] = lambda: None
     """Raises AccelError if the translation must stop."""
@@ -81,7 +84,9 @@ class Translator(Protocol):
     def query(self, node: exp.Expr, outer: Scope, use: Use) -> Relation: ...
 
     def spend(self, amount: int) -> None:
-        """Add `amount` generated characters or compared names to the translation's work.
+        """Count `amount` units of work against the translation's limit.
+
+        Each generated character and each name comparison is one unit.
 
         Raises:
             TextLimit: If the total exceeds the limit.
@@ -98,7 +103,7 @@ class Named(NamedTuple):
 
 @dataclass(slots=True)
 class Usage:
-    """How the expressions translated so far have used the columns and rows of one SELECT."""
+    """Records the column references and aggregates found so far while translating one SELECT."""
 
     references: list[Named] = field(default_factory=list)
     """The columns of this SELECT that were referenced, in order, including from subqueries."""
@@ -116,17 +121,19 @@ class Scope:
     visible: Sequence[Named] = ()
     """The columns to which `*` expands. A column shared through USING appears once."""
     preferred: Sequence[Named] = ()
-    """The selected expressions that take precedence over columns of the same name, as in HAVING."""
+    """The select list aliases that take precedence over columns of the same name, as they do in
+    HAVING.
+    """
     aliases: Sequence[Named] = ()
-    """The selected expressions that a name refers to if no column has that name."""
+    """The select list aliases. A name refers to one of them only if no column has that name."""
     keys: Mapping[str, Value] = field(default_factory=dict)
-    """Maps the SQL of a column to the value to use in its place. This is for quotients that MySQL
-    rounds differently in the current clause.
+    """Replacement values for columns, keyed by the column's SQL. They are needed when MySQL rounds
+    the result of a division differently in the current clause.
     """
     parses_formatted_dates: bool = False
-    """Whether to parse the result of DATE_FORMAT instead of using the original date
-    (`Value.formatted`). This is necessary if the query groups by the formatted string, because its
-    other expressions then cannot refer to the date.
+    """Whether STR_TO_DATE(DATE_FORMAT(d, ...)) must really parse the string. Normally the
+    translation uses the date `d` directly. That is not possible if the query groups by the string,
+    because `d` is then not a grouped column.
     """
     rounding: Rounding = field(default_factory=Rounding)
     allows_aggregates: bool = False
@@ -159,7 +166,10 @@ class Scope:
             scope = scope.outer
 
     def reference_counts(self) -> list[int]:
-        """Return the number of column references so far in each scope, for `referenced_since`."""
+        """Return how many column references this scope and each enclosing scope have had so far.
+
+        Pass the result to `referenced_since` later, to find out which columns were used in between.
+        """
         return [len(level.usage.references) for level in self.levels()]
 
     def referenced_since(self, counts: Sequence[int]) -> list[list[Named]]:

@@ -93,7 +93,7 @@ def as_select(
     show = _SHOW.fullmatch(statement)
     what = " ".join(show["what"].upper().split()) if show else ""
     if show is None or what not in _SUBJECTS:
-        raise refused("this SHOW", f"SHOW {', '.join(sorted(_SUBJECTS))}")
+        raise refused("this SHOW statement", f"use SHOW with one of {', '.join(sorted(_SUBJECTS))}")
     what, name = _SYNONYMS.get(what, what), unquoted(show["name"] or "")
     if what == "WARNINGS":  # Queries fail where MySQL would warn, so there are no warnings.
         return "SELECT '' AS Level, 0 AS Code, '' AS Message LIMIT 0"

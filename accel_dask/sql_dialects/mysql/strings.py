@@ -44,7 +44,11 @@ def like(value: Value, pattern: Value, escape: str = "\\") -> Value:
 
 
 def regexp(value: Value, pattern: Value) -> Value:
-    """Translate REGEXP for patterns that mean the same in MySQL's ICU and DuckDB's RE2."""
+    """Translate REGEXP.
+
+    MySQL uses the ICU regular expression library, and DuckDB uses RE2. A pattern is rejected if the
+    two would interpret it differently.
+    """
     written = constant_text(pattern, "a regular expression")
     if unlike := _UNLIKE_RE2.search(written):
         raise refused(
@@ -74,9 +78,10 @@ def _concat(first: Value, *others: Value) -> Value:
 
 
 def _with_suffix(first: Value, *others: Value) -> tuple[Value, str] | None:
-    """Return the DATE_FORMAT arguments that produce the same string as a CONCAT, or None.
+    """Express the concatenation of a DATE_FORMAT result and constants as a single DATE_FORMAT.
 
-    For `CONCAT(DATE_FORMAT(d, '%Y-%m'), '-01')`, they are `d` and `'%Y-%m-01'`.
+    Return the date and the format. For `CONCAT(DATE_FORMAT(d, '%Y-%m'), '-01')`, they are `d` and
+    `'%Y-%m-01'`. Return None if the arguments do not have this form.
     """
     suffixes = [part.constant for part in others if isinstance(part.constant, str)]
     if not first.formatted or len(suffixes) < len(others):
@@ -92,9 +97,9 @@ def _example(part: Value) -> str:
 
 
 def _count(value: Value) -> str:
-    """Return SQL for a number of characters, with negative values raised to 0.
+    """Return SQL for the length argument of a string function, treating a negative length as 0.
 
-    DuckDB would count backward for a negative number.
+    DuckDB would count from the other end of the string if the length were negative.
     """
     count = as_integer(value)
     if isinstance(count.constant, int):
@@ -115,7 +120,8 @@ def _substring_index(value: Value, delimiter: Value, count: Value) -> Value:
     number = constant_integer(count, "a delimiter count")
     if len(constant_text(delimiter, "a delimiter")) != 1 or not number:
         raise refused(
-            "this SUBSTRING_INDEX", "use a single-character delimiter and a count other than 0"
+            "these arguments of SUBSTRING_INDEX",
+            "use a single-character delimiter and a count other than 0",
         )
     bounds = f"1, {number}" if number > 0 else f"{number}, -1"
     parts = f"list_slice(string_split({as_text(value)}, {delimiter}), {bounds})"

@@ -25,7 +25,9 @@ from accel_dask.sql_dialects.mysql.values import BOOLEAN, Kind, Value
 from accel_dask.sql_text.forms import MYSQL, Form
 
 NOT_INPUTS: Final = frozenset(["parameters", "check"])
-"""The attributes of `Context` that are not inputs, or are part of the cache key."""
+"""The attributes of `Context` that the cache need not check on a hit. They either do not affect the
+translation or are part of the cache key.
+"""
 
 _SIMPLE: Final[tuple[type[exp.Expr], ...]] = (
     exp.EQ,
@@ -41,7 +43,9 @@ _LITERAL_PARENTS: Final = (
     *_SIMPLE, exp.Add, exp.Anonymous, exp.Cast, exp.Div, exp.Like, exp.Mul, exp.Neg, exp.Paren,
     exp.Sub,
 )  # fmt: skip
-"""The nodes that the parser builds without examining the value of a literal operand."""
+"""The syntax nodes whose literal operands the cache can replace. sqlglot builds these nodes in the
+same way whatever the literal's value is.
+"""
 _AROUND_SELECTS: Final[tuple[type[exp.Expr], ...]] = (
     exp.Subquery,
     exp.From,
@@ -57,9 +61,10 @@ _INTEGER_PARAMETERS: Final = integers(18, int)
 def translate_template(
     tree: exp.Expr, form: Form, context: Context, builder: TemplateBuilder[Context]
 ) -> tuple[str, Relation]:
-    """Translate `tree` into a cache template, and return its SQL and its `Relation`.
+    """Translate the query `tree` into a template for the translation cache.
 
-    The relation's own `sql` is empty, because the cache stores the SQL separately.
+    Return the template's SQL and a `Relation` that describes the result columns. The relation's own
+    `sql` is empty, because the cache stores the SQL separately.
     """
     slots, terms = _Slots(form, tuple(context.parameters or ())), {}
     if builder.defers and context.parameters is not None:
@@ -105,17 +110,23 @@ def _in_condition(node: exp.Expr) -> Iterator[exp.Expr]:
 
 
 class _Slots:
-    """Maps the literals and parameters of a syntax tree to their slots (indexes into `Values`)."""
+    """Finds the position (*slot*) of each literal and parameter in a statement's list of values."""
 
     def __init__(self, form: Form, parameters: Sequence[int]) -> None:
-        """Index `form`. `parameters` are the offsets of the `?` placeholders, in order."""
+        """Index the literals of the statement `form`, and its `?` parameters.
+
+        `parameters` contains the offset of each `?` in the SQL text, in order.
+        """
         self.types: Final = form.types
         self.parameters: Final = parameters
         self._slots = {offset: slot for slot, offset in enumerate((*form.offsets, *parameters))}
         self._values = MYSQL.values(form)
 
     def of(self, node: exp.Expr) -> int | None:
-        """Return the slot of a literal, a parameter or an IN with a list of literals."""
+        """Return the index of the value of `node` in the statement's list of values.
+
+        Return None unless `node` is a literal, a parameter or an IN with a list of literals.
+        """
         value: object
         if isinstance(node, exp.Placeholder):
             return self._slots.get(node.meta[OFFSET])
@@ -132,7 +143,7 @@ class _Slots:
         return [slot for part in node.walk() if (slot := self.of(part)) is not None]
 
     def substituted(self, node: exp.Expr, values: Values) -> exp.Expr:
-        """Return a copy of `node` with `values` in its literals."""
+        """Return a copy of `node` with its literals replaced by the new `values`."""
         copy = node.copy()
         for part, slot in [(part, self.of(part)) for part in copy.walk()]:
             if slot is not None and isinstance(part, exp.In):
@@ -152,7 +163,11 @@ class _DeferringTranslator(QueryTranslator):
         terms: Mapping[int, exp.Expr],
         builder: TemplateBuilder[Context],
     ) -> None:
-        """Create a translator. `terms` maps the ID of each predicate to a copy with its values."""
+        """Create a translator that leaves the WHERE predicates to `builder`.
+
+        The predicates in the syntax tree have had their literals erased. `terms` maps the `id()` of
+        each predicate to a copy that still has the original literals.
+        """
         super().__init__(context)
         self._slots, self._terms, self._builder = slots, terms, builder
 
@@ -179,7 +194,7 @@ class _ResolvedScope(Scope):
 
 @dataclass(frozen=True, slots=True)
 class _Term:
-    """The implementation of `conditions.Term` for MySQL."""
+    """A MySQL WHERE predicate that the cache can translate separately."""
 
     node: exp.Expr
     slots: _Slots

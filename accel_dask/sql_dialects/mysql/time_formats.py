@@ -46,10 +46,12 @@ _TRUNCATIONS: Final = {
     ("%Y-%m-%d %H", "%Y-%m-%d %H"): "hour",
     ("%Y-%m-%d %H:%i", "%Y-%m-%d %H:%i"): "minute",
 }
-"""The formats of DATE_FORMAT and STR_TO_DATE with which Metabase truncates to each unit."""
+"""Metabase truncates dates with STR_TO_DATE(DATE_FORMAT(...)). This maps each pair of format
+strings that it uses to the unit of the truncation.
+"""
 _WEEK_STARTS: Final = {"%X%V %W": ("Sunday", 7), "%x%v %W": ("Monday", 4)}
-"""The formats with which Metabase computes the start of a week. Each maps to the first weekday and
-to a day of January that always lies in week 1.
+"""The format strings that Metabase uses to compute the start of a week. Each maps to the first day
+of the week, and to a day in January that is always in week 1.
 """
 
 
@@ -58,7 +60,7 @@ def _format_string(value: Value) -> str:
     if len(written) > _MAX_FORMAT:
         raise refused(
             f"a format string of more than {_MAX_FORMAT} characters",
-            "CONCAT the results of shorter formats",
+            "split the format into shorter parts and join the results with CONCAT",
         )
     return written
 
@@ -96,7 +98,9 @@ def _date_format(value: Value, form: Value) -> Value:
 
 def _time_format(value: Value, form: Value) -> Value:
     if set(re.findall("%.", _format_string(form))) - _TIME_SPECIFIERS:
-        raise refused("this TIME_FORMAT", "use only %H, %i, %s and %f, or use DATE_FORMAT")
+        raise refused(
+            "this format string in TIME_FORMAT", "use only %H, %i, %s and %f, or use DATE_FORMAT"
+        )
     return _date_format(Value(f"(DATE '2000-01-01' + {time_of(value)})", datetime(6)), form)
 
 

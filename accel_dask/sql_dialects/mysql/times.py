@@ -63,7 +63,11 @@ def shifted(value: Value, sign: str, amount: Value, unit: str) -> Value:
     """
     moment, count = as_moment(value), as_integer(amount)
     if amount.kind is Kind.DOUBLE or amount.type.places:
-        raise refused("a fractional INTERVAL", "use a smaller unit with CAST(x AS SIGNED)")
+        raise refused(
+            "a fractional INTERVAL",
+            "use a whole number of a smaller unit, converting the number with CAST(x AS "
+            "SIGNED) if necessary",
+        )
     is_date = moment.kind is Kind.DATE and unit in {"DAY", "WEEK", *_MONTHS}
     kind = DATE if is_date else datetime(6 if unit == "MICROSECOND" else moment.type.places)
     start = moment if is_date else as_datetime(moment)
@@ -123,9 +127,9 @@ def _week_mode(mode: Value) -> int:
 
 
 def _deciding_day(day: Value, mode: int) -> str:
-    """Return SQL for the day that decides which year the week of `day` belongs to.
+    """Return SQL for the date whose year determines the year of the week that contains `day`.
 
-    Depending on the week `mode`, this is the first or the fourth day of that week.
+    Depending on MySQL's week `mode`, this is the first or the fourth day of that week.
     """
     passed = f"isodow({day}) - 1" if mode % 2 else f"dayofweek({day})"
     return f"({day} - CAST({passed} AS INTEGER) + {3 if mode in {1, 3, 4, 6} else 0})"
@@ -210,7 +214,10 @@ def _convert_zone(value: Value, source: Value, target: Value) -> Value:
 
 
 def _time_difference(left: Value, right: Value) -> Value:
-    """Translate TIMEDIFF(NOW(), UTC_TIMESTAMP()), with which drivers detect the time zone."""
+    """Translate TIMEDIFF(NOW(), UTC_TIMESTAMP()), which drivers use to detect the time zone.
+
+    All other uses of TIMEDIFF are rejected.
+    """
     if left.is_constant and as_datetime(left) == as_datetime(right):
         return literal(dt.time())
     raise refused("TIMEDIFF", "use TIMESTAMPDIFF(SECOND, a, b)")

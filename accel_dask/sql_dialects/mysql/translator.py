@@ -22,25 +22,30 @@ from accel_dask.sql_text.forms import MYSQL
 
 
 class Description(NamedTuple):
-    """The signature of a prepared query."""
+    """The number of parameters and the result columns of a prepared query."""
 
     parameter_count: int
     columns: tuple[Output, ...]
 
 
 class MySqlTranslator:
-    """Translates the statements of one tenant. Thread-safe.
+    """Translates the MySQL statements of one tenant to DuckDB's SQL. Thread-safe.
 
-    Statements that differ only in their literals share a cache entry, but `describe` is not cached.
-    The methods ignore `context.parameters`. They parse and translate inside the context manager
-    `turn`, with which the caller limits that work. A cache hit does not enter `turn`.
+    Translations are cached, and statements that differ only in their literals share a cache entry.
+    `describe` does not use the cache. All methods ignore `context.parameters`.
+
+    The `turn` argument lets the caller limit concurrent compilation. It is a context manager that
+    is
+    entered around parsing and translating, but not on a cache hit.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
         self._translations = TranslationCache[Context, Relation](budget, NOT_INPUTS, ["now"])
 
     def split(self, text: str) -> list[str]:
-        """Return the statements of `text`, without comments but with the code in `/*! ... */`.
+        """Split `text` into statements and remove the comments.
+
+        The code inside MySQL's executable comments (`/*! ... */`) is kept.
 
         Raises:
             InvalidQuery: If a comment is not terminated.

@@ -46,7 +46,9 @@ class Type:
     places: int = 0
     """The number of decimal places that MySQL displays for a decimal or for fractional seconds."""
     carried: int = 0
-    """The number of decimal places that MySQL computes with. For a quotient it exceeds `places`."""
+    """The number of decimal places that MySQL keeps internally. After a division, this is more than
+    the displayed `places`.
+    """
     ignores_case: bool = False
     """Whether comparisons ignore case, as they do for the strings of information_schema."""
 
@@ -64,7 +66,7 @@ def decimal(places: int, carried: int | None = None) -> Type:
     if places > 30 or carried >= MAX_DIGITS:
         raise refused(
             f"a decimal with {carried} decimal places",
-            "ROUND the operands, or multiply by 1e0 to compute with doubles",
+            "apply ROUND to the operands, or multiply by 1e0 to use floating-point arithmetic",
         )
     return Type(Kind.DECIMAL, f"DECIMAL({MAX_DIGITS},{carried})", places, carried)
 
@@ -79,37 +81,47 @@ def datetime(places: int) -> Type:
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """An expression in DuckDB's SQL and its MySQL type. The SQL never needs parentheses."""
+    """A translated expression, consisting of its DuckDB SQL and its MySQL type.
+
+    The SQL can be embedded in a larger expression without adding parentheses.
+    """
 
     sql: str
     type: Type
     constant: Constant = None
     unscaled: str = ""
-    """SQL for a decimal's digits as an integer, such as 1234 for 12.34. Empty unless they are cheap
-    to compute.
+    """SQL that computes a decimal's digits as an integer, such as 1234 for 12.34. It is empty if
+    there is no cheap way to compute them.
     """
     example: str = ""
-    """A sample of the value as a string, if all rows have the same format."""
+    """An example of the value as a string, such as "2001-01-01". It is set only if the value has
+    the same format in every row.
+    """
     enum: str = ""
-    """The DuckDB type of a column that is an ENUM in MySQL. MySQL sorts such a column in the order
+    """The DuckDB ENUM type, if the value is an ENUM column. MySQL sorts such a column in the order
     of its labels, and treats it as a string everywhere else.
     """
     shown: str = ""
-    """SQL for the decimal rounded to its displayed places, to use instead of casting `sql`."""
+    """SQL for the decimal, rounded to the places that MySQL displays. If empty, `sql` is cast
+    instead.
+    """
     double: str = ""
     """SQL for the value as a double. It is set only if MySQL computes the double directly, instead
     of converting the decimal result.
     """
     ratio: tuple[str, Fraction] | None = None
-    """For a quotient with a constant divisor: an integer expression, and the positive number to
-    divide it by. The quotient can then be rounded without 128-bit decimal arithmetic."""
+    """The dividend and divisor, if the value is a division by a constant. The dividend is SQL for
+    an integer, and the divisor is positive. They allow rounding the result without slow 128-bit
+    decimal arithmetic.
+    """
     formatted: tuple[Value, str] | None = None
     """The date and the format, if this string is the result of DATE_FORMAT. Converting the string
     back to a date can then use the original date instead of parsing the string.
     """
     group_key: str = ""
-    """A cheaper subexpression of `sql` that divides the rows into the same groups. When a query
-    groups by it, DuckDB computes the rest of `sql` once per group."""
+    """A cheaper expression that can replace `sql` in GROUP BY, because it forms the same groups. It
+    is a part of `sql`, so DuckDB computes the remaining part only once per group.
+    """
 
     @property
     def kind(self) -> Kind:
@@ -134,7 +146,10 @@ NULL: Final = Value("NULL", Type(Kind.NULL, '"NULL"'))
 
 
 def literal(value: Constant) -> Value:
-    """Return a constant as a literal. This is the only way in which client values enter the SQL."""
+    """Return the SQL literal for a Python value.
+
+    All values from the client enter the generated SQL through this function.
+    """
     match value:
         case None:
             return NULL
@@ -170,9 +185,11 @@ def _number(value: int | Decimal | float) -> Value:
 
 
 def null_of(*operands: object) -> Value:
-    """Return a NULL whose SQL still contains `operands`.
+    """Return an expression that is always NULL but still mentions `operands`.
 
-    An aggregate among the operands determines the number of result rows, so it must not be dropped.
+    A plain NULL would drop any aggregate among the operands. That could change the number of rows
+    that
+    the query returns.
     """
     tests = [f"{x} IS NULL" for x in operands if isinstance(x, Value) and not x.is_constant]
     return Value(f"CASE WHEN {' AND '.join(tests)} THEN NULL END", NULL.type) if tests else NULL

@@ -1,4 +1,4 @@
-"""MySQL's system variables. Setting one fails unless the gateway can honor the new value."""
+"""MySQL's system variables. SET fails for a value that the gateway does not support."""
 
 from __future__ import annotations
 

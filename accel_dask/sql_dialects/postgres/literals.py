@@ -140,7 +140,7 @@ def read_array(text: str) -> Iterator[str | None]:
     while text != "{}" and at < len(inner):
         found = _ITEM.match(inner, at)
         if found is None or text[0] + text[-1] != "{}":
-            raise ValueError("write it as {1,2}, with one dimension")
+            raise ValueError("expected a one-dimensional array such as {1,2}")
         if found[1] is not None:
             yield re.sub(r"(?s)\\(.)", r"\1", found[1])
         else:
@@ -162,8 +162,8 @@ def zone_name(text: str) -> str:
 
 @cache
 def _zones() -> dict[str, str]:
-    """Return the IANA zones by lowercase name.
+    """Return the names of the IANA time zones, keyed by their lowercase spelling.
 
-    Names such as CET are omitted, because PostgreSQL also reads them as fixed offsets.
+    Abbreviations such as CET are omitted, because PostgreSQL also reads them as fixed UTC offsets.
     """
     return {name.lower(): name for name in zoneinfo.available_timezones() if "/" in name}

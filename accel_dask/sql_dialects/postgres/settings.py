@@ -1,4 +1,4 @@
-"""PostgreSQL's session settings. Changing one fails unless the gateway can honor the new value."""
+"""PostgreSQL's session settings. SET fails for a value that the gateway does not support."""
 
 from __future__ import annotations
 
@@ -59,7 +59,9 @@ _FIXED: Final = {
     "standard_conforming_strings": ("on", "on|true"),
     "transaction_read_only": ("on", _SWITCH),
 }
-"""For each fixed setting, its value and a pattern of the values that are accepted and ignored."""
+"""The settings that cannot be changed. Each maps to its value and to a regular expression. SET
+accepts the values that match the expression, but has no effect.
+"""
 _MAX_VALUE: Final = 256
 
 

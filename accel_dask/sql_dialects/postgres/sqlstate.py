@@ -1,4 +1,7 @@
-"""Maps errors to SQLSTATE codes, from which drivers choose an exception and whether to retry."""
+"""Maps errors to SQLSTATE codes.
+
+Drivers use the code to decide which exception to raise and whether to retry.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,10 @@ from accel_dask import errors
 
 
 class State(StrEnum):
-    """Error conditions that are more specific than an error class, named as in PostgreSQL."""
+    """SQLSTATE codes for errors whose exception class is not specific enough to determine the code.
+
+    The names are the same as in PostgreSQL.
+    """
 
     PROTOCOL_VIOLATION = "08P01"
     INVALID_PARAMETER_VALUE = "22023"
@@ -86,7 +92,8 @@ def sqlstate_of(error: errors.AccelError) -> str:
 def not_supported(what: str, instead: str = "") -> errors.UnsupportedQuery:
     """Return the error for an unsupported PostgreSQL feature.
 
-    `what` is a noun phrase, and `instead` is the remedy as a sentence without its full stop.
+    `what` names the feature, such as "SIMILAR TO". `instead` tells the user what to do. It is a
+    sentence without a final period.
     """
     remedy = instead or "for DuckDB's own SQL, connect over Flight SQL"
     return errors.UnsupportedQuery(

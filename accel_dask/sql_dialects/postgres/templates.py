@@ -40,7 +40,9 @@ from accel_dask.sql_text.forms import Form
 NOT_INPUTS: Final = frozenset(
     ["parameters", "datasets", "reads_catalog", "new_alias", "spend", "check"]
 )
-"""The attributes of `Context` that are outputs of a translation, or are part of the cache key."""
+"""The attributes of `Context` that the cache need not check on a hit. They are either outputs of
+the translation or part of the cache key.
+"""
 
 _SIMPLE_OPERATORS: Final = frozenset(["=", "<>", "<", "<=", ">", ">=", "in", "between"])
 _INTEGER_PARAMETERS: Final = {
@@ -130,7 +132,7 @@ def _rewritten(node: Any, rule: Callable[[Any], Any]) -> Any:
 
 
 class _Slots:
-    """Maps the literals and parameters of a syntax tree to their slots (indexes into `Values`)."""
+    """Finds the position (*slot*) of each literal and parameter in a statement's list of values."""
 
     def __init__(self, form: Form) -> None:
         self.types: Final = form.types
@@ -140,7 +142,10 @@ class _Slots:
             (self._lists if kind.endswith("list") else self._literals)[offset] = slot
 
     def of(self, node: object) -> int | None:
-        """Return the slot of a literal, a parameter or an IN with a list of literals."""
+        """Return the index of the value of `node` in the statement's list of values.
+
+        Return None unless `node` is a literal, a parameter or an IN with a list of literals.
+        """
         match node:
             case Constant(offset=offset):
                 return self._literals.get(offset)
@@ -155,7 +160,7 @@ class _Slots:
         return [slot for part in _walk(node) if (slot := self.of(part)) is not None]
 
     def substituted(self, node: Any, values: Values) -> Any:
-        """Return `node` with `values` in its literals."""
+        """Return a copy of `node` with its literals replaced by the new `values`."""
 
         def rule(part: object) -> Expression | None:
             slot = self.of(part)
@@ -176,9 +181,11 @@ class _Slots:
 
 
 class _Deferrer:
-    """Replaces the predicates of WHERE clauses by `Deferred` nodes.
+    """Replaces each WHERE predicate by a `Deferred` node, so that it is translated separately.
 
-    Subqueries in other clauses are left alone, because the rules compare the SQL of expressions.
+    Subqueries outside FROM, WITH and WHERE are left unchanged. The translator compares the SQL of
+    such
+    expressions, for example to match GROUP BY keys, so their SQL must not contain placeholders.
     """
 
     def __init__(self, slots: _Slots, context: Context, builder: TemplateBuilder[Context]) -> None:
@@ -228,7 +235,7 @@ def _no_subquery(_: QueryTree, __: Scope) -> Relation:
 
 @dataclass(frozen=True, slots=True)
 class _Term:
-    """The implementation of `conditions.Term` for PostgreSQL."""
+    """A PostgreSQL WHERE predicate that the cache can translate separately."""
 
     node: Expression
     slots: _Slots

@@ -40,27 +40,35 @@ from accel_dask.sql_text.forms import MAX_LENGTH, POSTGRES, Form
 
 
 class PostgresTranslator:
-    """Translates the statements of one tenant. Thread-safe.
+    """Translates the PostgreSQL statements of one tenant to DuckDB's SQL. Thread-safe.
 
-    Statements that differ only in their literals have the same *form*, and share a cache entry. The
-    methods parse and translate inside the context manager `turn`, with which the caller limits that
-    work. A cache hit does not enter `turn`.
+    Translations are cached. Statements that differ only in their literals have the same *form*, and
+    share a cache entry.
+
+    The `turn` argument lets the caller limit concurrent compilation. It is a context manager that
+    is
+    entered around parsing and translating, but not on a cache hit.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
         self._translations = TranslationCache[Context, Metadata](budget.split(2), NOT_INPUTS)
         self._scripts = BoundedCache[str, tuple[Statement, ...]](budget.split(8))
-        """The statements of each SQL text that is not a single query."""
+        """A cache of parsed statements, for SQL texts that are anything other than a single query.
+        """
         self._query_forms = BoundedCache[Hashable, bool](budget.split(8))
-        """The keys of the statement forms that consist of a single query."""
+        """The statement forms that are known to be a single query, and so need not be parsed to be
+        split.
+        """
         self._trees = BoundedCache[str, QueryTree](budget.split(4))
         """The syntax trees from `split`, so that `translate` need not parse a query again."""
         self._last_form = "", POSTGRES.form("")
 
     def split(self, text: str, turn: Turn = nullcontext) -> tuple[Statement, ...]:
-        """Return the statements of `text`, after checking the syntax of all of them.
+        """Split `text` into statements, and check the syntax of each.
 
-        For a single query of a known form, an invalid literal is only reported by `translate`.
+        The check is skipped for a single query that differs from an earlier query only in its
+        literals.
+        `translate` then reports any invalid literal.
 
         Raises:
             QueryError: If a statement is invalid, writes or is not supported, or `text` is too
@@ -122,7 +130,11 @@ class PostgresTranslator:
             return translation
 
     def _form(self, text: str) -> Form:
-        """Return the form of `text`. `translate` usually needs the form that `split` just found."""
+        """Return the statement form of `text`, in which placeholders replace the literals.
+
+        The latest result is cached, because `split` and `translate` usually get the same text in
+        turn.
+        """
         last_text, form = self._last_form
         if text != last_text:
             form = POSTGRES.form(text)

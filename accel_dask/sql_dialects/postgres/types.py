@@ -14,7 +14,10 @@ MAX_DIGITS: Final = 38
 
 @dataclass(frozen=True, slots=True)
 class PgType:
-    """A PostgreSQL type. Equality ignores modifiers and the DuckDB representation (`engine`)."""
+    """A PostgreSQL type and the DuckDB type (`engine`) that represents it.
+
+    Two types are equal if they have the same name, even if their precision or DuckDB type differs.
+    """
 
     name: str
     oid: int = field(compare=False)
@@ -166,7 +169,10 @@ def of_engine(name: str) -> PgType:
 
 
 def widened(kind: PgType) -> PgType:
-    """Return `kind` with a DuckDB representation that covers PostgreSQL's full range."""
+    """Return the type `kind` with a DuckDB type that can store all of its PostgreSQL values.
+
+    For example, a smallint that is stored as TINYINT becomes a SMALLINT.
+    """
     if kind.element:
         return array_of(widened(kind.element))
     return numeric(kind.scale) if kind == NUMERIC else BY_NAME.get(kind.name, kind)

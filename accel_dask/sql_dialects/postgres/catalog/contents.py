@@ -1,4 +1,4 @@
-"""Generates the statements that fill a tenant's system catalog in its catalog process."""
+"""Generates the SQL that builds a tenant's pg_catalog and information_schema in DuckDB."""
 
 from __future__ import annotations
 
@@ -22,11 +22,13 @@ from accel_dask.sql_dialects.postgres.types import PgType
 Row = Mapping[str, object]
 
 DATABASE: Final = '"PostgreSQL catalog"'
-"""The DuckDB database that contains the catalog tables. It is not a valid tenant name."""
+"""The name of the DuckDB database that contains the catalog tables. No tenant can have this name.
+"""
 _OWNER, _PG_CATALOG, _FIRST_SYSTEM_TABLE = 10, 11, 5000
 INFORMATION_SCHEMA: Final = 13_000
 TENANT_SCHEMA: Final = 16_384
-"""Schema OIDs. The OIDs of a schema's tables lie between its own OID and that of the next schema.
+"""The OID of the tenant's schema. The tables of each schema have OIDs between the schema's own OID
+and the next schema's OID.
 """
 _IO_FUNCTION_SUFFIXES: Final = {
     "typinput": "in",
@@ -239,4 +241,6 @@ FILLED: Final = frozenset(
     name if "." in name else f"pg_catalog.{name}"
     for name, _ in [*_rows("", ()), ("pg_settings", {})]
 )
-"""The relations that have rows. Datasets have no indexes, constraints, triggers or comments."""
+"""The catalog tables that have rows. The others are empty, because datasets have no indexes,
+constraints, triggers or comments.
+"""

@@ -56,7 +56,9 @@ class ExpressionParser:
     def __init__(self, tokens: Tokens, query: Callable[[QueryTree | None], QueryTree]) -> None:
         """Create a parser that reads from `tokens`.
 
-        `query` parses a query, or the remainder of a query whose first operand is already parsed.
+        The callback `query` parses subqueries. If the start of the subquery has already been
+        parsed,
+        it is passed to the callback. Otherwise, the callback receives None.
         """
         self._tokens = tokens
         self._query = query
@@ -84,7 +86,10 @@ class ExpressionParser:
         return Window(base, partition, order, tuple(frame))
 
     def call(self, parts: tuple[str, ...]) -> Call:
-        """Parse the part of a function call that follows the name `parts`."""
+        """Parse a function call, starting at its opening parenthesis.
+
+        `parts` is the function's qualified name, which the caller has already parsed.
+        """
         tokens, name = self._tokens, _unqualified(parts)
         tokens.expect("(")
         if len(parts) == 1 and (special := self._keyword_call(name)):
@@ -287,8 +292,9 @@ class ExpressionParser:
         return tokens.closed(Case(subject, tuple(branches), otherwise), "end")
 
     def _keyword_call(self, name: str) -> Call | None:
-        """Parse the arguments of a function with special syntax, or return None for other
-        functions.
+        """Parse the arguments of a function with special syntax, such as `extract(year FROM d)`.
+
+        Return None if the function `name` has ordinary syntax.
         """
         tokens = self._tokens
         match name:

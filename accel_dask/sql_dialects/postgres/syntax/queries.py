@@ -27,7 +27,8 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
 )
 
 _NOT_ALIASES: Final = ("year", "month", "day", "hour", "minute", "second")
-"""Words that need AS to be aliases, because they could continue an interval type."""
+"""Words that are aliases only after AS. Without AS, they could be the unit in `INTERVAL '1' DAY`.
+"""
 
 
 class QueryParser:
@@ -39,7 +40,12 @@ class QueryParser:
         self._expression = self._expressions.expression
 
     def query(self, first: QueryTree | None = None) -> QueryTree:
-        """Parse a query. `first` is its first operand, if the caller has already parsed that."""
+        """Parse a query.
+
+        If the caller has already parsed the start of the query, such as the left side of a UNION,
+        it
+        passes that part as `first`.
+        """
         tokens = self._tokens
         keyword = "" if first else tokens.take("with recursive", "with")
         ctes = tokens.listed(self._cte) if keyword else ()

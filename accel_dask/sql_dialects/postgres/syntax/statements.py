@@ -1,4 +1,4 @@
-"""Parses SQL text into queries and the commands that a session executes itself."""
+"""Parses SQL text into statements: queries, and session commands such as SET and BEGIN."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Script(NamedTuple):
 
     statements: tuple[Statement, ...]
     trees: Mapping[str, QueryTree]
-    """The syntax tree of each `QueryText` in `statements`, by its text."""
+    """Maps the text of each query in `statements` to the query's syntax tree."""
 
 
 def parse(sql: str) -> Script:
@@ -67,7 +67,8 @@ def parse(sql: str) -> Script:
     """
     if len(sql) > MAX_TEXT:
         raise TextLimit(
-            f"The SQL text has {len(sql):,} characters, which exceeds the limit of {MAX_TEXT:,}."
+            f"The SQL text has {len(sql):,} characters, which exceeds the limit of "
+            f"{MAX_TEXT:,}. Shorten the text."
         )
     tokens, statements, trees, start = Tokens(sql), [], {}, 0
 

@@ -132,7 +132,9 @@ class Tokens:
 
     @property
     def offset(self) -> int:
-        """The offset of the next token in the SQL text, or the length of the text at its end."""
+        """The offset of the next token in the SQL text. After the last token, it is the text's
+        length.
+        """
         return self._offsets[self.at]
 
     def peek(self, ahead: int = 0) -> Token:
@@ -140,12 +142,18 @@ class Tokens:
         return self._tokens[at] if at < len(self._tokens) else _END
 
     def key(self, ahead: int = 0) -> str:
-        """Return the token's text as a keyword or symbol, or "" if the token is quoted."""
+        """Return the text of an upcoming token without consuming it, for matching keywords.
+
+        `ahead` is the number of tokens to skip. The result is "" for a string or a quoted name.
+        """
         kind, text = self.peek(ahead)
         return "" if kind is Kind.STRING or kind is Kind.QUOTED else text
 
     def next(self, *kinds: Kind) -> str:
-        """Consume a token and return its text. If `kinds` are given, it must have one of them."""
+        """Consume the next token and return its text.
+
+        If `kinds` are given, a token of any other kind is a syntax error.
+        """
         kind, text = self.peek()
         if kind is Kind.END or (kinds and kind not in kinds):
             raise self.unexpected()
@@ -153,8 +161,9 @@ class Tokens:
         return text
 
     def take(self, *phrases: str) -> str:
-        """Consume and return the first matching phrase, such as `group by`, or return "" if none
-        matches.
+        """Consume and return the first of `phrases` that matches the next tokens.
+
+        A phrase can have several words, such as `group by`. Return "" if no phrase matches.
         """
         first = self.key()
         for phrase in phrases:
@@ -192,7 +201,7 @@ class Tokens:
         return int(self.next(Kind.NUMBER))
 
     def listed(self, item: Callable[[], T]) -> tuple[T, ...]:
-        """Parse a comma-separated list of at least one `item`."""
+        """Parse a non-empty, comma-separated list, calling `item` to parse each element."""
         items = [item()]
         while self.take(","):
             items.append(item())
@@ -204,7 +213,10 @@ class Tokens:
         return self.closed(self.listed(item))
 
     def closed(self, inside: T, by: str = ")") -> T:
-        """Consume the closing token `by` and return `inside`."""
+        """Consume the closing token, which is `)` by default, and return `inside` unchanged.
+
+        `inside` is the result of parsing the text before that token.
+        """
         self.expect(by)
         return inside
 

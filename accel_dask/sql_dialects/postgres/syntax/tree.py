@@ -15,7 +15,7 @@ class Constant:
     kind: str = "string"
     """One of `string`, `number` and `boolean`. Untyped constants, including NULL, are `string`."""
     offset: int = field(default=-1, compare=False)
-    """The offset of its token in the SQL text, or -1 if the parser derived the constant."""
+    """The offset of the constant in the SQL text, or -1 if the parser generated the constant."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,9 @@ class Deferred:
     """
 
     translate: Callable[[Any], Any]
-    """Translates the predicate, given the `Expressions` of its clause, and returns a `Value`."""
+    """A function that translates the predicate. It takes the `Expressions` translator of the WHERE
+    clause and returns a `Value`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,9 +208,11 @@ class Show:
 class Set:
     tag: str
     setting: str
-    """The setting's name, `all` for all settings, or empty as for `SET TRANSACTION READ ONLY`."""
+    """The name of the setting, or `all` for all settings. It is empty if the statement changes no
+    setting, as with `SET TRANSACTION READ ONLY`.
+    """
     value: str | None = None
-    """The new value, or None to restore the value at login."""
+    """The new value. None restores the value that the setting had when the session started."""
     is_local: bool = False
 
 
@@ -232,7 +236,7 @@ class Fetch:
     tag: str
     cursor: str
     count: int | None
-    """None stands for ALL."""
+    """None if the statement specifies ALL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,7 +245,7 @@ class Release:
 
     tag: str
     name: str | None = None
-    """None stands for ALL."""
+    """None if the statement specifies ALL."""
 
 
 Expression = (

@@ -53,7 +53,9 @@ _INTERVAL_SUM: Final = (
     " + to_days(CAST(sum(day({0})){tail} AS INTEGER))"
     " + to_microseconds(CAST(sum(epoch_us({0} - date_trunc('day', {0}))){tail} AS BIGINT)))"
 )
-"""Sums intervals field by field, because DuckDB averages them differently from PostgreSQL."""
+"""SQL that sums the months, days and time of intervals separately. It is also used for averages,
+because DuckDB's own average of intervals differs from PostgreSQL's.
+"""
 
 
 def operate(context: Context, operator: str, operands: Sequence[Value]) -> Value:

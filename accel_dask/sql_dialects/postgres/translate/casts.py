@@ -36,7 +36,7 @@ _FLOAT_TEXT: Final = (
     "regexp_replace(replace(regexp_replace(CAST("
     + raising(
         "abs({0}) >= {least} AND abs({0}) < 1e16",
-        "a float of this magnitude cannot be cast to text, so cast it to bigint first",
+        "a float of this magnitude cannot be cast to text. Cast it to bigint first",
         "{0}",
     )
     + " AS VARCHAR), '[.]0$', ''), 'inf', 'Infinity'), '-?nan', 'NaN')"
@@ -143,7 +143,10 @@ def resolved(context: Context, value: Value) -> Value:
 
 
 def without_enum(context: Context, value: Value) -> Value:
-    """Return `value` as plain text if it could be an ENUM, or an array of one, in DuckDB."""
+    """Cast a text value or text array to VARCHAR if DuckDB might store it as an ENUM.
+
+    Any other value is returned unchanged.
+    """
     kind = types.widened(value.type)
     columns = (column for found in context.datasets.values() for column in found)
     if value.is_constant or (kind.element or kind) != types.TEXT:
@@ -218,7 +221,9 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
 def to_decimal(value: Value, to: PgType) -> Value:
     """Convert a number to the numeric type `to`, rounding half away from zero.
 
-    For an inexact numeric, the query fails if the result needs more digits than a double has.
+    Quotients and averages are computed as doubles. For them, the query fails if the result needs
+    more
+    digits than a double has.
     """
     if value.type != types.INEXACT:
         return _duckdb_cast(value, to)
@@ -226,12 +231,14 @@ def to_decimal(value: Value, to: PgType) -> Value:
 
 
 def rounded(function: str, value: Value, to: PgType) -> Value:
-    """Round an inexact numeric to the scale of `to` with `round`, `trunc`, `floor` or `ceil`.
+    """Round a quotient, average or other inexact numeric to the decimal places of the type `to`.
 
-    An inexact numeric, such as a quotient, is computed as a double (see `types.INEXACT`). Rounding
-    it exactly requires a conversion to a string, which costs hundreds of nanoseconds. The SQL
-    therefore uses floating-point arithmetic, and converts only the values that are too close to a
-    rounding boundary.
+    `function` is `round`, `trunc`, `floor` or `ceil`.
+
+    An inexact numeric is computed as a double (see `types.INEXACT`). Rounding it exactly requires a
+    conversion to a string, which costs hundreds of nanoseconds. The SQL therefore uses
+    floating-point
+    arithmetic, and converts only the values that are too close to a rounding boundary.
     """
     scale = to.scale
     has_fast_path = (
@@ -265,9 +272,10 @@ def rounded(function: str, value: Value, to: PgType) -> Value:
 
 
 def _range_checked(value: Value, scale: int, magnitude: float) -> Value:
-    """Return `value` with a check that a double can represent it to `scale` decimal places.
+    """Wrap `value` in a check that fails the query if the value is too large for a double.
 
-    The query fails if the value is too large for that. `magnitude` is an upper bound of the value.
+    The double must be accurate to `scale` decimal places. `magnitude` is a known upper bound of the
+    value. The check is omitted if that bound is small enough.
     """
     # Skip the check for random(), whose last digits do not matter and which must not be evaluated
     # twice.
@@ -275,8 +283,8 @@ def _range_checked(value: Value, scale: int, magnitude: float) -> Value:
         return value
     checked = raising(
         f"abs({{0}}) >= 1e{_DOUBLE_DIGITS - scale}",
-        f"a quotient, average or float must be finite and is limited to {_DOUBLE_DIGITS} "
-        "significant digits, so use fewer decimal places or cast it to double precision",
+        f"the quotient, average or float is not finite or needs more than {_DOUBLE_DIGITS} "
+        "significant digits. Use fewer decimal places, or cast it to double precision",
         "{0}",
     )
     return composed(checked, value.type, value)
@@ -381,8 +389,8 @@ def _to_numeric(value: Value) -> Value:
         return value
     checked = raising(
         f"length(trim(regexp_replace({{0}}, '[^0-9]', '', 'g'), '0')) > {_DOUBLE_DIGITS}",
-        "a string with this many digits needs an explicit scale, so cast it to a type such as "
-        "numeric(38, 2)",
+        "the string has too many digits for a cast to numeric without a scale. Cast it to a "
+        "type such as numeric(38, 2)",
         "CAST({0} AS DOUBLE)",
     )
     return composed(checked, types.INEXACT, value)
@@ -417,7 +425,7 @@ def _to_datetime(context: Context, value: Value, to: PgType) -> Value | None:
 
 @lru_cache(maxsize=1024)
 def _skips_a_day(zone: str) -> bool:
-    """Return whether `zone` has crossed the date line, so that some dates do not exist in it."""
+    """Return whether the time zone has ever skipped a calendar day by crossing the date line."""
     place = zoneinfo.ZoneInfo(zone)
     years = (1800, 1900, 1980, 2000, 2030)
     offsets = [

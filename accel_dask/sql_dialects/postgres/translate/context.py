@@ -13,7 +13,8 @@ from accel_dask.sql_dialects.postgres.settings import Settings
 from accel_dask.sql_dialects.postgres.types import PgType
 
 _MAX_WORK: Final = 8_000_000
-"""The maximum number of characters generated. A subexpression counts again in each enclosing one.
+"""The maximum number of SQL characters that one translation may generate. The characters of a
+subexpression are counted again for each expression that contains it.
 """
 
 
@@ -29,7 +30,7 @@ class Parameters:
 
 @dataclass(slots=True, kw_only=True)
 class Context:
-    """The session and state for translating a single statement."""
+    """The session information and the working state for translating one statement."""
 
     principal: Principal
     settings: Settings
@@ -54,9 +55,11 @@ class Context:
         return self._aliases > 0
 
     def new_alias(self) -> str:
-        """Return a new table alias.
+        """Return a new, unique table alias.
 
-        The client's aliases are never passed on, because DuckDB treats `a` and `"A"` as one name.
+        The generated SQL never uses the client's aliases. PostgreSQL distinguishes `a` from `"A"`,
+        but
+        DuckDB would treat them as the same name.
         """
         self._aliases += 1
         return f"_t{self._aliases}"

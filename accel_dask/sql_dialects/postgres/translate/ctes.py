@@ -75,7 +75,7 @@ class WithClause:
         if self._unfinished[-1] != name:
             raise not_supported(
                 f'mutual recursion between "{name}" and "{self._unfinished[-1]}"',
-                "rename the WITH query that hides a table",
+                "if one of these WITH queries has the same name as a table, rename the WITH query",
             )
         is_in_first_term = self._unfinished.count(name) > 1
         if is_in_first_term or not (isinstance(body, SetOperation) and "UNION" in body.operator):

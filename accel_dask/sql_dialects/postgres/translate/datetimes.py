@@ -1,4 +1,7 @@
-"""Date and time functions. DuckDB runs in UTC, so the SQL names the session's time zone."""
+"""Date and time functions.
+
+DuckDB always runs in UTC, so the generated SQL converts to the session's time zone explicitly.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,9 @@ _CALENDAR_FIELDS: Final = (
 )
 _PLACES: Final = {"second": 6, "millisecond": 3, "epoch": 6}
 _MONOTONIC: Final = ("epoch", "year", "isoyear", "decade", "century", "millennium")
-"""The fields that are infinite for an infinite date or timestamp. All other fields are NULL."""
+"""The fields for which `extract` returns infinity if the date or timestamp is infinite. For all
+other fields, it returns NULL.
+"""
 _PARSE_CODES: Final = {
     "YYYY": "%Y",
     "MM": "%m",
@@ -152,7 +157,7 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
         for span in ("decade", "century")
     )
     failure = _failure(
-        f"extract({name}) of an infinite value is not supported, so use date_part()",
+        f"extract({name}) of an infinite value is not supported. Use date_part() instead",
         "BIGINT",
         source,
     )
@@ -184,10 +189,11 @@ def _is_finite(value: Value) -> bool:
 
 
 def _failure(message: str, kind: str, *operands: str) -> str:
-    """Return a template that fails with `message` if an operand is infinite and none is NULL.
+    """Return a SQL template that raises the error `message` if one of `operands` is infinite.
 
-    DuckDB's date functions return NULL for infinite input. As the last argument of `coalesce`,
-    the template detects that case without being evaluated for finite rows.
+    Use it as the last argument of `coalesce`, after a date function. DuckDB's date functions return
+    NULL for infinite input, so the check is not evaluated for finite rows. No error is raised if an
+    operand is NULL.
     """
     text = (
         " || ".join((f"'error: {message}: '", *operands)) if operands[1:] else f"'error: {message}'"
@@ -212,9 +218,11 @@ def _date_part(context: Context, unit: Value, value: Value) -> Value:
 
 
 def _has_one_unit(span: Value) -> bool:
-    """Return whether an interval is a constant with a single unit.
+    """Return whether the interval `span` is a constant with a single unit, such as '3 days'.
 
-    With several units, DuckDB may add the time before the months, while PostgreSQL adds it last.
+    Only such intervals are certain to be added as in PostgreSQL. With several units, DuckDB may add
+    the
+    time before the months, while PostgreSQL adds the time last.
     """
     return span.is_constant and (span.text or "").count(" ") <= 1
 

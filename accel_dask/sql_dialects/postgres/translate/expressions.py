@@ -54,7 +54,9 @@ from accel_dask.sql_dialects.postgres.translate.values import (
 Subqueries = Callable[[QueryTree, Scope], Relation]
 _TESTS: Final = (*COMPARISONS, "between", "in", "is null", "is not null")
 _DOUBLE_PLACES: Final = 6
-"""The number of decimal places to which a double represents the results of `extract` exactly."""
+"""The maximum number of decimal places for which a result of `extract` can be compared as a double
+without losing accuracy.
+"""
 _CONCATENATING: Final = ("array_agg", "string_agg")
 
 
@@ -75,7 +77,7 @@ def is_aggregate(call: Call) -> bool:
 
 
 def _cannot_fail(node: Expression) -> bool:
-    """Return whether evaluating `node` cannot fail, except by overflow."""
+    """Return whether the expression `node` is safe from run-time errors other than overflow."""
     if isinstance(node, Operation) and node.operator in ("+", "-", "*"):
         return all(map(_cannot_fail, node.operands))
     return isinstance(node, Name | Constant)
@@ -109,19 +111,25 @@ class Expressions:
         self._context = context
         self._subquery = subquery
         self._unmovable = 0
-        """The number of calls translated so far, such as `count(*)`, that would read different rows
-        if they were moved into a subquery.
+        """Counts the window functions and column-free aggregates, such as `count(*)`, translated so
+        far. These calls cannot be moved into a subquery, because they would read different rows
+        there.
         """
         self._unnested: list[Value] = []
 
     def before_grouping(self) -> Expressions:
-        """Return the translator for WHERE and for the arguments of aggregates."""
+        """Return a translator for expressions that are evaluated before GROUP BY.
+
+        These are the WHERE clause and the arguments of aggregates.
+        """
         return Expressions(self._context, self.scope, self._subquery)
 
     def selected(self, node: Expression) -> Value:
-        """Translate an output column.
+        """Translate an expression of the select list.
 
-        Set-returning functions determine the number of rows, so their calls must remain in the SQL.
+        The expression is rejected if its translation drops a set-returning function such as
+        `unnest`,
+        because that would change the number of rows.
         """
         self._unnested.clear()
         value = self.value(node)
@@ -170,12 +178,14 @@ class Expressions:
         return value
 
     def _aggregate(self, node: Call) -> Value:
-        """Translate an aggregate, which belongs to the innermost SELECT whose columns it
-        references.
+        """Translate a call of an aggregate function.
 
-        DuckDB has the same rule, but ignores references inside subqueries. An aggregate that
-        references an outer SELECT therefore gets a FILTER that is always true and names a column of
-        the SELECT that the aggregate belongs to.
+        In PostgreSQL, an aggregate belongs to the innermost SELECT whose columns it references.
+        DuckDB
+        has the same rule, but ignores references inside subqueries. An aggregate that references an
+        outer SELECT therefore gets an always-true FILTER clause. The clause names a column of the
+        right
+        SELECT, so that DuckDB chooses that SELECT too.
         """
         counts = self.scope.reference_counts()
         inner = self if node.name == "grouping" else self.before_grouping()
@@ -211,7 +221,7 @@ class Expressions:
                 return written_cast(self._context, self.value(node), to)
 
     def _interval(self, count: Value, unit: str) -> Value:
-        """Translate an interval that is written as `(7 || ' days')::interval`, as Looker does."""
+        """Translate an interval of the form `(7 || ' days')::interval`, which Looker generates."""
         count = resolved(self._context, count)
         if count.is_constant:
             return constant(None if count.text is None else count.text + unit, types.INTERVAL)
@@ -348,8 +358,9 @@ class Expressions:
     def call(self, node: Call, anchor: str = "", position: str = "") -> Value:
         """Translate a function call.
 
-        If given, the condition `anchor` is added to the call's FILTER, and the column `position`
-        becomes its ORDER BY. See `_aggregate` for their purposes.
+        For an aggregate, `anchor` is an extra condition for the FILTER clause, and `position` is a
+        column for the ORDER BY clause. Both are optional. `_aggregate` explains why they are
+        needed.
         """
         tail = self._filter_and_over(node, anchor)
         if node.within_group:
@@ -371,10 +382,10 @@ class Expressions:
         return invoke(self._context, name, arguments, clauses)
 
     def _argument(self, call: Call, node: Expression) -> Value:
-        """Translate an argument of a call.
+        """Translate the argument `node` of a function call.
 
-        DuckDB also evaluates the argument for rows that FILTER excludes, so an argument that can
-        fail is guarded by the filter condition.
+        DuckDB evaluates an aggregate's argument even for the rows that FILTER excludes. An argument
+        that could raise an error is therefore wrapped in a CASE that tests the filter condition.
         """
         value = self.value(node)
         if call.name == "grouping":

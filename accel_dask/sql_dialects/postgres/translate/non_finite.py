@@ -1,6 +1,8 @@
-"""Aggregates whose results for NaN and infinity differ between DuckDB and PostgreSQL.
+"""Makes statistical aggregates treat NaN and infinity as PostgreSQL does.
 
-The corrections need additional aggregates, so they apply only to floating-point arguments.
+Each correction computes additional aggregates. To avoid that cost, it is applied only if an
+argument
+is a floating-point number.
 """
 
 from __future__ import annotations

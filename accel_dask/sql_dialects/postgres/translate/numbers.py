@@ -100,10 +100,11 @@ def _remainder(left: Value, right: Value, kind: PgType) -> Value:
 
 
 def _shared_group_key(operator: str, left: Value, right: Value) -> str:
-    """Return the `Value.group_key` of an operand if it is also valid for the result, or "".
+    """Return a cheaper GROUP BY key for an arithmetic result, or "" if there is none.
 
-    It is valid if different values give different results, as when the operation adds a constant or
-    multiplies by a nonzero constant.
+    Adding a constant, or multiplying by a nonzero constant, does not change which rows are equal.
+    In
+    those cases, the result can use the `Value.group_key` of its other operand.
     """
     for value, other in (left, right), (right, left):
         if other.text and (operator in ("+", "-") or (operator == "*" and float(other.text))):
@@ -162,9 +163,11 @@ def _round_to_even(_: Context, value: Value) -> Value:
 
 
 def _checked(condition: str, message: str, template: str, value: Value) -> str:
-    """Return `template` with a check that fails with `message` if `condition` holds.
+    """Wrap the SQL `template` in a check that raises the error `message` if `condition` is true.
 
-    The check is omitted for random(), which is finite and must not be evaluated twice.
+    The check is omitted if `value` contains random(), which is always finite and must not be
+    evaluated
+    twice.
     """
     return template if "random()" in value.sql else raising(condition, message, template)
 
@@ -175,7 +178,7 @@ def _periodic(name: str, _: Context, angle: Value) -> Value:
 
 
 def _sign(_: Context, value: Value) -> Value:
-    message = "the sign of a numeric NaN is not supported, so cast it to double precision"
+    message = "the sign of a numeric NaN is not supported. Cast the value to double precision"
     template = _checked("isnan({0})", message, "sign({0})", value)
     return composed(f"CAST({template} AS DECIMAL(1,0))", types.NUMERIC, value)
 

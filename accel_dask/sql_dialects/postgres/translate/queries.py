@@ -59,7 +59,9 @@ class Translation:
     columns: tuple[Field, ...]
     reads_catalog: bool
     row: tuple[str | None, ...] | None
-    """The complete result if it is one row of simple constants, as for a connection test."""
+    """The query's result, if it is a single row of constants that is known without running the
+    query. An example is `SELECT 1`, which drivers send to test a connection.
+    """
 
 
 def translate(query: QueryTree, context: Context) -> Translation:
@@ -101,7 +103,10 @@ def translate(query: QueryTree, context: Context) -> Translation:
 
 
 def session_function(query: QueryTree) -> tuple[Call, Field] | None:
-    """Return the call and its column if the query only calls a function with side effects."""
+    """Recognize a query that only calls a session function, such as `SELECT set_config(...)`.
+
+    Return the call and its result column. Return None for any other query.
+    """
     match query.body:
         case Select((Target(Call(name) as call, alias),) as targets, tables, where=where) if (
             name in _SESSION_FUNCTIONS and query == QueryTree(Select(targets, tables, where=where))
@@ -121,7 +126,10 @@ def session_function(query: QueryTree) -> tuple[Call, Field] | None:
 
 
 def constant_arguments(call: Call, context: Context) -> tuple[str | None, ...]:
-    """Return the arguments of a call found by `session_function`, in text format."""
+    """Evaluate the constant arguments of a session function such as `set_config`.
+
+    The values are returned in PostgreSQL's text format.
+    """
     expressions = Expressions(context, Scope(), _Queries(context).relation)
     pairs = zip(call.arguments, _SESSION_FUNCTIONS[call.name][1], strict=False)
     return tuple(
@@ -198,7 +206,8 @@ class _Queries:
     def _aligned(self, rows: Sequence[Sequence[Value]]) -> list[tuple[Value, ...]]:
         if len(set(map(len, rows))) > 1 or len(rows[0]) > MAX_COLUMNS:
             raise State.SYNTAX_ERROR.error(
-                f"All rows must have the same number of columns, and at most {MAX_COLUMNS}."
+                "All rows of a VALUES list or set operation must have the same number of "
+                f"columns. The limit is {MAX_COLUMNS} columns."
             )
         columns = [unified(self._context, column) for column in zip(*rows, strict=True)]
         return list(zip(*columns, strict=True))
@@ -242,9 +251,11 @@ class _Queries:
 
 
 def _continues_chain(left: QueryTree, operator: str) -> bool:
-    """Return whether `left` continues a chain of the same set operator.
+    """Return whether the left operand of a set operation uses the same set operator itself.
 
-    A chain needs no parentheses, whose depth the planner limits.
+    Such a chain, as in `a UNION b UNION c`, is written without parentheses, because the planner
+    limits
+    their nesting depth.
     """
     return (
         isinstance(left.body, SetOperation)

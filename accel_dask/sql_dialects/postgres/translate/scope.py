@@ -51,7 +51,7 @@ class Relation:
 
 
 class NumberedRows(NamedTuple):
-    """A FROM item with an additional column that numbers its rows in their order."""
+    """A subquery in FROM with an added row number column, which records the order of its rows."""
 
     sql: str
     position: str
@@ -67,26 +67,33 @@ class Source:
     tables: Mapping[str, tuple[Output, ...]] = field(default_factory=dict)
     is_empty: bool = False
     qualifiable: frozenset[str] = frozenset()
-    """The `tables` that can be referenced as `schema.table`: stored relations without an alias."""
+    """The names in `tables` that can be written as `schema.table`. This excludes subqueries and
+    tables that have an alias.
+    """
     numbered: NumberedRows | None = None
-    """Set if FROM is a single subquery whose rows are sorted."""
+    """A variant of this FROM clause with row numbers. It is set only if FROM is one sorted
+    subquery.
+    """
 
 
 @dataclass(slots=True)
 class Usage:
-    """How the expressions translated so far have used the columns and rows of one SELECT."""
+    """Records the column references and aggregates found so far while translating one SELECT."""
 
     references: int = 0
-    """The number of references to its columns, including those from subqueries."""
+    """The number of references to this SELECT's columns, including references from subqueries."""
     aggregates: list[Value] = field(default_factory=list)
-    """The aggregates over its rows, including those written in subqueries."""
+    """The aggregates over this SELECT's rows, including aggregates that are written in subqueries.
+    """
     needs_positions: bool = False
-    """Whether an aggregate is ordered by `Source.numbered`."""
+    """Whether an aggregate needs the row numbers of a sorted subquery (see `Source.numbered`)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """The names that are visible in one SELECT, linked to those of the enclosing queries."""
+    """The tables and columns that are visible in one SELECT. `outer` is the enclosing query's
+    scope.
+    """
 
     source: Source = field(default_factory=Source)
     outer: Scope | None = None
@@ -108,8 +115,8 @@ class Scope:
                 level.usage.references += 1
                 return level.source.tables[name]
         raise UnknownTable(
-            f'Missing FROM-clause entry for table "{".".join(parts)}". To access a struct '
-            f"field, write {name}->>'field'."
+            f'Missing FROM-clause entry for table "{".".join(parts)}". If you meant a field of '
+            f"a struct column, write {name}->>'field'."
         )
 
     def column(self, parts: Sequence[str]) -> Value:
@@ -129,7 +136,10 @@ class Scope:
         raise State.UNDEFINED_COLUMN.error(f'column "{".".join(parts)}" does not exist{hint}')
 
     def _columns_with(self, name: str) -> Sequence[Output]:
-        """Return the columns of the innermost level that has `name`, or else all columns."""
+        """Return the columns of the innermost scope that has a column called `name`.
+
+        If no scope has such a column, return the columns of all scopes.
+        """
         for level in self.levels():
             if any(column.name == name for column in level.source.columns):
                 level.usage.references += 1
@@ -144,7 +154,10 @@ class Scope:
             scope = scope.outer
 
     def reference_counts(self) -> list[int]:
-        """Return the number of column references so far in each scope, for `referenced_since`."""
+        """Return how many column references this scope and each enclosing scope have had so far.
+
+        Pass the result to `referenced_since` later, to find out which scopes were used in between.
+        """
         return [level.usage.references for level in self.levels()]
 
     def referenced_since(self, counts: Sequence[int]) -> list[Scope]:

@@ -61,9 +61,9 @@ class SelectWriter:
         self._outputs: list[Output] = []
         self._positions: dict[Expression, int] = {}
         self.groups_by_estimated_value = False
-        """Whether a GROUP BY key has a `Value.estimate`. The estimate uses columns that are not
-        grouped, so DuckDB would reject it. The SELECT must then be translated again without such
-        shortcuts (see `Value.opaque`).
+        """Whether a GROUP BY key has a fast approximation (`Value.estimate`). The approximation
+        refers to ungrouped columns, which DuckDB would reject. The caller must then translate the
+        SELECT again without approximations (see `Value.opaque`).
         """
         for target in node.targets:
             self._add(target)
@@ -76,7 +76,8 @@ class SelectWriter:
     def relation(self, order: Sequence[SortKey], *, keeps_unknown: bool) -> Relation:
         """Return the translated SELECT, sorted by `order`.
 
-        With `keeps_unknown`, untyped constants stay untyped, so that a set operation can type them.
+        If `keeps_unknown` is set, untyped constants such as NULL are not converted to text. An
+        enclosing set operation, such as UNION, can then choose their type.
         """
         clauses = distinct = ""
         with suppress(*(QueryError,) * self._is_empty):
@@ -99,9 +100,9 @@ class SelectWriter:
         )
 
     def _typed(self, value: Value) -> Value:
-        """Resolve the type of an output column.
+        """Give an output column its final type. A value whose type is still unknown becomes text.
 
-        The type of a parameter may have been inferred since the column was translated.
+        A parameter is translated again, because a later clause may have determined its type.
         """
         again = self._expressions.value(Parameter(value.parameter)) if value.parameter else value
         return resolved(self._context, again)
@@ -152,9 +153,10 @@ class SelectWriter:
         return bool(aggregates) and not any(one.sql in sql for one in aggregates)
 
     def _reject_duplicate_keys(self) -> None:
-        """Reject grouping sets in which two keys are the same expression.
+        """Reject ROLLUP, CUBE or GROUPING SETS if two different keys have the same expression.
 
-        In `SELECT a, a ... GROUP BY ROLLUP (1, 2)`, PostgreSQL sees two keys and DuckDB only one.
+        In `SELECT a, a ... GROUP BY ROLLUP (1, 2)`, PostgreSQL sees two keys but DuckDB sees only
+        one.
         """
         if not has_grouping_sets(self._node):
             return
@@ -162,7 +164,7 @@ class SelectWriter:
         for key in _keys(self._node.groups):
             if (at := self._position(key)) and first.setdefault(self._group(key), at) != at:
                 raise not_supported(
-                    "the same expression as two keys of grouping sets",
+                    "grouping sets in which two keys have the same expression",
                     "compute both keys in a subquery",
                 )
 
@@ -231,7 +233,8 @@ def _checked_for_arrow(value: Value) -> Value:
     if value.type != types.INTERVAL:
         return value
     message = (
-        "an interval of 2,562,047 hours or more is not supported, so use extract(epoch FROM ...)"
+        "an interval of 2,562,047 hours or more is not supported. Use extract(epoch FROM ...) "
+        "instead"
     )
     return composed(
         f"({{0}} + to_days({raising('abs(hour({0})) >= 2562047', message, '0')}))",

@@ -25,9 +25,13 @@ class Signature:
     parameters: tuple[str, ...]
     """The type name of each parameter, or one of the pseudo-types `any` and `array`."""
     result: str
-    """A type name, or a type derived from the first argument: `same`, `array` or `element`."""
+    """The name of the result type. Three special names refer to the first argument's type: `same`
+    is that type, `array` is an array of it, and `element` is its element type.
+    """
     writer: str | Writer
-    """A function, or a template for `composed` in which `{call}` stands for the unchanged call."""
+    """How to generate the SQL: either a function or a template string for `composed`. In a
+    template, `{call}` stands for the original function call.
+    """
 
     def converted(self, context: Context, arguments: Sequence[Value]) -> list[Value]:
         return [
@@ -38,7 +42,7 @@ class Signature:
         ]
 
     def write(self, context: Context, arguments: Sequence[Value], call: str = "") -> Value:
-        """Translate a call whose `arguments` were returned by `converted`."""
+        """Generate the SQL for a call. `arguments` must already have been cast by `converted`."""
         if callable(self.writer):
             return self.writer(context, *arguments)
         value = composed(self.writer, self._result(arguments), *arguments, call=call)
@@ -58,7 +62,9 @@ class Signature:
 def declare(
     names: str, shapes: str, writer: str | Writer = "{call}", each: str = "T"
 ) -> list[Signature]:
-    """Return a signature for each combination of `names`, `shapes` and `each`.
+    """Return the signatures of a group of overloaded functions or operators.
+
+    There is one signature for each combination of a name, a shape and a type in `each`.
 
     Args:
         names: Function or operator names, separated by spaces.

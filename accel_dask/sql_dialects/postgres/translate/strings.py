@@ -32,10 +32,13 @@ _CLASSES: Final = {
 
 
 def _regex(pattern: str, *, uses_match: bool = False) -> str:
-    """Translate a regular expression to a string constant for RE2, whose classes are ASCII-only.
+    """Translate a PostgreSQL regular expression to a SQL literal for DuckDB's RE2 library.
 
-    Among alternatives, PostgreSQL prefers the longest match and RE2 the first. Such patterns are
-    rejected if the caller uses the matched text, which it indicates with `uses_match`.
+    Character classes are rewritten, because those of RE2 match only ASCII.
+
+    Set `uses_match` if the caller needs the matched text. Patterns with alternatives are then
+    rejected,
+    because PostgreSQL prefers the longest alternative and RE2 prefers the first.
     """
     if uses_match and re.search(r"\||[*+?}]\?", re.sub(r"\\.|\[[^]]{1,99}\]", "x", pattern)):
         raise not_supported(
@@ -98,15 +101,15 @@ def _replace_matches(_: Context, text: Value, *rest: Value) -> Value:
     if set(flags) - set("gi") or escapes:
         raise not_supported(
             "these flags or escapes in regexp_replace",
-            r"it takes the flags g and i, and \1 for a group",
+            r"use only the flags g and i, and escapes such as \1 that refer to a group",
         )
     # PostgreSQL finds an empty match directly after another match, but RE2 does not.
     regex = _regex(pattern, uses_match=True)
     if "g" in flags and new:
         check = raising(
             "regexp_matches('', {regex})",
-            "a pattern that matches the empty string is not supported with the flag g, so use "
-            "+ instead of *",
+            "a pattern that matches the empty string is not supported with the flag g. Use + "
+            "instead of *",
             "1",
         )
         text = composed(f"substr({{0}}, {check})", types.TEXT, text, regex=regex)
@@ -136,7 +139,8 @@ def _first_match(_: Context, text: Value, pattern: Value) -> Value:
 def _substring(_: Context, text: Value, start: Value, length: Value | None = None) -> Value:
     """Translate `substring` with numeric positions.
 
-    DuckDB counts a start below 1 from the end of the string, and a negative length backward.
+    Two cases need extra SQL. Unlike PostgreSQL, DuckDB counts a negative start from the end of the
+    string, and accepts a negative length.
     """
     numbers = (start, length) if length else (start,)
     if all(value.text and int(value.text) > 0 for value in numbers):

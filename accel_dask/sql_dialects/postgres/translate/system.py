@@ -32,7 +32,9 @@ NAMED_BY: Final = {
     "regproc": "function",
     "regnamespace": "schema",
 }
-"""The OID types that are displayed as names, with the kind of object that each identifies."""
+"""The OID types whose values are displayed as names. Each maps to the kind of object that it
+identifies.
+"""
 _LOOKUP: Final = f"(SELECT min(_n.{{}}) FROM {DATABASE}.names _n WHERE _n.kind = '{{}}' AND {{}})"
 _NAME_OF_TYPE: Final = _LOOKUP.format("name", "regtype", "_n.oid = {0}")
 _FORMAT_TYPE: Final = (
@@ -51,8 +53,8 @@ _PRIVILEGE_OBJECTS: Final = {
     "has_column_privilege": ("regclass", -3),
     "has_schema_privilege": ("regnamespace", -2),
 }
-"""For each privilege function, the type of the object that it checks, and the position of that
-object's argument, counted from the last argument.
+"""Describes the argument that names the object to check in each privilege function. Each entry has
+the argument's type and its index, which is negative because it counts from the end.
 """
 _SIZES: Final = (
     "pg_database_size pg_indexes_size pg_relation_size pg_table_size pg_total_relation_size"
@@ -73,7 +75,9 @@ _FIXED: Final[dict[str, tuple[str | None, PgType]]] = {
     "pg_advisory_unlock_all": ("", types.TEXT),
     "version": (f"PostgreSQL {SERVER_VERSION} (accel-dask)", types.TEXT),
 }
-"""Functions with a constant result. Datasets have no comments, indexes, defaults or disk sizes."""
+"""The system functions that always return the same value, with that value and its type. Many return
+NULL, because datasets have no comments, indexes, defaults or size on disk.
+"""
 
 
 def oid_of_name(context: Context, name: Value, kind: PgType, *, must_exist: bool = True) -> Value:
@@ -98,7 +102,10 @@ def name_of_oid(context: Context, oid: Value) -> Value:
 
 
 def system_call(context: Context, name: str, arguments: Sequence[Value]) -> Value | None:
-    """Translate a session or catalog function, or return None if `name` is not one."""
+    """Translate a call of a system information function, such as `current_user`.
+
+    Return None if `name` is not such a function.
+    """
     if name == "pg_size_pretty" and any(not size.is_constant or size.text for size in arguments):
         return None
     if name in _FIXED:
@@ -113,8 +120,10 @@ def system_call(context: Context, name: str, arguments: Sequence[Value]) -> Valu
 def _has_privilege(context: Context, name: str, arguments: Sequence[Value]) -> Value:
     """Translate a `has_*_privilege` function.
 
-    Every user may read everything that the catalog lists. Only constant names are checked for
-    existence, because tools compute all other names from the catalog's own rows.
+    Every user may read every object in the catalog. If the object's name is a constant, the SQL
+    also
+    checks that the object exists. Other names are not checked, because tools take them from the
+    catalog.
     """
     privileges = (arguments[-1].known("a privilege name") or "").lower().split(",")
     is_granted = any(word.strip() in ("select", "usage", "connect") for word in privileges)

@@ -64,7 +64,12 @@ class Tables:
         )
 
     def _item(self, node: Table | Join, outer: Scope, lateral: Scope) -> Source:
-        """Translate one FROM item. `lateral` extends `outer` with the items before `node`."""
+        """Translate one item of a FROM clause.
+
+        `outer` is the scope of the enclosing query. `lateral` is the scope for LATERAL items, which
+        also
+        includes the preceding FROM items.
+        """
         if isinstance(node, Join):
             return self._join(node, outer, lateral)
         alias = self._context.new_alias()

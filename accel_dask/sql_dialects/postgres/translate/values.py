@@ -34,51 +34,57 @@ _NOT_PER_ROW: Final = re.compile(r"SELECT|OVER \(|\b(?:random|unnest|count|sum|a
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """An expression in DuckDB's SQL and its PostgreSQL type. The SQL never needs parentheses."""
+    """A translated expression, consisting of its DuckDB SQL and its PostgreSQL type.
+
+    The SQL can be embedded in a larger expression without adding parentheses.
+    """
 
     sql: str
     type: PgType
     is_constant: bool = False
     text: str | None = None
-    """The value of a constant in PostgreSQL's text format, or None for NULL or an unbound
-    parameter.
+    """The value of a constant in PostgreSQL's text format. It is None for NULL and for a parameter
+    that has no value yet.
     """
     parameter: int = 0
-    """The number of the parameter, if the value is a parameter whose type is not yet known."""
+    """The number n, if the value is a parameter `$n` whose type is not yet known. Otherwise 0."""
     items: tuple[Value, ...] | None = None
     """The elements, if the value is an array constructor or an array constant."""
     is_never_zero: bool = False
     """Whether the value cannot be zero, as for `nullif(x, 0)`."""
     template: str = ""
-    """The template from which `composed` built the value."""
+    """The SQL template, such as `({0} + {1})`, from which the function `composed` built this value.
+    """
     as_double: str = ""
-    """SQL for the same number as a double. It is set if the number can be infinite, which makes the
-    decimal expression in `sql` fail.
+    """SQL that computes the same number as a double. It is set if the number can be infinite,
+    because `sql` computes a decimal and fails for infinity.
     """
     group_key: str = ""
-    """A cheaper subexpression of `sql` that divides the rows into the same groups, such as `floor(n
-    / 10)` for `floor(n / 10) * 10`. When a query groups by it, DuckDB computes the rest of `sql`
-    once per group. If a range check keeps different values from falling into one group, the key
-    must include that check.
+    """A cheaper expression that can replace `sql` in GROUP BY, because it forms the same groups.
+    For `floor(n / 10) * 10`, it is `floor(n / 10)`. DuckDB then computes the rest of `sql` only
+    once per group. If `sql` relies on a range check to keep groups apart, this expression must
+    include the check.
     """
     unscaled: str = ""
-    """SQL for a numeric's digits as an integer, such as 1234 for 12.34. Empty unless they are
-    cheaper to compute than `sql`.
+    """SQL that computes a numeric's digits as an integer, such as 1234 for 12.34. It is empty
+    unless it is cheaper than `sql`.
     """
     magnitude: float = math.inf
     """An upper bound of a number's absolute value, which can make a range check unnecessary."""
     estimate: str = ""
-    """SQL for a fast approximation of an inexact numeric (`types.INEXACT`), which omits the slow
-    rounding to 15 digits. Its relative error is below 1e-12.
+    """SQL for a fast approximation of a quotient or other inexact numeric. Unlike `sql`, it skips
+    the slow rounding to 15 digits. Its relative error is below 1e-12.
     """
     day: Value | None = None
-    """The local date or midnight from which a timestamptz was converted."""
+    """For a timestamptz that was converted from a local date or a local midnight, the original
+    value.
+    """
 
     @property
     def opaque(self) -> Value:
-        """The value without its shortcuts, such as `group_key` and `estimate`.
+        """A copy of the value without optimization hints such as `group_key` and `estimate`.
 
-        Any expression that is built from the result contains `sql` unchanged.
+        Any expression that is built from the copy contains `sql` unchanged.
         """
         if not (self.group_key or self.estimate or self.magnitude < math.inf):
             return self
@@ -93,7 +99,9 @@ class Value:
         return len(self.sql) <= max_length and not _NOT_PER_ROW.search(self.sql)
 
     def known(self, what: str) -> str | None:
-        """Return the `text` of a constant. `what` describes the value in the error message.
+        """Return the value of a constant in text format, or None for NULL.
+
+        `what` names the value in the error message, as in "a time zone".
 
         Raises:
             UnsupportedQuery: If the value is not a constant.
@@ -104,22 +112,22 @@ class Value:
 
     @property
     def bare(self) -> Value:
-        """The value without its cast, if it is an integer or an exact numeric constant.
+        """The value without its cast, if it is a constant of an integer or numeric type.
 
-        For example, `CAST(7 AS BIGINT)` becomes `7`. Use it only where the type's size is
-        irrelevant.
+        For example, `CAST(7 AS BIGINT)` becomes `7`. Use it only where the exact type does not
+        matter.
         """
         is_exact = self.type in types.INTEGERS or self.type == types.NUMERIC
         return replace(self, sql=_signed(self.text)) if self.text and is_exact else self
 
 
 def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Value:
-    """Fill `template` with the SQL of `operands` for `{0}`, `{1}` and so on.
+    """Return a value of type `kind` whose SQL is `template`, filled in with the operands' SQL.
 
-    A template must never contain text from the client.
+    The operands replace `{0}`, `{1}` and so on. A template must never contain text from the client.
 
     Raises:
-        QueryError: If the template repeats a volatile operand, or the result is too long.
+        QueryError: If the template would evaluate `random()` twice, or the result is too long.
     """
     fragments = [operand.sql for operand in operands]
     if sum(map(len, fragments)) > _MAX_SQL:
@@ -129,7 +137,8 @@ def composed(template: str, kind: PgType, *operands: Value, **pieces: str) -> Va
     for at, text in enumerate(fragments):
         if "random()" in text and template.count(f"{{{at}}}") > 1:
             raise not_supported(
-                "random() in this position", "compute the random value in a subquery"
+                "random() in an expression whose translation would evaluate it more than once",
+                "compute the random value in a subquery",
             )
     if (
         operands
@@ -145,9 +154,9 @@ def listed(values: Iterable[Value]) -> str:
 
 
 def raising(condition: str, message: str, otherwise: str) -> str:
-    """Return a SQL expression that raises `message` if `condition` is true.
+    """Return a SQL expression that fails with the error `message` if `condition` is true.
 
-    If the condition is not true, its value is the numeric expression `otherwise`.
+    For all other rows, it evaluates to the expression `otherwise`, which must be numeric.
     """
     return f"CASE WHEN {condition} THEN CAST('error: {message}' AS SMALLINT) ELSE {otherwise} END"
 
@@ -178,7 +187,9 @@ def array(items: Sequence[Value], element: PgType) -> Value:
 
 
 def constant(text: str | None, kind: PgType, zone: str = "UTC") -> Value:
-    """Parse `text` as PostgreSQL parses a value of type `kind` in the time zone `zone`.
+    """Return a constant of type `kind`, parsing `text` as PostgreSQL would.
+
+    A timestamptz without a UTC offset is interpreted in the time zone `zone`.
 
     Raises:
         InvalidQuery: If `text` is invalid for the type, or its format is not supported.
