@@ -95,8 +95,7 @@ class EngineStream:
     def _timeout_error(self) -> DeadlineExceeded:
         return DeadlineExceeded(
             f"The {self._engine} did not finish the query within {self._limits.seconds:.1f} s. "
-            "Simplify the query, or increase the tenant's fallback_deadline_ms. If the query "
-            "has a shorter timeout of its own, increase that timeout instead."
+            "Simplify the query, or increase the tenant's fallback_deadline_ms."
         )
 
     def _check_time(self) -> None:
