@@ -85,11 +85,11 @@ def main(arguments: list[str] | None = None) -> int:
 def _use_calling_threads() -> None:
     """Make gRPC perform socket I/O on the calling threads instead of its own thread pool.
 
-    A 1 ms call then wakes half as many threads and takes a third less time. An existing value of
-    `GRPC_EXPERIMENTS` takes precedence.
+    A typical 1 ms call then wakes half as many threads and takes a third less time. This function
+    sets the environment variable `GRPC_EXPERIMENTS`, unless it is already set.
 
-    Call this before the first use of Flight but after connecting to the metastore. The grpcio
-    package reads the same variable on import, and its calls hang if the variable is set.
+    Call this function before the first use of Flight, but after connecting to the metastore. The
+    metastore client imports grpcio, whose calls hang if the variable is set during that import.
     """
     os.environ.setdefault("GRPC_EXPERIMENTS", "-event_engine_client,-event_engine_listener")
 

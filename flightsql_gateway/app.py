@@ -45,7 +45,7 @@ log = logging.getLogger(__name__)
 
 DRAIN_SECONDS: Final = 10.0
 _SHARES_SECONDS: Final = 5.0
-"""How long a starting gateway waits for its shares of the tenants' concurrency slots."""
+"""How long a starting gateway waits to be assigned its share of each tenant's concurrency limit."""
 
 
 class GatewayApp:
@@ -79,7 +79,10 @@ class GatewayApp:
         self._registration: Registration | None = None
         self._view = ClusterView(0, {})
         self._deleted: dict[TenantId, float] = {}
-        """The Unix time of deletion of each deleted tenant that may still have running queries."""
+        """The time at which each tenant was deleted, in Unix seconds.
+
+        An entry is removed once the tenant has no more running queries.
+        """
         self.routing: Final = RoutingCache(
             store,
             frozen_serving_seconds=settings.frozen_serving_seconds,
@@ -110,7 +113,9 @@ class GatewayApp:
         """The URL of each enabled protocol, Flight SQL first. Set by `start`."""
 
     def start(self, store_timeout_seconds: float = 30.0) -> str:
-        """Load the routing table, listen, register, and return the Flight SQL URL.
+        """Start the gateway and return its Flight SQL URL.
+
+        This loads the routing table, opens the ports and registers the gateway in the metastore.
 
         The caller must call `close`, even if this method raises.
 
@@ -225,7 +230,10 @@ class GatewayApp:
 
 
 def _tcp_endpoints(parts: GatewayParts) -> dict[WireProtocol, Endpoint]:
-    """Import only the enabled protocols, because their dependencies are optional."""
+    """Return the endpoints of the PostgreSQL and MySQL protocols, if they are enabled.
+
+    A disabled protocol is not imported, because its dependencies may not be installed.
+    """
     settings = parts.settings
     enabled = {WireProtocol.POSTGRES: settings.postgres, WireProtocol.MYSQL: settings.mysql}
     return {

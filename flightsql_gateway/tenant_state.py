@@ -35,7 +35,7 @@ class TenantLocal(Generic[T]):
         create: Callable[[TenantId], T],
         close: Callable[[T], None] = lambda _: None,
     ) -> None:
-        """Declare a part of the tenants' state.
+        """Create a per-tenant variable.
 
         Args:
             states: The owner of the values. If it is None, they are never discarded.

@@ -1,4 +1,4 @@
-"""Access control for Dask's ports, and for scheduler and gateway web pages and metrics."""
+"""Access control for Dask's ports, and for the web pages and metrics of schedulers and gateways."""
 
 from __future__ import annotations
 
@@ -40,18 +40,26 @@ def why_not_read(request: WebRequest, token: str) -> str:
         if has_valid_token(request, token) or _is_equal(request.cookie, cookie_of(token)):
             return ""
         return (
-            "Send the token from [web] token_file, as 'Authorization: Bearer ...' or as ?token=..."
+            "This request needs a valid token. Send the token from the file that [web] "
+            "token_file names, either in the header 'Authorization: Bearer TOKEN' or in the "
+            "URL as ?token=TOKEN."
         )
     if not _is_loopback(request.peer):
-        return "Set [web] token_file to allow requests from other machines."
+        return "Requests from other machines are not allowed. To allow them, set [web] token_file."
     # Prevent DNS rebinding, in which another site points its own name at this machine.
     if not _is_this_machine(request.host):
-        return f"Use a loopback address or localhost as the host name, not {request.host[:100]!r}."
+        return (
+            f"The host name {request.host[:100]!r} is not allowed. Use localhost or a loopback "
+            "address."
+        )
     return ""
 
 
 def warn_if_open(listen_address: str, log: logging.Logger) -> None:
-    """Warn if a Dask process is open to the network, because it runs any code that it receives."""
+    """Log a warning if a Dask process listens on the network without TLS.
+
+    This is dangerous, because a Dask process runs any code that it receives.
+    """
     parts = urlsplit(listen_address)
     if parts.scheme != "tls" and not _is_this_machine(parts.netloc):
         log.warning(
@@ -85,7 +93,7 @@ def read_token(file: str) -> str:
         return ""
     token = read_file_text(file, "the token")
     if not token:
-        raise ConfigError(f"Token file {file} is empty.")
+        raise ConfigError(f"The token file {file} is empty. Write a secret token to the file.")
     return token
 
 

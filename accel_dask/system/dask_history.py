@@ -40,8 +40,9 @@ def shorten_history() -> None:
 
 
 def forget_task_keys() -> None:
-    """Clear Dask's cache of the last 100,000 key prefixes, since load keys never repeat.
+    """Clear Dask's cache of the prefixes of task keys.
 
-    Schedulers and workers should call this every `FORGET_MS`.
+    Dask caches the last 100,000 keys. Every load task has a new key, so the cache only wastes
+    memory. Schedulers and workers should call this function every `FORGET_MS`.
     """
     key_split.cache_clear()

@@ -1,4 +1,4 @@
-"""Keeps the heap of a long-running process close to the memory that it actually uses."""
+"""Limits the unused heap memory that a long-running process retains."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ def trim_heap() -> None:
 def share_one_arena() -> None:
     """Make all threads share one malloc arena. Call this when the process starts.
 
-    By default glibc creates up to eight arenas per core, and each eventually grows to the peak
-    usage of any thread. Threads that are serialized by the GIL gain nothing from this.
+    By default, glibc creates up to eight arenas per core, and each arena eventually grows to the
+    peak usage of any thread. Separate arenas reduce lock contention, but that does not help Python
+    threads, which the GIL already serializes.
     """
     with suppress(AttributeError, OSError):
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)

@@ -32,10 +32,10 @@ def begin(call: Callable[[], T], name: str, future: Future[T]) -> None:
 
 
 def off_main_thread(call: Callable[[], T]) -> T:
-    """Run `call` and return its result, protecting it from signals.
+    """Run `call` and return its result. Ctrl-C never interrupts `call` itself.
 
-    If called on the main thread, this runs `call` on another thread, where it continues even if the
-    main thread is interrupted.
+    Python handles signals only on the main thread. If the caller is the main thread, `call`
+    therefore runs on another thread, and continues even if the caller is interrupted.
     """
     if threading.current_thread() is not threading.main_thread():
         return call()

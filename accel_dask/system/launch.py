@@ -40,7 +40,10 @@ def dying_with_parent(argv: Sequence[str]) -> tuple[str, ...]:
 
 
 def die_with(parent: int) -> None:
-    """Have the kernel kill this process when `parent` exits, or exit now if it already has."""
+    """Make the kernel kill this process when the process with the ID `parent` exits.
+
+    If the parent has already exited, this process exits immediately.
+    """
     ctypes.CDLL(None).prctl(1, int(signal.SIGKILL), 0, 0, 0)
     if os.getppid() != parent:
         os._exit(1)
@@ -49,10 +52,11 @@ def die_with(parent: int) -> None:
 def start_helper(
     module: str, descriptors: Sequence[int], environ: Mapping[str, str] | None = None
 ) -> subprocess.Popen[bytes]:
-    """Run a Python module that inherits `descriptors` and receives their numbers as arguments.
+    """Start a Python module as a helper process, and pass it the given file descriptors.
 
-    The helper runs in its own session, so it does not receive the terminal's Ctrl-C. If the kernel
-    schedules by session, the helper also has its own CPU weight. The caller must reap the helper.
+    The helper receives the numbers of the descriptors as command-line arguments. It runs in its own
+    session, so it does not receive the terminal's Ctrl-C. If the kernel schedules by session, the
+    helper also has its own CPU weight. The caller must reap the helper.
     """
     return subprocess.Popen(
         (sys.executable, "-P", "-m", module, *map(str, descriptors)),

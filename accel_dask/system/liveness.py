@@ -17,10 +17,10 @@ _NAMESPACE: Final = Path("/proc/self/ns/net")
 
 
 def liveness_scope() -> str:
-    """Return the ID of the scope in which this process's liveness markers are visible.
+    """Return an ID for the current boot and network namespace of this process.
 
-    Two processes have the same ID exactly when they can see each other's markers. The ID is empty
-    if the system does not provide one.
+    Two processes can see each other's `LivenessMarker` exactly when they have the same ID. The ID
+    is empty if the system does not provide one.
     """
     try:
         return f"{_BOOT_ID.read_text(encoding='ascii').strip()}/{_NAMESPACE.stat().st_ino}"
@@ -29,12 +29,18 @@ def liveness_scope() -> str:
 
 
 class LivenessMarker:
-    """A socket name that shows that this process is alive, until it calls `close` or exits."""
+    """A bound socket name from which other processes can tell that this process is alive.
+
+    The name is released when the process calls `close` or exits.
+    """
 
     def __init__(self, name: str) -> None:
-        """Bind `name`, which must not be secret, because every user of the machine can read it."""
+        """Bind a socket to `name`.
+
+        Every user of the machine can read the name, so it must not contain secrets.
+        """
         self.seen_in = ""
-        """The scope in which the marker is visible, or empty if no other process can check it."""
+        """The `liveness_scope` of this process, or empty if others cannot check the marker."""
         self.is_taken = False
         """Whether another process already holds the name."""
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -49,7 +55,11 @@ class LivenessMarker:
 
 
 def has_ended(name: str, seen_in: str) -> bool:
-    """Return True only if the process that held `name` has certainly exited."""
+    """Return whether the process that created the `LivenessMarker` called `name` has exited.
+
+    `seen_in` is the `liveness_scope` of that process. Return False if the marker cannot be checked
+    from this process.
+    """
     if not seen_in or seen_in != liveness_scope():
         return False
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:

@@ -1,4 +1,4 @@
-"""Removes URL signatures from all log records, and configures logging in Dask's processes."""
+"""Removes the signatures of presigned URLs from logs, and configures logging in Dask processes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from accel_dask.errors import without_signatures
 
 
 class _Record(logging.LogRecord):
-    """A log record that removes URL signatures from its own text.
+    """A log record that removes the signatures of presigned URLs from its text.
 
     Doing this in a formatter would miss the handlers that libraries install.
     """
@@ -29,12 +29,15 @@ class _Record(logging.LogRecord):
 
 
 def redact_logs() -> None:
-    """Remove URL signatures from everything that this process logs from now on."""
+    """Remove the signatures of presigned URLs from all future log records of this process."""
     logging.setLogRecordFactory(_Record)
 
 
 def configure_logging_in_dask() -> None:
-    """Add a handler to the `accel_dask` logger if needed. Dask configures only Dask's loggers."""
+    """Add a handler to the `accel_dask` logger if it has none, and enable log redaction.
+
+    This is needed in Dask processes, because Dask configures only its own loggers.
+    """
     redact_logs()
     logger = logging.getLogger("accel_dask")
     if logger.hasHandlers():

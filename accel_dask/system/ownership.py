@@ -48,14 +48,18 @@ def _is_trusted(status: os.stat_result) -> bool:
 
 def _untrusted_error(directory: Path) -> ConfigError:
     return ConfigError(
-        f"{directory} belongs to another user, is a symbolic link or is world-writable, so "
-        "other users could read or change the cluster's files. Choose a different directory or "
-        "one that does not exist yet, for example a subdirectory of the mount point."
+        f"The directory {directory} is not safe for the cluster's files, because other users "
+        "could read or change them. It belongs to another user, is a symbolic link or is "
+        "world-writable. Choose a directory that does not exist yet, such as a subdirectory of "
+        "the mount point."
     )
 
 
 def is_own_directory(directory: Path) -> bool:
-    """Return whether `directory` belongs to this user and is not a link or world-writable."""
+    """Return whether `directory` is safe to use.
+
+    It must belong to the current user, must not be a symbolic link, and must not be world-writable.
+    """
     status = directory.lstat()
     is_owned = stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid()
     return is_owned and not status.st_mode & stat.S_IWOTH

@@ -28,7 +28,7 @@ def open_pidfd(pid: int) -> int:
 
 
 def kill_pidfd(descriptor: int) -> None:
-    """Send SIGKILL to the process of a descriptor; see pidfd_send_signal(2).
+    """Send SIGKILL to the process that `descriptor` refers to; see pidfd_send_signal(2).
 
     Raises:
         ProcessLookupError: If the process has exited and has been reaped.

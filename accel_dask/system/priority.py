@@ -1,4 +1,4 @@
-"""Sets CPU weights without control groups, using nice values, which any user may raise.
+"""Sets CPU weights by raising nice values, which needs neither privileges nor control groups.
 
 Every executor runs in its own session. If the kernel has autogroups, sessions compete by the nice
 value of their autogroup, and a thread's nice value matters only within its session. Without
@@ -21,37 +21,37 @@ from typing import Final
 
 LOWEST: Final = 19
 BACKGROUND_NICE: Final = 10
-"""The nice value of background processes, which gives them a ninth of the normal weight.
+"""The nice value of background processes, which gives them a ninth of the normal CPU weight.
 
-Their work comes in bursts and no query waits for it. The idle scheduling class is not used, because
-a host that is saturated with queries must still make progress.
+No query waits for background work. The idle scheduling class is not used, because background work
+must make progress even on a host that is saturated with queries.
 """
 IRREVERSIBLE_NICE: Final = 3
-"""The nice value of background threads if the process cannot restore their priority later.
+"""The nice value of background threads in a process that cannot raise their priority again.
 
-It gives half the normal weight, which is milder than `BACKGROUND_NICE`.
+These threads get half the normal CPU weight, which is more than with `BACKGROUND_NICE`.
 """
 PROC: Final = Path("/proc")
 _STEP: Final = 1.25
-"""The factor by which each step of the nice value reduces the weight."""
+"""The factor by which a thread's CPU weight decreases when its nice value increases by 1."""
 _POLL_SECONDS: Final = 0.1
 _STARVED_SECONDS: Final = 0.03
-"""The process counts as starved of CPU time if a sleeping thread wakes up this late.
+"""The wake-up delay above which the process is considered starved of CPU time.
 
-Such a delay spans many time slices of other processes.
+A sleeping thread wakes up this late only if other processes used many time slices before it.
 """
 _BOOST_SECONDS: Final = 5.0
 
 
 def nice_of(weight: int, full_weight: int) -> int:
-    """Return the nice value that gives `weight / full_weight` times the weight of nice 0."""
+    """Return the nice value that gives a thread `weight / full_weight` of the normal CPU weight."""
     if weight >= full_weight:
         return 0
     return min(LOWEST, round(math.log(full_weight / max(weight, 1)) / math.log(_STEP)))
 
 
 def has_autogroups(proc: Path = PROC) -> bool:
-    """Return whether sessions, rather than threads, compete for the CPU."""
+    """Return whether the kernel divides CPU time among sessions rather than among threads."""
     try:
         return (proc / "sys/kernel/sched_autogroup_enabled").read_text().strip() == "1"
     except OSError:
@@ -110,9 +110,10 @@ def skip_final_gc() -> None:
 
 
 def lower_priority(spared: Collection[int] = (), proc: Path = PROC) -> None:
-    """Lower the CPU weight of this process, except for the kernel thread IDs in `spared`.
+    """Lower the CPU priority of this process.
 
-    Threads that start later inherit the weight of the thread that starts them.
+    The threads whose kernel thread IDs are in `spared` keep their nice value. A thread that starts
+    later inherits the nice value of the thread that starts it.
     """
     usual = os.getpriority(os.PRIO_PROCESS, 0)
     _set_own_nice(BACKGROUND_NICE, max(usual, background_nice()), spared, proc)
@@ -121,10 +122,11 @@ def lower_priority(spared: Collection[int] = (), proc: Path = PROC) -> None:
 def run_at_low_priority(
     spared: Collection[int] = (), on_change: Callable[[bool], None] = lambda _: None
 ) -> None:
-    """Lower this process's priority, but restore it for a few seconds whenever it is starved.
+    """Lower this process's priority, but restore it briefly whenever the process is starved of CPU.
 
-    The process must not starve, because new data waits for it. `on_change` is called with True when
-    the priority is lowered again, and with False when it is restored.
+    The process must keep making progress, because new data cannot be served without it. `on_change`
+    is called with False when the normal priority is restored, and with True when the priority is
+    lowered again.
     """
     usual = os.getpriority(os.PRIO_PROCESS, 0)
 

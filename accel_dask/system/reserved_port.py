@@ -29,7 +29,9 @@ class ReservedPort:
             self._name = LivenessMarker(f"port-{self.port}")
             if self._name.is_taken:
                 self._name.close()
-                raise OSError(f"Port {self.port} is reserved by another process.")
+                raise OSError(
+                    f"Port {self.port} is reserved by another process. Choose a different port."
+                )
         except OSError:
             self._socket.close()
             raise

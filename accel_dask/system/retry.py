@@ -16,7 +16,7 @@ T = TypeVar("T")
 E = TypeVar("E", bound=Exception)
 
 _MAX_DOUBLINGS: Final = 64
-"""Prevents a floating-point overflow after a very long series of failures."""
+"""The maximum number of times that the delay doubles. This prevents a floating-point overflow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +27,10 @@ class Backoff:
     max_seconds: float
 
     def delay(self, failures: int) -> float:
-        """Return the seconds to wait after `failures` consecutive failures, or 0 after none."""
+        """Return the seconds to wait after the given number of consecutive failures.
+
+        The delay is 0 if there have been no failures.
+        """
         if failures <= 0:
             return 0.0
         return min(self.first_seconds * 2.0 ** min(failures - 1, _MAX_DOUBLINGS), self.max_seconds)

@@ -1,4 +1,4 @@
-"""Checks on import that the `server` extra is installed, and says how to install it if not.
+"""Raises an error on import if the `server` extra is not installed.
 
 Modules that run or administer a cluster import this first. Client-only installations do not need
 the extra.
@@ -34,7 +34,7 @@ PACKAGES: Final = (
 for _name in PACKAGES:
     if find_spec(_name) is None:
         raise MissingPart(
-            f"This feature needs the server extra of accel-dask, but {_name} is not installed. "
-            'Run: pip install "accel-dask[server]"',
+            f"This feature needs the server extra of accel-dask, but the package {_name} is not "
+            'installed. Run: pip install "accel-dask[server]"',
             name=_name,
         )

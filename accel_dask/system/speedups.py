@@ -18,15 +18,15 @@ class Speedup(StrEnum):
     """An optimization. Each member's docstring describes the behavior when it is disabled."""
 
     THREAD_STATES = "thread-states"
-    """The interpreter creates a new thread state each time a Flight thread calls into Python."""
+    """If disabled, a new thread state is created each time a Flight thread calls into Python."""
     CALLING_THREADS = "calling-threads"
-    """gRPC reads and writes sockets on its own thread pool."""
+    """If disabled, gRPC reads and writes sockets on its own thread pool."""
     SHORT_SWITCHES = "short-switches"
-    """A thread holds the GIL for up to 5 ms while other threads wait."""
+    """If disabled, a thread holds the GIL for up to 5 ms while other threads wait."""
     FROZEN_OBJECTS = "frozen-objects"
-    """The gateway's garbage collector also scans the objects created during startup."""
+    """If disabled, the gateway's garbage collector also scans objects created during startup."""
     PARKED_THREADS = "parked-threads"
-    """Each ticket is handed from its connection's thread to a DuckDB thread and back."""
+    """If disabled, an executor receives each query on one thread and runs it on another thread."""
 
 
 def is_on(speedup: Speedup) -> bool:

@@ -1,4 +1,7 @@
-"""Restarts the child processes of a local cluster, an embedded etcd or a demo when they exit."""
+"""Runs child processes and restarts them when they exit.
+
+Local clusters, the embedded etcd server and the demo use this module.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ _LOG = logging.getLogger(__name__)
 _POLL_SECONDS: Final = 0.1
 _BACKOFF: Final = Backoff(0.1, 5.0)
 _WINDOW_SECONDS: Final = 60.0
-"""Only exits within this window count towards the backoff and the restart limit."""
+"""The period in which a process's exits are counted for its restart delay and restart limit."""
 _MAX_LOG_BYTES: Final = 16 * 1024 * 1024
 _TAIL_LINES: Final = 15
 
@@ -38,10 +41,9 @@ class ProcessSpec:
     directory: Path | None = None
     """The working directory, or None to inherit it."""
     stop_seconds: float = 10.0
-    """The time between SIGTERM and SIGKILL."""
+    """How long the process may take to exit after SIGTERM before it is sent SIGKILL."""
     max_restarts: int | None = None
-    """The number of restarts per minute after which the supervisor gives up, or None for no limit.
-    """
+    """The maximum number of restarts per minute, or None for no limit."""
 
 
 @dataclass(slots=True)
@@ -49,7 +51,10 @@ class _Child:
     spec: ProcessSpec
     process: subprocess.Popen[bytes] | None = None
     start_at: float | None = 0.0
-    """When to start the process: None if it is running, or infinity if the supervisor gave up."""
+    """The monotonic time at which to start the process.
+
+    The value is None while the process is running, and infinity if it will not be restarted.
+    """
     exit_times: list[float] = field(default_factory=list)
     restarts: int = 0
     exit_code: int | None = None
@@ -217,7 +222,10 @@ class Supervisor:
     def _spawn(self, child: _Child) -> None:
         spec, log_file = child.spec, self.log_file(child.spec.name)
         if shutil.which(spec.argv[0]) is None:
-            raise ConfigError(f"Cannot start {spec.name}: program {spec.argv[0]} was not found.")
+            raise ConfigError(
+                f"Cannot start {spec.name}, because the program {spec.argv[0]} was not found. "
+                "Check that it is installed."
+            )
         log_file.touch(mode=0o600)
         if log_file.stat().st_size > _MAX_LOG_BYTES:
             log_file.replace(log_file.with_suffix(".log.old"))

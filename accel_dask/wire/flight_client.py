@@ -31,14 +31,18 @@ def trusted_certificates(file: str | None = None) -> bytes:
         return b""
     data = read_file_bytes(file, "tls_ca_file")
     if b"-----BEGIN CERTIFICATE-----" not in data:
-        raise ConfigError(f"tls_ca_file {file} contains no certificate in PEM format.")
+        raise ConfigError(
+            f"The file {file} (tls_ca_file) contains no certificate in PEM format. Specify the "
+            "PEM file of the certificate authority."
+        )
     return data
 
 
 def not_connected(client: flight.FlightClient, url: str) -> AccelError:
     """Return an error that explains why `client` could not log in to the gateway at `url`.
 
-    A failed handshake does not report its cause, so this makes another call to find it.
+    Flight does not report why a handshake failed. This function therefore makes a second call and
+    examines that call's error.
     """
     text, cause = "", AccelError("The connection was closed.")
     try:

@@ -32,8 +32,10 @@ from accel_dask.errors import (
 )
 
 FLIGHT_FAILURES: Final = (flight.FlightError, ArrowException, OSError)
-"""The exceptions that a failed Flight call can raise. Statuses such as INVALID_ARGUMENT and
-UNIMPLEMENTED are raised as Arrow exceptions that do not derive from `FlightError`.
+"""The exceptions that a failed Flight call can raise.
+
+`FlightError` alone is not enough. Statuses such as INVALID_ARGUMENT and UNIMPLEMENTED are raised as
+Arrow exceptions that do not derive from it.
 """
 
 # The first matching class applies. Flight cannot send RESOURCE_EXHAUSTED. A handler sends
@@ -66,7 +68,10 @@ _SUFFIX = re.compile(
 
 
 def to_flight(error: BaseException) -> Exception:
-    """Return the exception that a Flight handler should raise for `error`, after logging it."""
+    """Return the Flight exception that a handler should raise for `error`.
+
+    An unexpected exception becomes a generic internal error, so the caller should log it first.
+    """
     if isinstance(error, AccelError):
         for accel_class, flight_class in _FLIGHT_CLASSES:
             if isinstance(error, accel_class):
@@ -79,7 +84,10 @@ def to_flight(error: BaseException) -> Exception:
 
 
 def is_unanswered(error: BaseException) -> bool:
-    """Return whether a Flight error is a connection failure rather than a gateway's response."""
+    """Return whether a Flight call failed because the gateway could not be reached.
+
+    Return False for errors that the gateway itself sent.
+    """
     return isinstance(error, flight.FlightUnavailableError) and not _CODED.search(str(error))
 
 

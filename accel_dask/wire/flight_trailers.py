@@ -1,4 +1,6 @@
-"""Give callers access to the trailers of Flight responses, which Flight exposes only to middleware.
+"""Gives callers access to the gRPC trailers of Flight responses.
+
+Flight exposes trailers only to middleware.
 
 Flight creates the middleware on the caller's thread, so the caller and the middleware can share the
 trailers through a thread-local variable.

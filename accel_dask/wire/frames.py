@@ -180,10 +180,10 @@ def prepare(sock: socket.socket) -> None:
 
 
 def set_send_seconds(sock: socket.socket, seconds: float) -> None:
-    """Set the timeout of `send`.
+    """Set the timeout for sending on `sock`.
 
-    This uses SO_SNDTIMEO. With Python's socket timeout, other threads would block in checks that
-    are meant to be non-blocking.
+    This uses SO_SNDTIMEO instead of Python's socket timeout. Python's timeout also applies to
+    reads, so it would make the non-blocking reads of other threads block.
     """
     whole = int(seconds)
     value = struct.pack("ll", whole, int((seconds - whole) * 1e6) or not whole)
@@ -231,11 +231,14 @@ class FrameReader:
         self.count = 0
         """The number of bytes read so far."""
         self.admit: Callable[[int], None] = lambda _: None
-        """Called with the size of a large frame before its buffer is allocated. It may raise."""
-        self.check: Callable[[memoryview, int], None] | None = None
-        """Called before `admit` with the start of the payload and the payload's full size.
+        """A callback that receives the size of a large frame before its buffer is allocated.
 
-        The start is at least `HEAD_BYTES` long.
+        It can reject the frame by raising an exception.
+        """
+        self.check: Callable[[memoryview, int], None] | None = None
+        """A callback that can inspect the start of a large frame before `admit` is called.
+
+        It receives at least the first `HEAD_BYTES` of the payload, and the payload's full size.
         """
         self._sock = sock
         self._max_bytes = max_bytes
@@ -288,7 +291,10 @@ class FrameReader:
             return None
         number, length = _HEAD.unpack_from(self._rest)
         if length > self._max_bytes or number not in _KINDS:
-            raise InvariantViolated(f"Unexpected frame of kind {number} with {length} bytes.")
+            raise InvariantViolated(
+                f"Received an invalid frame of kind {number} with {length} bytes. The kind is "
+                "unknown, or the frame is too large."
+            )
         payload = self._rest[_HEAD.size :]
         if length <= len(payload):
             self._rest = payload[length:]

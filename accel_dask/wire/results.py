@@ -45,10 +45,15 @@ class Incoming:
             self._measured = bytes(frame.payload)
             self.is_complete = True
             return None
-        raise ExecutorUnavailable(f"Unexpected {frame.kind.name} frame.")
+        raise ExecutorUnavailable(
+            f"The executor's response contains an unexpected {frame.kind.name} frame."
+        )
 
     def measured(self) -> Measured | None:
-        """Return the measurements from a complete response, or None if it contains none."""
+        """Return the executor's measurements of the query, such as its CPU time.
+
+        Return None if the response is incomplete or has no valid measurements.
+        """
         try:
             return decode(self._measured, Measured) if self._measured else None
         except InvariantViolated as error:

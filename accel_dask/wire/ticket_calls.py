@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 CONNECT_SECONDS: Final = 0.5
 """The connection timeout. It is short because executors are on the local network."""
 PATIENCE_SECONDS: Final = 0.25
-"""How long a caller waits without receiving data before it pings the executor."""
+"""How long a caller waits for data from an executor before it sends a ping."""
 LOST_SECONDS: Final = 2.0
 """How long an executor may be unresponsive before a caller stops waiting for it."""
 PING_SECONDS: Final = 0.5
@@ -53,7 +53,7 @@ _READ_SECONDS: Final = 60.0
 _REPING_SECONDS: Final = 1.0
 """The interval between pings while a caller is waiting for an unresponsive executor."""
 _SILENT_SECONDS: Final = 5.0
-"""For this long after a failed ping, other executors are tried first."""
+"""How long an executor is tried only after other executors once it has failed a ping."""
 _PING_HISTORY_SECONDS: Final = 60.0
 """How long the outcome of a ping is retained."""
 _NEVER: Final = (0.0, 0.0)
@@ -66,7 +66,9 @@ MAX_OPEN: Final = 1000
 
 
 class TicketCall:
-    """One ticket and its response. The call has exclusive use of a connection until `close`.
+    """A request that sends one ticket to an executor and receives the response.
+
+    The call has exclusive use of a connection until `close` is called.
 
     Only one thread at a time may use a call, except that any thread may call `cancel`.
     """
@@ -90,9 +92,10 @@ class TicketCall:
         return self._reader.count > 0
 
     def admit_by(self, admit: Callable[[int], None]) -> None:
-        """Call `admit` with the size of each large frame before its buffer is allocated.
+        """Register a callback that can reject a large frame before its buffer is allocated.
 
-        An exception from `admit` propagates through `poll` and `read`.
+        `admit` receives the size of the frame. If it raises an exception, `poll` and `read` raise
+        that exception.
         """
         self._reader.admit = admit
 
@@ -106,7 +109,9 @@ class TicketCall:
         self.send_rest()
 
     def send_now(self, kind: FrameKind, ticket: bytes) -> bool:
-        """Send a frame without blocking. Return False if `send_rest` must be called to finish.
+        """Send as much of a frame as possible without blocking.
+
+        Return True if the whole frame was sent. Otherwise the caller must call `send_rest`.
 
         Raises:
             ExecutorUnavailable: If the frame cannot be sent. The call is then closed.
@@ -152,8 +157,8 @@ class TicketCall:
     def ping(self, seconds: float) -> bool:
         """Return whether the executor responds to a ping within `seconds`.
 
-        Closing the connection counts as a response: the executor is alive but at its connection
-        limit.
+        An executor that closes the connection also counts as responding, because it is alive but at
+        its connection limit.
 
         Raises:
             ExecutorUnavailable: If the ping cannot be sent.
@@ -218,7 +223,10 @@ class Connections:
         return call
 
     def idle(self, to: str) -> TicketCall | None:
-        """Return a call on a pooled connection, or None if no connection is idle."""
+        """Return a call that reuses an idle connection to the address `to`.
+
+        Return None if the pool has no such connection.
+        """
         while (sock := self._take_idle(to)) is not None:
             # An idle socket that is readable has been closed or is out of sync.
             if is_quiet(sock):
@@ -278,10 +286,10 @@ class Connections:
             return idle.pop()[0] if idle else None
 
     def _reserve(self) -> None:
-        """Reserve capacity for one more connection.
+        """Count one more connection against the limit `MAX_OPEN`.
 
-        This also closes connections that have been idle too long, and connections to executors that
-        have exited. Executors exit with every refresh of a dataset.
+        First close the idle connections that have expired or whose executor has exited. Exited
+        executors are common, because every refresh of a dataset replaces executors.
         """
         with self._lock:
             since = time.monotonic() - (0 if self._open >= MAX_OPEN else _IDLE_SECONDS)
@@ -329,11 +337,13 @@ class Connections:
     # Liveness
 
     def silence(self, address: str, since: float) -> float:
-        """Return for how many seconds an executor has been unresponsive, or 0 if no ping failed.
+        """Return the number of seconds for which the executor at `address` has been unresponsive.
 
-        Waiting callers poll this method, which starts a ping when necessary. They share the
-        outcome, so an executor with many long queries is not pinged once per query. `since` is the
-        monotonic time when the caller last received data from the executor.
+        Return 0 unless a ping has failed. `since` is the monotonic time when the caller last
+        received data from the executor.
+
+        Callers poll this method while they wait for a result, and it sends a ping when necessary.
+        All callers share the outcome of a ping, so an executor is not pinged once per query.
         """
         now = time.monotonic()
         succeeded_at, failed_at = self._pings.get(address, _NEVER)

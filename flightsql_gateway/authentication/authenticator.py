@@ -43,9 +43,11 @@ class Authenticator:
         self._limiter = LoginRateLimiter(tenants=tenants)
 
     def authenticate(self, credential: Credential) -> Login:
-        """Verify `credential`. Only a failure counts against a rate limit.
+        """Verify `credential` and return the login.
 
-        Protocols that send a credential with every call use this method and `admit_connection`.
+        A successful login does not count against the tenant's login rate limit. Protocols that send
+        a credential with every call use this method, and count each new connection with
+        `admit_connection`. Failed logins are rate-limited.
 
         Raises:
             Unauthenticated: If the credential is not valid.
@@ -72,7 +74,10 @@ class Authenticator:
         return login
 
     def admit_connection(self, tenant: TenantId, peer: str) -> None:
-        """Count the first call from the address `peer` as a login of `tenant`."""
+        """Count a new connection as one login against the tenant's login rate limit.
+
+        `peer` is the client's address. Further calls with the same address are not counted.
+        """
         if not self._limiter.is_known(tenant, peer):
             self._limiter.admit_connection(tenant, self._routing.current().quota_of(tenant), peer)
 
@@ -97,5 +102,8 @@ class Authenticator:
             Unauthenticated: If `login` itself used a temporary token.
         """
         if login.is_temporary:
-            raise Unauthenticated("A temporary token cannot be renewed. Use the user's own token.")
+            raise Unauthenticated(
+                "A temporary token cannot be used to obtain another temporary token. Log in "
+                "with the user's own token."
+            )
         return self._sessions.issue_temporary(login.principal.user, login.token_hash)

@@ -41,7 +41,7 @@ class Login:
 
     principal: Principal
     token_hash: str = field(repr=False)
-    """Hash of the user token that was verified. Revoking that token ends the login."""
+    """The hash of the user's token. Revoking that token invalidates this login."""
     bearer: str | None = field(default=None, repr=False)
     """A new `authorization` header value that the client should send from now on."""
     session_id: str = ""
@@ -49,7 +49,10 @@ class Login:
     is_temporary: bool = False
     """Whether the credential was a temporary token."""
     verifiers: Verifiers | None = field(default=None, repr=False)
-    """The verifiers that matched a `ChallengeResponse`. SCRAM signs its last message with them."""
+    """The stored hashes that matched the client's proof, if the login used a `ChallengeResponse`.
+
+    SCRAM needs them to sign the server's final message.
+    """
 
 
 class UserDirectory:
@@ -87,7 +90,10 @@ class UserDirectory:
         return user.token_hashes(int(self._clock() * 1000)) if user else ()
 
     def token_verifiers(self, user: User | None) -> dict[str, Verifiers]:
-        """Return the challenge-response verifiers of the user's valid tokens, by token hash."""
+        """Return the SCRAM and MySQL password verifiers of the user's valid tokens.
+
+        The keys of the result are the token hashes.
+        """
         return user.token_verifiers(int(self._clock() * 1000)) if user else {}
 
 
@@ -95,12 +101,12 @@ class Credential(Protocol):
     """Evidence of a user's identity, as presented by a client."""
 
     def verify(self, users: UserDirectory, sessions: SessionTokens) -> Login:
-        """Return the login that the credential proves, or raise Unauthenticated."""
+        """Verify the credential and return the login. Raise Unauthenticated if it is not valid."""
 
 
 @dataclass(frozen=True, slots=True)
 class Password:
-    """A user name with the user's token in clear text. Verifying it opens a session."""
+    """A user name and the user's token in clear text. A successful login starts a new session."""
 
     user: str
     token: str = field(repr=False)
@@ -117,7 +123,10 @@ class Password:
 
 @dataclass(frozen=True, slots=True)
 class BearerToken:
-    """A session token, or a user's own token for clients that cannot send a user name."""
+    """A bearer token, which is either a session token or the user's own token.
+
+    Clients that cannot send a user name present the user's own token in this way.
+    """
 
     token: str = field(repr=False)
 
@@ -167,8 +176,8 @@ class ChallengeResponse:
                     user.name,
                 )
         raise Unauthenticated(
-            f"{_MISMATCH} If the token predates support for this protocol, replace it with "
-            "`accel-dask user rotate-token`."
+            f"{_MISMATCH} Check both values. If the token was created by an older version that "
+            "did not support this protocol, replace it with `accel-dask user rotate-token`."
         )
 
 

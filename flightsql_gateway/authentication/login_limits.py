@@ -24,14 +24,20 @@ from accel_dask.model.tenant import Quota
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 BURST_SECONDS: Final = 2.0
-"""After an idle period, this many seconds' worth of logins are admitted without delay."""
+"""The size of a burst of logins that is admitted without delay.
+
+The size is this number of seconds multiplied by the allowed logins per second.
+"""
 MAX_WAIT_SECONDS: Final = 5.0
 MAX_WAITING: Final = 128
 """Maximum number of delayed logins per tenant. Each delayed login occupies a thread."""
 FAILED_PER_SECOND: Final = 20
 """Rate limit on the failed logins of all clients together."""
 _MAX_CONNECTIONS: Final = 20_000
-"""The number of connections to remember. A forgotten connection counts as a new login."""
+"""The number of connections to remember for each tenant.
+
+If an evicted connection makes another call, that call counts as a new login.
+"""
 
 
 @dataclass(slots=True)
@@ -39,12 +45,15 @@ class _Bucket:
     """The state of one rate limit."""
 
     used_until: float = 0.0
-    """The monotonic time until which earlier logins have used up the allowed rate."""
+    """The monotonic time at which earlier logins stop counting against the rate limit.
+
+    Each login advances this time by one second divided by the allowed rate.
+    """
     waiting: int = 0
     handshake_credits: int = 0
-    """Number of handshakes whose connections have not yet made a call."""
+    """The number of handshakes that counted as logins and whose first call has not arrived."""
     connections: dict[str, None] = field(default_factory=dict)
-    """The peers that have been admitted, oldest first."""
+    """The client addresses of the admitted connections, oldest first."""
 
 
 class LoginRateLimiter:
@@ -72,7 +81,10 @@ class LoginRateLimiter:
         self._acquire(self._buckets[tenant], quota.logins_per_second, _limit_message(tenant, quota))
 
     def admit_handshake(self, tenant: TenantId, quota: Quota) -> None:
-        """Count one login of `tenant`. One later call of `admit_connection` is then not counted."""
+        """Count a Flight handshake as one login of `tenant`.
+
+        The next call of `admit_connection` is then not counted, so the connection counts only once.
+        """
         bucket = self._buckets[tenant]
         self._acquire(bucket, quota.logins_per_second, _limit_message(tenant, quota))
         with self._lock:
@@ -83,7 +95,7 @@ class LoginRateLimiter:
         return peer in self._buckets[tenant].connections
 
     def admit_connection(self, tenant: TenantId, quota: Quota, peer: str) -> None:
-        """Count a connection's first call as a login, unless a handshake was counted for it."""
+        """Count a new connection as one login, unless its handshake was already counted."""
         bucket = self._buckets[tenant]
         with self._lock:
             has_credit = bucket.handshake_credits > 0

@@ -29,13 +29,13 @@ class SessionClaims:
 
     user: str
     token_hash: str
-    """Prefix of the hash of the user token from which the session token was issued."""
+    """The first digits of the hash of the token with which the user logged in."""
     expires_at: int
     """Expiry time in Unix seconds, or 0 if the session lasts as long as the user token."""
     session_id: str = ""
     """Random identifier that distinguishes the sessions of one user."""
     is_temporary: bool = False
-    """A temporary token is never renewed and cannot be exchanged for another token."""
+    """Whether the token is temporary, which means that it cannot be renewed or exchanged."""
 
 
 class SessionTokens:
@@ -50,7 +50,10 @@ class SessionTokens:
         self._clock = clock
 
     def issue(self, user: str, token_hash: str, session_id: str = "") -> str:
-        """Return an `authorization` header value for `session_id`, or for a new session."""
+        """Issue a session token and return it as an `authorization` header value.
+
+        If `session_id` is empty, the token starts a new session.
+        """
         lifetime = self._lifetime_seconds
         claims = SessionClaims(
             user=user,
@@ -79,9 +82,10 @@ class SessionTokens:
             return None
 
     def renew(self, claims: SessionClaims) -> str | None:
-        """Return a replacement header value if the token is past half its lifetime, or None.
+        """Return a renewed token as an `authorization` header value, or None if none is due.
 
-        Clients adopt any token in a response, so a session that is in use does not expire.
+        A token is renewed once half of its lifetime has passed. Clients switch to the token that
+        they receive in a response, so a session that is in use does not expire.
 
         Raises:
             Unauthenticated: If the token has expired.
@@ -108,5 +112,7 @@ def _decode(token: str, key: bytes) -> SessionClaims:
     signed = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
     claims = decode(verify(signed, key), SessionClaims)
     if len(claims.token_hash) != _HASH_DIGITS:
-        raise InvariantViolated("The session token does not identify a user token.")
+        raise InvariantViolated(
+            "The session token is malformed: it does not contain a valid hash of the user's token."
+        )
     return claims

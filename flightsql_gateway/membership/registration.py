@@ -39,7 +39,7 @@ _RETRY_SECONDS: Final = 1.0
 
 
 class Registration:
-    """Maintains the leased `Gateway` record from a background thread."""
+    """Maintains this gateway's record in the metastore, and its lease, from a background thread."""
 
     def __init__(  # noqa: PLR0913 - the record reports on each of these
         self,
@@ -55,7 +55,11 @@ class Registration:
         lease_seconds: float,
         is_progressing: Callable[[], bool],
     ) -> None:
-        """Prepare the registration. Its lease is not renewed while a routing update is hung."""
+        """Create the registration without writing it to the metastore.
+
+        The lease is renewed only while `is_progressing` returns True. A gateway whose routing table
+        has stopped updating therefore loses its registration.
+        """
         self.gateway = GatewayId(f"gateway-{secrets.token_hex(4)}")
         self._liveness = LivenessMarker(self.gateway)
         self._store = store
@@ -82,7 +86,10 @@ class Registration:
         self._thread.start()
 
     def applied(self, view: ClusterView) -> None:
-        """Record that every query admitted from now on is routed by `view` or a later view."""
+        """Record that the gateway now routes new queries with `view` or a later view.
+
+        The background thread reports the view's revision to the master.
+        """
         with self._wake:
             self._applied = max(self._applied, view.revision)
             self._awaited = max(self._awaited, _awaited_revision(self._view, view))
@@ -161,7 +168,11 @@ class Registration:
 
 
 def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:
-    """Return the latest revision since `old` at which an epoch was switched or began to retire."""
+    """Return the metastore revision that the master is waiting for gateways to apply.
+
+    This is the latest revision between the views `old` and `view` at which a dataset switched
+    epochs or an epoch began to retire. Return 0 if there is none.
+    """
     revisions = [new.mod_revision for _, _, new in view.changes_since(old, Serving) if new]
     revisions += [
         new.mod_revision

@@ -50,7 +50,7 @@ class RecentQueries:
         self._dataset_failures = DatasetFailures(clock)
 
     def add(self, receipt: Receipt) -> None:
-        """Record a finished query. For most queries this takes one comparison."""
+        """Record a finished query."""
         self._dataset_failures.add(receipt)
         with self._lock:
             now, minutes = int(self._clock() // 60), self._minutes[TenantId(receipt.tenant)]

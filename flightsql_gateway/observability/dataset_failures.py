@@ -1,4 +1,7 @@
-"""Tracks the datasets whose queries fail because of the cluster, for `accel-dask status`."""
+"""Tracks the datasets whose queries fail because of a problem in the cluster.
+
+`accel-dask status` shows these failures.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,11 @@ _CLUSTER_ERRORS: Final = _ROUTING_ERRORS | {
         EngineDisagrees,
     )
 }
-"""Executors report failed cold reads themselves, since only they can probe the files."""
+"""The codes of the errors that are caused by the cluster rather than by the query.
+
+Failed cold reads are not included. Executors report those, because only executors can check the
+source's files.
+"""
 _MAX_REPORTED: Final = 10
 
 

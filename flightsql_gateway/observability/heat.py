@@ -1,5 +1,6 @@
-"""Counts the reads of each shard. The master uses the counts to choose the shards to keep in
-memory.
+"""Counts how often queries read each shard.
+
+The master uses the counts to decide which shards to keep in memory.
 
 A query only appends its reads to a queue. The registration thread counts and reports them.
 """
@@ -22,11 +23,16 @@ from accel_dask.query_planner.plan import QueryPlan
 log = logging.getLogger(__name__)
 
 MAX_REPORTED: Final = 20_000
-"""The maximum number of shards reported per cycle. Remaining datasets go first in the next cycle.
+"""The maximum number of shards in one round of reports.
+
+Datasets that do not fit are reported first in the next round.
 """
 _MAX_QUEUED: Final = 20_000
 _STALE_SECONDS: Final = 600.0
-"""Unreported counts are dropped after this time, because they would look like a burst of reads."""
+"""The age at which unreported read counts are discarded.
+
+If old counts were reported late, the master would mistake them for a sudden burst of reads.
+"""
 
 _Run = tuple[QueryPlan, ExecutorRoute, Measured]
 
@@ -59,14 +65,18 @@ class HeatCounter:
             self._queue.append((reads, run))
 
     def refused(self, reads: Sequence[ShardReads]) -> None:
-        """Record a query that was rejected for reading too much cold data.
+        """Record the shards of a query that was rejected for reading too much cold data.
 
-        Its reads must count, or its shards would never be loaded.
+        Shards are loaded into memory according to how often they are read. If rejected queries were
+        not counted, the shards that they need would never be loaded.
         """
         self._queue.append((reads, None))
 
     def report(self, now: float, send: Callable[[list[HeatReport]], None]) -> None:
-        """Pass the accumulated counts, if any, to `send`. `now` is in monotonic seconds."""
+        """Report the accumulated read counts by calling `send`, unless there are none.
+
+        `now` is the monotonic time in seconds.
+        """
         self._counted = {
             dataset: counted
             for dataset, counted in self._counted.items()
@@ -118,11 +128,13 @@ class HeatCounter:
 def _ms_per_byte(
     all_reads: Sequence[ShardReads], plan: QueryPlan, executor: ExecutorRoute, measured: Measured
 ) -> tuple[float, float] | None:
-    """Return the cost of hot reads and of cold reads, in milliseconds per source byte.
+    """Return the query's time per byte read from memory, and per byte read from the source.
 
-    The time of each executor is its elapsed time or its CPU time, whichever is greater. Return None
-    if the measurements do not match the planned reads. This happens if a cold executor stood in for
-    a hot executor, or if parts were canceled because a LIMIT was reached.
+    Both values are in milliseconds per byte of source files. The time of each executor is the
+    greater of its elapsed time and its CPU time.
+
+    Return None if the query did not run as planned. This happens if shards that were planned as hot
+    were read cold, or if parts were canceled because a LIMIT was reached.
     """
     inputs = plan.fragments[0].inputs
     parts = [part for source in inputs for part in source.parts]

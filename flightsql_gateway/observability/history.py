@@ -20,14 +20,17 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 _MAX_PENDING: Final = 4096
 _FOLD_AT: Final = 64
 _MAX_SHAPES: Final = 500
-"""The maximum number of shapes per tenant. The shape with the least total time is evicted."""
+"""The maximum number of query shapes that are tracked per tenant.
+
+At the limit, the shape with the least total run time is evicted.
+"""
 
 _shape_of = lru_cache(maxsize=2048)(shape_of)
 
 
 @dataclass(slots=True)
 class ShapeTotals:
-    """The totals of all queries with the same shape."""
+    """The totals of a group of similar queries, which is called a query shape."""
 
     shape: str
     queries: int = 0
@@ -40,12 +43,16 @@ _Shapes = dict[str, ShapeTotals]
 
 
 class History:
-    """The query totals of each tenant, by shape. Thread-safe."""
+    """The totals of each tenant's queries, grouped by query shape. Thread-safe."""
 
     def __init__(
         self, flush: Callable[[], None] = lambda: None, tenants: TenantStates | None = None
     ) -> None:
-        """Create an empty history. `flush` is called before each lookup to add pending queries."""
+        """Create an empty history.
+
+        `flush` is called before each lookup, and must add the finished queries that are not yet
+        recorded.
+        """
         self._flush = flush
         self._pending: deque[tuple[_Shapes, str, float, bool]] = deque(maxlen=_MAX_PENDING)
         self._totals = TenantLocal[_Shapes](tenants, lambda _: {})
@@ -62,7 +69,7 @@ class History:
                 self._start()
 
     def shapes(self, tenant: TenantId) -> tuple[ShapeTotals, ...]:
-        """Return the tenant's totals in descending order of total time."""
+        """Return the totals for each of the tenant's query shapes, longest total time first."""
         self._flush()
         self._fold()
         with self._lock:

@@ -29,7 +29,11 @@ class LoadStatistics:
         tenants: TenantStates | None = None,
         flush: Callable[[], None] = lambda: None,
     ) -> None:
-        """Create empty statistics. `flush` is called before each report to add pending queries."""
+        """Create empty statistics.
+
+        `flush` is called before each report, and must add the finished queries that are not yet
+        recorded.
+        """
         self._flush = flush
         self._running = running
         self._recent = RecentQueries(tenants=tenants)
@@ -89,5 +93,8 @@ def _latency(tenant: str, ordered: Sequence[float]) -> TenantLatency:
 
 
 def quantile(ordered: Sequence[float], share: float) -> float:
-    """Return the quantile `share` of the sorted values, or 0 if there are none."""
+    """Return a quantile of the sorted values, or 0 if there are no values.
+
+    `share` selects the quantile. For example, 0.5 selects the median.
+    """
     return ordered[min(int(share * len(ordered)), len(ordered) - 1)] if ordered else 0.0

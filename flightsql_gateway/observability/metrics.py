@@ -35,7 +35,7 @@ class _Counters:
 
 
 class Metrics(Collector):
-    """Counts receipts, and exposes the totals together with those of other collectors."""
+    """The Prometheus metrics of finished queries, served along with other collectors."""
 
     def __init__(
         self,
@@ -43,7 +43,11 @@ class Metrics(Collector):
         flush: Callable[[], None] = lambda: None,
         tenants: TenantStates | None = None,
     ) -> None:
-        """Create the metrics. `flush` is called before each scrape to count pending queries."""
+        """Create the metrics.
+
+        `flush` is called before each scrape, and must add the finished queries that are not yet
+        counted.
+        """
         self._flush = flush
         self._counters = TenantLocal(tenants, lambda _: _Counters())
         self.registry = CollectorRegistry()

@@ -37,7 +37,10 @@ class Observations:
         self._started: set[weakref.ref[ActiveQuery]] = set()
 
     def begin(self, query: ActiveQuery) -> None:
-        """Track a new query. The reference is weak, so an abandoned query is still freed."""
+        """Add a new query to the list of running queries.
+
+        The list holds a weak reference, so an abandoned query can still be garbage-collected.
+        """
         self._started.add(weakref.ref(query, self._started.discard))
 
     def running(self) -> list[QuerySample]:
@@ -46,7 +49,10 @@ class Observations:
         return [sample for query in alive if query and (sample := query.sample())]
 
     def add(self, principal: Principal, receipt: Callable[[], Receipt]) -> None:
-        """Queue a finished query. `receipt` builds its receipt and is called once, by `flush`."""
+        """Queue a finished query for delivery to the observers.
+
+        `receipt` is a function that builds the query's receipt. `flush` calls it once.
+        """
         self._pending.append((principal, receipt))
         if len(self._pending) > _MAX_PENDING:  # The background thread is falling behind.
             self.flush()

@@ -36,12 +36,12 @@ class DatasetReceipt:
     cold_shards: int = 0
     """The number of shards that were read from the source's files instead of memory."""
     same_rows_as: int | None = None
-    """The published epoch with the same rows, if `epoch` resulted from merging its shards."""
+    """If `epoch` was created by merging shards, the published epoch that has the same rows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartReceipt:
-    """One part of a distributed query, as measured for the executor that ran it."""
+    """The measurements of one part of a query that ran on several executors."""
 
     executor: str
     """The executor that ran the part, as `worker/generation`."""
@@ -78,7 +78,7 @@ class Receipt:
     outcome: str
     """`OK`, or the error code if the query failed."""
     reason: str
-    """The reason for the route, or the error message if the query failed."""
+    """An explanation of why the query ran where it did, or the error message if it failed."""
     route: str = ""
     """Where the rows came from: `hot`, `cold`, `hot+cold` or `olap`.
 
@@ -137,11 +137,20 @@ class Receipt:
     Empty if it was not used.
     """
     engine: str = ""
-    """The fallback engine and how it read its tables, or empty if it was not used."""
+    """The fallback engine, and whether it read the served snapshot or current data.
+
+    Empty if no fallback engine was used.
+    """
     is_pinned: bool | None = None
-    """Whether the fallback engine read the snapshot served from memory; None if it was not used."""
+    """Whether the fallback engine read the same snapshot that is served from memory.
+
+    None if no fallback engine was used.
+    """
     limits: dict[str, int] = field(default_factory=dict)
-    """The limits in effect: the tenant's limits, or the client's where they are lower."""
+    """The limits that applied to the query.
+
+    These are the tenant's limits, except where the client requested lower values.
+    """
     request: str = ""
     """The name that the client set in the `x-accel-request` header, or empty."""
 
@@ -162,7 +171,7 @@ class FallbackNote:
 
     reason: FallbackReason
     because: str
-    """The error from the attempt in memory, or empty if no attempt was made."""
+    """The error that prevented the query from running in memory, or empty if that was not tried."""
     engine: str
     is_pinned: bool
 
@@ -173,7 +182,10 @@ class Receipts:
     def __init__(
         self, flush: Callable[[], None] = lambda: None, tenants: TenantStates | None = None
     ) -> None:
-        """Create an empty collection. `flush` is called before each lookup to add new receipts."""
+        """Create an empty collection.
+
+        `flush` is called before each lookup, and must add the receipts that are still pending.
+        """
         self._flush = flush
         self._recent = TenantLocal(tenants, lambda _: deque[Receipt](maxlen=_MAX_RECEIPTS))
         self.history: Final = History(flush, tenants)
@@ -185,14 +197,21 @@ class Receipts:
         self._recent[tenant].append(receipt)
 
     def last(self, tenant: TenantId, count: int, user: str = "") -> tuple[Receipt, ...]:
-        """Return up to `count` receipts, newest first. If `user` is given, omit other users."""
+        """Return up to `count` of the tenant's receipts, newest first.
+
+        If `user` is given, return only the receipts of that user.
+        """
         self._flush()
         recent = tuple(self._recent.get(tenant) or ())
         matching = (receipt for receipt in reversed(recent) if user in {"", receipt.user})
         return tuple(islice(matching, max(count, 0)))
 
     def named(self, tenant: TenantId, user: str, request: str) -> Receipt | None:
-        """Return the user's latest receipt with the name `request`, or None if none is retained."""
+        """Return the receipt of the user's latest query that has the given request name.
+
+        Clients set this name in the `x-accel-request` header. Return None if there is no such
+        receipt.
+        """
         receipts = self.last(tenant, _MAX_RECEIPTS, user)
         return next((receipt for receipt in receipts if receipt.request == request), None)
 

@@ -1,4 +1,4 @@
-"""The stages that every statement passes, whichever protocol it arrived on.
+"""The stages that process every statement, regardless of the client's protocol.
 
 `pipeline.Pipeline.run` lists the stages in order. Start reading there.
 """

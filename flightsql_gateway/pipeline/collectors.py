@@ -26,7 +26,7 @@ _GAUGES: Final = {
 
 
 class SlotCollector(Collector):
-    """Reads the admission state at scrape time, which adds no work to queries."""
+    """A Prometheus collector for the numbers of running, waiting and rejected queries."""
 
     def __init__(self, admission: AdmissionController) -> None:
         self._admission = admission

@@ -75,7 +75,10 @@ _PLAIN: Final[dict[str, _Constant]] = {
     "current_date": _CALLED["today"],
     "current_timestamp": _CALLED["now"],
 }
-"""The functions that need no parentheses. DuckDB uses the SQL text as the column name."""
+"""The SQL functions that can be called without parentheses, such as `current_date`.
+
+DuckDB names the result column after the function as it is spelled in the query.
+"""
 
 
 def local_plan(sql: str, tenant: TenantId, quota: Quota, shape: str, rows: int) -> QueryPlan:
@@ -93,7 +96,10 @@ def local_plan(sql: str, tenant: TenantId, quota: Quota, shape: str, rows: int) 
 
 
 def constants(sql: str, tenant: TenantId, quota: Quota) -> tuple[QueryPlan, pa.RecordBatch] | None:
-    """Return the plan and the single row of `sql`, or None if it is not a constant query."""
+    """Evaluate a constant query such as `SELECT 1`, and return its plan and its only row.
+
+    Return None if `sql` is not a constant query.
+    """
     if len(sql) > _MAX_SQL_LENGTH or "from" in sql.lower():  # the common case
         return None
     columns = _constants(sql)
@@ -123,7 +129,10 @@ def _constants(sql: str) -> tuple[_Constant, ...] | None:
 
 
 def _constant(projection: exp.Expr, parsed: ParsedQuery) -> _Constant | None:
-    """Evaluate `projection`, or return None if the result might differ from DuckDB's."""
+    """Evaluate one item of a SELECT list.
+
+    Return None if the gateway cannot compute exactly the result that DuckDB would return.
+    """
     node = projection.this if isinstance(projection, exp.Alias) else projection
     span = SplicedText(parsed, ()).span(node)
     constant = _literal(node) or (_session_function(parsed.text[slice(*span)]) if span else None)

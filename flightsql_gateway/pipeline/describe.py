@@ -21,7 +21,7 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 
 class Descriptions:
-    """Describes the results that `run` would return. Thread-safe."""
+    """Validates queries and determines the schemas of their results. Thread-safe."""
 
     def __init__(
         self,
@@ -35,7 +35,10 @@ class Descriptions:
         self._schemas = TenantLocal(tenants, lambda _: BoundedCache[Hashable, pa.Schema](budget))
 
     def check(self, query: Query, is_cancelled: Callable[[], bool]) -> QueryPlan | None:
-        """Validate `query` without running it. Return its plan, or None if no plan is available.
+        """Validate `query` without running it, and return its plan.
+
+        Return None if the query is valid but has no plan, for example because it reads the catalog
+        or needs a fallback engine.
 
         Raises:
             QueryError: If the gate rejects the query, or the query names an unknown table.
@@ -65,8 +68,9 @@ class Descriptions:
     ) -> tuple[QueryPlan, pa.Schema]:
         """Return the plan of `query` and the schema of its result.
 
-        If no parameter values are given, NULL is used for each, and the schema is fetched from an
-        executor only once per statement form and epoch.
+        If the query has no parameter values, NULL is used for each parameter. In that case the
+        schema is also cached, and is reused for queries that differ only in literals and read the
+        same epochs.
 
         Raises:
             AccelError: In the same cases as `Pipeline.run`.

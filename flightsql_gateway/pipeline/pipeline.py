@@ -1,4 +1,4 @@
-"""The pipeline that every statement passes. `Pipeline.run` lists its stages."""
+"""The pipeline that processes every statement. `Pipeline.run` lists its stages."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class PipelineParts:
     cache_budget: CacheBudget
     """The capacity of the caches of one tenant."""
     compile_share: float
-    """See `Turns`."""
+    """The fraction of time that one tenant may spend compiling large statements; see `Turns`."""
 
 
 class Pipeline:
@@ -88,10 +88,11 @@ class Pipeline:
         self._parts = parts
 
     def run(self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]) -> QueryResult:
-        """Run a statement up to its first batch. The caller must close the result.
+        """Run a statement until its first batch is available, and return the result.
 
-        A protocol that describes a result before it runs the statement calls `translate` first and
-        passes the query that it returned.
+        The caller must close the result. `request` can also be a query that `translate` has
+        returned. This is useful for protocols that send the result columns before they run the
+        statement.
 
         Raises:
             AccelError: If the statement is rejected or fails. The class says whether to retry.
@@ -144,7 +145,10 @@ class Pipeline:
     def describe(
         self, request: Request[Any], is_cancelled: Callable[[], bool]
     ) -> tuple[QueryPlan, pa.Schema]:
-        """Return the plan of a statement and the schema of its result. Raises like `run`."""
+        """Return the plan of a statement and the schema of its result.
+
+        This method raises the same errors as `run`.
+        """
         with self.recording_errors(request.principal, request.dialect.name, request.text):
             query, _ = self.translate(request, is_cancelled)
             return self._descriptions.describe(query, is_cancelled)
@@ -184,7 +188,7 @@ class Pipeline:
 
     @contextmanager
     def recording_errors(self, principal: Principal, dialect: str, text: str) -> Iterator[None]:
-        """Call `record_error` for an AccelError that the block raises."""
+        """Write a receipt for the statement if the `with` block raises an AccelError."""
         try:
             yield
         except AccelError as error:
@@ -194,7 +198,7 @@ class Pipeline:
     # The stages of `run`
 
     def _start(self, query: Query, is_cancelled: Callable[[], bool]) -> RunningQuery:
-        """Open the record of the query and start its deadline."""
+        """Start tracking a query: create the record for its receipt and set its deadline."""
         record = QueryRecord(query, self._parts.observations)
         try:
             table = self.routing.current()
@@ -233,7 +237,8 @@ class Pipeline:
     ) -> FallbackRequest | None:
         """Return the request for a fallback engine, or None if the query does not fall back.
 
-        `error` is None before the in-memory attempt, and is that attempt's error afterward.
+        `error` is the error with which the query failed in memory, or None if it has not been tried
+        yet.
         """
         # After an error, the deadline may already have passed. Ignore it, and stop waiting to parse
         # the statement only if the client cancels.
@@ -267,7 +272,7 @@ class Pipeline:
         return stream
 
     def _query_catalog(self, running: RunningQuery, flavor: CatalogFlavor) -> BatchStream:
-        """Run a statement about tables and columns in the tenant's catalog process."""
+        """Run a catalog query, such as SHOW TABLES, in the tenant's catalog process."""
         query = running.query
         tenant, pins = query.principal.tenant, query.options.pins
         table, wanted = seen_by(running.table, tenant, pins, query.transaction)

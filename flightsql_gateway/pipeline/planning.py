@@ -54,7 +54,10 @@ class Planner:
         self._caches = TenantLocal(tenants, lambda _: PlanCache(budget))
 
     def plan_before_admission(self, running: RunningQuery) -> QueryPlan | None:
-        """Return the query's plan, or None if the query must wait for an available executor.
+        """Plan the query before it waits for a slot, so that invalid queries fail immediately.
+
+        Return None if the query is valid but no executor is available yet. It is then planned
+        later.
 
         Raises:
             QueryError, NotResident: If waiting cannot make the query succeed.
@@ -114,7 +117,7 @@ class Planner:
         if record and not query.describe_only and len(plan.parameters) != query.parameter_count:
             raise InvalidQuery(
                 f"The query has {len(plan.parameters)} parameters, but {query.parameter_count} "
-                "values were given."
+                "values were given. Pass one value for each parameter."
             )
         return plan
 
@@ -132,7 +135,7 @@ class Planner:
             raise
 
     def check(self, query: Query, is_cancelled: Callable[[], bool] = _never) -> None:
-        """Check the conditions that do not depend on the available executors.
+        """Validate `query` as far as possible without considering which executors are available.
 
         Raises:
             QueryError: If the gate rejects the query, or it names an unknown table.
@@ -149,7 +152,7 @@ class Planner:
         return self._caches[context.tenant].statement(query.sql, context, turn)
 
     def form_key(self, query: Query, is_cancelled: Callable[[], bool]) -> Hashable:
-        """Return a key shared by queries that differ only in the literals of their conditions."""
+        """Return a cache key for `query` that ignores the literals in its conditions."""
         context = self._context(query.principal, query.options.limits)
         turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         return self._caches[context.tenant].form_key(query.sql, context, turn)
@@ -166,9 +169,9 @@ class Planner:
             return shards_to_read(sql, self._context(principal, table=table))
 
     def lineage(self, query: Query, is_cancelled: Callable[[], bool]) -> Lineage:
-        """Return the dataset columns that the result columns of `query` come from.
+        """Return the dataset columns from which each result column of `query` is taken.
 
-        The lineage is empty for a statement that is not planned here, such as SHOW.
+        The lineage is empty for a statement that the planner does not handle, such as SHOW.
         """
         table, _ = seen_by(self.routing.current(), query.principal.tenant, query.options.pins, None)
         try:

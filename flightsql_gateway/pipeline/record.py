@@ -26,7 +26,7 @@ from flightsql_gateway.observability.receipts import (
 from flightsql_gateway.pipeline.requests.query import Query
 
 _MAX_SUMMARY_REASON: Final = 500
-"""The maximum length of the fallback reason in the receipt that accompanies a result."""
+"""The maximum length of the `reason` field in the short receipt that is sent with a result."""
 _LIMITS: Final = (
     "deadline_ms", "client_idle_ms", "max_cpu_ms", "max_result_rows", "max_result_bytes",
     "max_scan_rows", "max_scan_bytes", "max_cold_scan_bytes", "max_gather_rows", "max_gather_bytes",
@@ -35,7 +35,7 @@ _LIMITS: Final = (
 
 
 class BatchStream(Protocol):
-    """The batches of one result, and their origin."""
+    """A stream of result batches, with the plan and the executor that produce them."""
 
     @property
     def plan(self) -> QueryPlan: ...
@@ -68,7 +68,7 @@ class BatchStream(Protocol):
 
 
 class QueryRecord:
-    """The data for the receipt of one query, which the stages fill in."""
+    """The data for the receipt of one query. Each stage of the pipeline fills in its part."""
 
     def __init__(self, query: Query, observations: Observations) -> None:
         self.query_id: Final = secrets.token_hex(16)
@@ -76,7 +76,7 @@ class QueryRecord:
         self.stream: BatchStream | None = None
         self.fallback: FallbackNote | None = None
         self.note = ""
-        """An additional note for the receipt's reason."""
+        """Additional text to append to the `reason` field of the receipt."""
         self.plan_ms = query.translate_ms
         self.queue_ms = self.run_ms = 0.0
         self.rows = self.bytes = 0
@@ -126,9 +126,9 @@ class QueryRecord:
 
     @property
     def summary(self) -> Receipt | None:
-        """The short receipt that accompanies a result, or None until the query has finished.
+        """The short receipt that is sent with a result, or None until the query has finished.
 
-        It omits the statement, and includes the reason only after a fallback.
+        It omits the SQL text. It includes the `reason` field only if a fallback engine was used.
         """
         if not self._outcome:
             return None
@@ -136,7 +136,7 @@ class QueryRecord:
         return self._build("", "", reason)
 
     def _observe(self) -> Receipt:
-        """Count the shards that the query read, and return its full receipt."""
+        """Add the query's shard reads to the heat counts, and return its full receipt."""
         query, stream = self._query, self.stream
         # A fallback plan lists no shards, so count the shards of the in-memory plan instead.
         plan = stream.plan if stream and not self.fallback else self.plan
@@ -249,7 +249,10 @@ def _route(
     measured: Measured | None,
     fallback: FallbackNote | None,
 ) -> str:
-    """Return where the rows actually came from, or an empty string if the query has no route."""
+    """Return the `route` field of the receipt, such as `hot` or `cold`.
+
+    Return an empty string if the query ran on neither an executor nor a fallback engine.
+    """
     if fallback is not None:
         return FragmentKind.OLAP.value
     if plan is None or executor is None:

@@ -15,7 +15,10 @@ from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
 
 class QueryResult:
-    """The batches of one query. It closes itself after the last batch, which frees its slot."""
+    """The result of one query, as a stream of batches.
+
+    After the last batch, the result closes itself and releases the query's slot.
+    """
 
     def __init__(
         self, stream: BatchStream, scope: CancelScope, slot: Slot | None, record: QueryRecord
@@ -69,7 +72,10 @@ class QueryResult:
             yield batch
 
     def _cause_of(self, error: BaseException) -> BaseException:
-        """Return the cancellation or timeout error if there is one, and otherwise `error`."""
+        """Return the error to report for a failed read.
+
+        If the query was canceled or timed out, return the error for that. Otherwise return `error`.
+        """
         try:
             self._scope.check()
         except AccelError as ended:

@@ -18,10 +18,11 @@ from flightsql_gateway.pipeline.result import QueryResult
 
 
 class RunningQuery:
-    """The state that the stages of one query share.
+    """The state that the pipeline's stages share while they run one query.
 
-    Use it as a context manager. If a stage raises an error, it releases the query's resources and
-    writes the receipt. Otherwise the `QueryResult` returned by `result` does both later.
+    Use this class as a context manager. If a stage raises an error, leaving the block releases the
+    query's resources and writes the receipt. Otherwise the `QueryResult` does this when it is
+    closed.
     """
 
     def __init__(
@@ -34,7 +35,7 @@ class RunningQuery:
     ) -> None:
         self.query: Final = query
         self.table: Final = table
-        """The routing table at the arrival of the query."""
+        """The routing table that was current when the query arrived."""
         self.record: Final = record
         self.slot: Slot | None = None
         tenant, limits = query.principal.tenant, query.options.limits
@@ -52,8 +53,8 @@ class RunningQuery:
     def raise_if_ended(self) -> bool:
         """Raise an error if the query was canceled or timed out, and otherwise return False.
 
-        Pass this method as `is_cancelled` when waiting to compile. A timeout is then reported as a
-        timeout rather than as a cancellation.
+        This method can be passed as an `is_cancelled` callback. Because it raises the error itself,
+        a timeout is reported as a timeout rather than as a cancellation.
         """
         self.scope.check()
         return False
@@ -64,9 +65,9 @@ class RunningQuery:
             slot.release()
 
     def switch_to_fallback(self) -> None:
-        """Release the slot and start the fallback deadline.
+        """Release the query's slot, and replace its deadline with the fallback deadline.
 
-        A deadline that the client set covers both the attempt in memory and the fallback.
+        If the client set a deadline, that deadline is not extended.
         """
         self._release()
         tenant, limit_ms = self.query.principal.tenant, self.quota.fallback_deadline_ms
@@ -76,13 +77,13 @@ class RunningQuery:
         self.scope = self._monitor.open(
             self.scope.is_cancelled,
             deadline,
-            f"The fallback query took longer than {limit_ms} ms, the limit of tenant {tenant} "
-            "(fallback_deadline_ms), or exceeded the client's own deadline.",
+            "The fallback query timed out. It exceeded either the client's deadline or "
+            f"fallback_deadline_ms of tenant {tenant} ({limit_ms} ms).",
             client_limit(tenant, self.quota),
         )
 
     def result(self, stream: BatchStream) -> QueryResult:
-        """Return the result that reads `stream`.
+        """Wrap `stream` in a `QueryResult`, which takes over the query's slot and deadline.
 
         Raises:
             RoutingError: If a dataset's columns changed between translation and execution.
@@ -111,6 +112,7 @@ def client_limit(tenant: TenantId, quota: Quota) -> ClientLimit:
     """Return how long a client of `tenant` may leave a result unread."""
     return ClientLimit(
         quota.client_idle_ms / 1000,
-        f"The client did not read the result for {quota.client_idle_ms} ms, the limit of tenant "
-        f"{tenant} (client_idle_ms). Read it without pauses, or select fewer rows.",
+        f"The client did not read the result for {quota.client_idle_ms} ms, which is the limit "
+        f"of tenant {tenant} (client_idle_ms). Read the result without pausing, or select fewer "
+        "rows.",
     )

@@ -25,7 +25,10 @@ seconds under load.
 
 
 class RoutingCache:
-    """Builds a routing table from each cluster view, and retains it during a metastore outage."""
+    """Caches the routing table, and rebuilds it whenever the metastore's contents change.
+
+    During a metastore outage, the last table remains in use.
+    """
 
     def __init__(
         self,
@@ -34,7 +37,10 @@ class RoutingCache:
         frozen_serving_seconds: float,
         on_applied: Callable[[ClusterView], None] | None = None,
     ) -> None:
-        """Create the cache. `on_applied` is called with each view once new queries use it."""
+        """Create the cache.
+
+        `on_applied` is called with each new cluster view, after queries have switched to that view.
+        """
         self._frozen_serving_seconds = frozen_serving_seconds
         self._on_applied = on_applied
         self._changed = threading.Condition()
@@ -60,7 +66,10 @@ class RoutingCache:
                 lambda: self._view.revision > 0, max(deadline - time.monotonic(), 1.0)
             )
         if not is_routing:
-            raise StoreUnavailable("Timed out while building the routing table from the metastore.")
+            raise StoreUnavailable(
+                "Timed out while building the routing table from the metastore. Check that the "
+                "metastore is reachable."
+            )
 
     def _apply(self, view: ClusterView) -> None:
         self._applying_since = time.monotonic()
@@ -75,8 +84,9 @@ class RoutingCache:
     def is_progressing(self) -> bool:
         """Return False if an update of the routing table is hung.
 
-        A gateway in that state must not appear alive. Otherwise replaced epochs would wait for it
-        indefinitely and never free their memory.
+        The gateway must then let its lease expire. The master frees a replaced epoch only after
+        every live gateway has stopped using it, so a hung gateway would keep that epoch in memory
+        indefinitely.
         """
         since = self._applying_since
         return since is None or time.monotonic() - since < _HUNG_SECONDS
@@ -90,7 +100,11 @@ class RoutingCache:
         log.debug("Routing by revision %d.", table.revision)
 
     def is_gone(self, address: str) -> None:
-        """Stop routing to an unresponsive executor if it also has no record in the metastore."""
+        """Report that the executor at `address` is unresponsive.
+
+        If the executor is also no longer registered in the metastore, it is removed from the
+        routing table.
+        """
         if self._last_known.forget(address):
             log.info(
                 "Removed the executor at %s, which is unresponsive and no longer registered.",
@@ -133,7 +147,7 @@ class RoutingCache:
         return key
 
     def wait_newer(self, than: RoutingTable, timeout_seconds: float) -> None:
-        """Wait until there is a newer table, or `timeout_seconds` have passed."""
+        """Wait until the routing table given as `than` is replaced, or the timeout expires."""
         with self._changed:
             self._changed.wait_for(lambda: self._table is not than, timeout_seconds)
 

@@ -30,7 +30,10 @@ class LastKnown:
         self._lost: dict[Path, tuple[float, Executor]] = {}
 
     def follow(self, view: ClusterView) -> tuple[Executor, ...]:
-        """Apply `view` and return the executors whose records have disappeared."""
+        """Update the state from a new cluster view.
+
+        Return the executors whose records have disappeared but that may still be running.
+        """
         now = self._clock()
         with self._lock:
             for path, before, after in view.changes_since(self._view, Executor):

@@ -18,12 +18,15 @@ from flightsql_gateway.routing.transactions import Transaction
 Pins = tuple[tuple[str, int], ...]
 """Pairs of a dataset name and an epoch number."""
 Wanted = Mapping[DatasetId, EpochNumber | str]
-"""The epoch to read for each dataset, or an error message if that epoch is unavailable."""
+"""The epoch to read for each dataset. For an unavailable epoch, the value is an error message."""
 
 _HAS_PIN: Final = re.compile(r"\w@\d")
 _CLAUSE: Final = re.compile(r"as of ((?:\w+ @ [0-9]{1,18} , )*\w+ @ [0-9]{1,18})(?: ;)*")
 _MAX_SQL_LENGTH: Final = 256 * 1024
-"""The maximum statement length in characters. A later stage rejects longer statements."""
+"""The maximum length, in characters, of a statement that is searched for an AS OF clause.
+
+A later stage rejects longer statements.
+"""
 
 
 def split_as_of(sql: str) -> tuple[str, Pins]:
@@ -47,8 +50,9 @@ def split_as_of(sql: str) -> tuple[str, Pins]:
             clause = _CLAUSE.fullmatch(" ".join(words[index:]))
             if clause is None:
                 raise InvalidQuery(
-                    "AS OF must come at the end of the statement and name datasets without "
-                    "their tenant. Example: SELECT ... LIMIT 10 AS OF orders@12, lines@7"
+                    "Invalid AS OF clause. AS OF must come at the end of the statement, and "
+                    "its dataset names must not include the tenant. Example: SELECT ... LIMIT "
+                    "10 AS OF orders@12, lines@7"
                 )
             pairs = (pin.split(" @ ") for pin in clause[1].split(" , "))
             return sql[: starts[index]], tuple((name, int(number)) for name, number in pairs)
@@ -56,9 +60,10 @@ def split_as_of(sql: str) -> tuple[str, Pins]:
 
 
 def check_names(table: RoutingTable, tenant: TenantId, pins: Pins) -> None:
-    """Raise `UnknownTable` if a pin names an unknown dataset.
+    """Raise `UnknownTable` if one of `pins` names an unknown dataset.
 
-    Otherwise a misspelled pin would silently read the latest epoch.
+    Without this check, a misspelled name would be ignored, and the query would read the latest
+    epoch.
     """
     known = {folded(key.name) for key in (*table.declared.of(tenant), *table.datasets.of(tenant))}
     for name, _ in pins:
@@ -72,9 +77,10 @@ def check_names(table: RoutingTable, tenant: TenantId, pins: Pins) -> None:
 def seen_by(
     table: RoutingTable, tenant: TenantId, pins: Pins, transaction: Transaction | None
 ) -> tuple[RoutingTable, Wanted]:
-    """Apply the epochs pinned by `pins` and by `transaction` to `table`.
+    """Return the routing table as a query sees it, with its pinned epochs in place.
 
-    Return the resulting routing table and the resolved pins.
+    Epochs are pinned by `pins` and by the query's transaction. The second result is the epoch that
+    `pins` selects for each dataset.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.
@@ -87,10 +93,10 @@ def seen_by(
 
 
 def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
-    """Resolve `pins` and extend them to whole epoch sets.
+    """Return the epoch that `pins` selects for each dataset.
 
-    If a pinned dataset belongs to a set, each other dataset in the set is pinned to the epoch that
-    was served together with the pinned epoch.
+    Pinning one dataset of an epoch set also pins the other datasets of that set, to the epochs that
+    were served at the same time.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.
@@ -119,7 +125,8 @@ def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
             epoch = companion.epoch if companion else message
             if implied.setdefault(other, epoch) != epoch:
                 implied[other] = (
-                    f"The pinned epochs were served with different epochs of {other}. Pin that "
+                    f"Cannot determine which epoch of {other} to read, because the pinned "
+                    "epochs were served with different epochs of that dataset. Pin that "
                     "dataset too."
                 )
     return implied | named
@@ -146,7 +153,7 @@ def check_wanted(plan: QueryPlan, wanted: Wanted) -> None:
 def check_named(pins: Pins, wanted: Wanted) -> None:
     """Raise `EpochRetired` if any epoch in `pins` is unavailable.
 
-    This applies to catalog queries, which describe all datasets.
+    Catalog queries use this check instead of `check_wanted`, because they describe all datasets.
     """
     names = {folded(name) for name, _ in pins}
     for dataset, target in wanted.items():

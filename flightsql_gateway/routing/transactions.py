@@ -31,10 +31,12 @@ class Transaction:
     def pin(
         self, plan: QueryPlan, planned_on: RoutingTable, apart: Container[DatasetId] = ()
     ) -> bool:
-        """Pin the epochs of `plan` for the rest of the transaction.
+        """Make the rest of the transaction read the same epochs as `plan`.
 
-        Datasets in `apart` are skipped, because the query names their epochs explicitly. Return
-        False if an epoch was replaced before it could be pinned. The caller must then plan again.
+        The datasets in `apart` are not pinned, because the query names their epochs explicitly.
+
+        Return False if an epoch was replaced before it could be pinned. The caller must then plan
+        the query again.
 
         Raises:
             EpochRetired: If the transaction has already read a dataset at a different epoch.
@@ -60,8 +62,8 @@ class Transaction:
                 ):
                     raise EpochRetired(
                         f"This transaction read {dataset} at epoch {pinned}, which has been "
-                        f"replaced by epoch {epoch}. Replaced epochs are retained for "
-                        f"{plan.limits.transaction_hold_ms} ms (transaction_hold_ms). Run "
+                        f"replaced by epoch {epoch}. A transaction can use a replaced epoch for "
+                        f"only {plan.limits.transaction_hold_ms} ms (transaction_hold_ms). Run "
                         "ROLLBACK and retry, or connect with autocommit."
                     )
             self.epochs = self.epochs | read
@@ -87,7 +89,7 @@ class Transactions:
             self._open.discard(transaction)
 
     def held(self) -> tuple[tuple[DatasetId, EpochNumber], ...]:
-        """Return the replaced epochs that open transactions have pinned."""
+        """Return the epochs that are no longer served but that open transactions still use."""
         with self._lock:
             read = {pin for transaction in self._open for pin in transaction.epochs.items()}
         return tuple(sorted(read & self._routing.current().retiring.keys())) if read else ()

@@ -349,7 +349,7 @@ def test_long_predicted_wait_falls_back(world: FallbackWorld, engine: EngineWorl
             receipt = world.receipt()
             assert (receipt.route, receipt.fallback) == ("olap", "overload")
             assert "RESOURCE_EXHAUSTED" in receipt.reason
-            assert "wait of 60000 ms" in receipt.reason
+            assert "60000 ms" in receipt.reason
         finally:
             release.set()
         assert not difference(expected, running.result(20))

@@ -41,7 +41,7 @@ def test_invalid_limit_value_is_rejected(value: str) -> None:
 
 @pytest.mark.parametrize("header", ["x-accel-max-rows", "x-accel-timeout-ms", "X-Accel-Max-"])
 def test_unknown_limit_error_lists_supported_limits(header: str) -> None:
-    with pytest.raises(InvalidQuery, match=r"Unknown.*x-accel-max-result-rows"):
+    with pytest.raises(InvalidQuery, match="x-accel-max-result-rows"):
         read_limits({header: ["5"]})
 
 

@@ -1,4 +1,7 @@
-"""Chooses the next query to run: first in, first out within a tenant, by weight across tenants.
+"""Chooses which waiting query runs next.
+
+Each tenant's queries run in order of arrival. Tenants share the slots in proportion to their
+weights.
 
 This module uses no locks, threads or clocks; `slots.py` adds them.
 
@@ -44,7 +47,7 @@ class ShedReason(StrEnum):
 
 @dataclass(slots=True)
 class Line(Generic[W]):
-    """The slots and the queue of one tenant."""
+    """The running and waiting queries of one tenant."""
 
     tenant: TenantId
     quota: Quota = field(default_factory=Quota)
@@ -53,7 +56,7 @@ class Line(Generic[W]):
     """The peak number of running and waiting queries since the last `take_peak`."""
     waiting: deque[W] = field(default_factory=deque)
     finish: float = 0.0
-    """The tenant's virtual finish time."""
+    """The tenant's virtual finish time. The waiting tenant with the lowest value runs next."""
     mean_seconds: float = _INITIAL_SECONDS
     """The moving average of the time that a query holds its slot."""
     ended: int = 0
@@ -79,7 +82,10 @@ class Line(Generic[W]):
 
 
 class FairQueue(Generic[W]):
-    """The slots of one gateway. `W` is the type that represents a waiting query."""
+    """The query slots of one gateway, and each tenant's queue of waiting queries.
+
+    The type parameter `W` represents a waiting query.
+    """
 
     def __init__(self, slots: int, limit: Limit) -> None:
         self.slots: Final = slots
@@ -88,10 +94,10 @@ class FairQueue(Generic[W]):
         self._waiting: dict[TenantId, Line[W]] = {}
         self._limit = limit
         self._now = 0.0
-        """The current virtual time, which is the start time of the most recently started query."""
+        """The current virtual time. It advances whenever a query starts."""
 
     def line(self, tenant: TenantId, quota: Quota) -> Line[W]:
-        """Return the tenant's slots and queue, created on first use, and set their quota."""
+        """Return the tenant's queue, creating it if necessary, and update its quota."""
         line = self.lines.get(tenant)
         if line is None:
             line = self.lines[tenant] = Line(tenant)
@@ -146,7 +152,11 @@ class FairQueue(Generic[W]):
         return waiter, self._begin(first)
 
     def end(self, line: Line[W], predicted_seconds: float, seconds: float) -> None:
-        """Release a slot that was held for `seconds`, and correct the tenant's finish time."""
+        """Release the slot of a query that ran for `seconds`.
+
+        The tenant was charged `predicted_seconds` when the query started. This method corrects the
+        tenant's virtual finish time by the difference.
+        """
         self.running -= 1
         line.running -= 1
         line.finish += (seconds - predicted_seconds) / max(line.quota.cpu_weight, 1)

@@ -40,13 +40,13 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 1.0
 _DRAIN_SECONDS: Final = 0.05
-"""The interval between counts of running queries while a share is shrinking."""
+"""How often the gateway checks for finished queries while it is reducing a tenant's share."""
 _PAUSE_SECONDS: Final = 0.02
-"""The minimum pause between two rounds of rebalancing."""
+"""The minimum pause between two rounds of adjusting the shares."""
 _PAUSE_FACTOR: Final = 10
-"""The minimum pause after a round of rebalancing, as a multiple of that round's CPU time."""
+"""The minimum pause after a round of adjusting the shares, as a multiple of its CPU time."""
 _PEAK_SECONDS: Final = 2.0
-"""How long a tenant's peak concurrency counts as its demand."""
+"""How long a peak in a tenant's concurrent queries determines the share that is requested."""
 
 
 @dataclass(slots=True)
@@ -63,22 +63,21 @@ class _RecentPeak:
 
 
 class Shares:
-    """This gateway's shares of the tenants' concurrency. Thread-safe."""
+    """This gateway's share of each tenant's limit on concurrent queries. Thread-safe."""
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
         self._gateway = GatewayId("")
         self._admission: AdmissionController | None = None
         self._lock = threading.Lock()
-        """Ensures that the lease and the slots acquired under it change together."""
+        """Protects `_lease` and `_held`, which must change together."""
         self._lease: Lease | None = None
         self._held: dict[TenantId, int] = {}
-        """The slots that the metastore granted under the current lease and that are not released.
-        """
+        """The number of slots that this gateway holds for each tenant under the current lease."""
         self._written: dict[TenantId, Revision] = {}
         self._recent_peaks: dict[TenantId, _RecentPeak] = {}
         self._unsettled: set[TenantId] = set()
-        """The tenants to rebalance, because their state has changed or a change is pending."""
+        """The tenants whose shares must be checked in the next round."""
         self._followed: tuple[ClusterView, Lease | None] = (ClusterView(0, {}), None)
         self._view = ClusterView(0, {})
         self._wake = threading.Event()
@@ -99,18 +98,21 @@ class Shares:
         return max(min(held, quota.concurrency), 1) if lease.is_unanswered() else 0
 
     def store_unreachable(self) -> bool:
-        """Return whether the shares are no longer backed by a valid lease."""
+        """Return whether the gateway's lease is missing or may have expired.
+
+        In that case, other gateways may have taken over this gateway's slots.
+        """
         lease = self._lease
         return lease is None or lease.is_lost() or time.monotonic() >= lease.valid_until()
 
     def wake(self) -> None:
-        """Trigger a round of rebalancing because a query is waiting."""
+        """Make the background thread adjust the shares now. Call this when a query must wait."""
         self._wake.set()
 
     # Called by the gateway
 
     def serve(self, gateway: GatewayId, admission: AdmissionController) -> None:
-        """Set the gateway and the admission controller that the shares belong to."""
+        """Set this gateway's ID, and the admission controller whose slots are managed."""
         self._gateway, self._admission = gateway, admission
 
     def start(self, seconds: float) -> None:
@@ -128,7 +130,7 @@ class Shares:
             self._wake.set()
 
     def leased(self, lease: Lease) -> None:
-        """Switch to `lease`, under which the gateway is now registered."""
+        """Switch to the gateway's new lease, and discard the slots held under the old lease."""
         with self._lock:
             if lease is self._lease:
                 return
@@ -160,7 +162,10 @@ class Shares:
             time.sleep(max(_PAUSE_SECONDS, _PAUSE_FACTOR * (time.thread_time() - started)))
 
     def decide(self) -> bool:
-        """Rebalance the active and changed tenants. Return True if another round is needed soon."""
+        """Adjust this gateway's share for each tenant that is active or has changed.
+
+        Return True if another round of adjustments is needed soon.
+        """
         view, lease = self._view, self._lease
         assert self._admission is not None
         if view.revision == 0 or lease is None or lease.is_lost():
@@ -189,7 +194,7 @@ class Shares:
         return bool(self._unsettled)
 
     def _follow(self, view: ClusterView, lease: Lease) -> None:
-        """Mark the tenants whose shares may need to change."""
+        """Mark the tenants whose shares may need to change after a new view or a new lease."""
         old, old_lease = self._followed
         self._unsettled |= _changed_tenants(old, view)
         if lease is not old_lease or old.names(Gateway) != view.names(Gateway):
@@ -199,7 +204,10 @@ class Shares:
     def _rebalance(
         self, view: ClusterView, lease: Lease, tenant: TenantId, shares: tuple[Share, ...]
     ) -> bool:
-        """Adjust the share of one tenant. Return True if it needs another round."""
+        """Adjust this gateway's share of one tenant's slots.
+
+        Return True if the adjustment is incomplete and must continue in the next round.
+        """
         assert self._admission is not None
         if view.revision < self._written.get(tenant, 0):
             return True  # The view does not yet include the last write.
@@ -247,7 +255,7 @@ class Shares:
         self._admission.limits_changed()
 
     def _drop(self, view: ClusterView, tenant: TenantId) -> None:
-        """Remove the state and the share of a deleted tenant."""
+        """Release this gateway's share of a deleted tenant's slots, and discard related state."""
         assert self._admission is not None
         self._admission.keep_only(map(TenantId, self._view.names(Tenant)))
         for state in (self._held, self._written, self._recent_peaks):

@@ -29,7 +29,10 @@ from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 _MIN_RETRY_MS: Final = 50
 _MAX_RETRY_MS: Final = 60_000
 _POLL_SECONDS: Final = 0.1
-"""How often a waiting query rechecks its tenant's limit, which can change without notice."""
+"""How often a waiting query rechecks its tenant's limit.
+
+Polling is needed because the limit depends on the expiry time of the gateway's lease.
+"""
 DEFAULT_SLOTS: Final = 64
 
 
@@ -140,7 +143,7 @@ class AdmissionController:
             raise self._shed(
                 line,
                 ShedReason.QUEUE_FULL,
-                f"The queue is full (queue_length is {quota.queue_length}).",
+                f"The tenant's queue is full (queue_length is {quota.queue_length}).",
             )
         wait = line.predicted_seconds(self._slots_of(line))
         allowed = min(quota.queue_wait_ms / 1000, seconds_left)
@@ -148,8 +151,8 @@ class AdmissionController:
             raise self._shed(
                 line,
                 ShedReason.PREDICTED_WAIT,
-                f"With {waiting} queued, the expected wait of {wait * 1000:.0f} ms exceeds the "
-                f"{allowed * 1000:.0f} ms allowed by queue_wait_ms and the query's deadline.",
+                f"The expected wait is {wait * 1000:.0f} ms with {waiting} queued, but "
+                f"queue_wait_ms and the query's deadline allow only {allowed * 1000:.0f} ms.",
             )
 
     def _slots_of(self, line: Line[_Waiter]) -> int:
@@ -177,7 +180,7 @@ class AdmissionController:
             return self._shed(line, ShedReason.WAITED_TOO_LONG, detail)
 
     def _shed(self, line: Line[_Waiter], reason: ShedReason, detail: str) -> ResourceExhausted:
-        """Count a rejection and return its error. The caller must hold the lock."""
+        """Count a rejected query and return the error for it. The caller must hold the lock."""
         line.shed[reason] += 1
         limit = self._queue.limit_of(line)
         wait_ms = line.predicted_seconds(self._slots_of(line)) * 1000
@@ -193,16 +196,16 @@ class AdmissionController:
         elif limit == 0:
             cause = (
                 f"Tenant {tenant} has a limit of {concurrency} concurrent queries, and this "
-                "gateway currently has no share of it. A gateway that was killed holds its share "
-                "for a few seconds."
+                "gateway currently has no share of that limit. If another gateway was just "
+                "killed, its share becomes available in a few seconds."
             )
-            remedy = "Raise concurrency"
+            remedy = "Raise the tenant's concurrency"
         else:
             cause = (
-                f"Tenant {tenant} has a limit of {concurrency} concurrent queries. This gateway's "
-                f"share is {limit}, with {line.running} running."
+                f"Tenant {tenant} has a limit of {concurrency} concurrent queries. This "
+                f"gateway's share of that limit is {limit}, with {line.running} running."
             )
-            remedy = "Raise concurrency"
+            remedy = "Raise the tenant's concurrency"
         return ResourceExhausted(f"{cause} {detail} {remedy}, or retry after {retry_ms} ms.")
 
     def end(self, slot: Slot) -> None:
@@ -215,7 +218,7 @@ class AdmissionController:
                 self._admit_waiting()
 
     def limits_changed(self) -> None:
-        """Admit waiting queries after a tenant's limit may have increased."""
+        """Start the waiting queries that can now run. Call this when a limit may have increased."""
         with self._lock:
             self._admit_waiting()
 
@@ -235,10 +238,11 @@ class AdmissionController:
                     waiter.turn.set()
 
     def demand(self, tenant: TenantId) -> Demand:
-        """Return the tenant's demand and reset its peak.
+        """Return the tenant's numbers of running and waiting queries, and reset their peak.
 
-        The result includes every query that was admitted under an earlier limit. This holds because
-        a query checks the limit and takes its slot under the lock that this method also takes.
+        If the caller has just lowered the tenant's limit, the result includes every query that was
+        admitted under the old limit. This is guaranteed because admission takes the same lock as
+        this method.
         """
         with self._lock:
             line = self._queue.lines.get(tenant)
@@ -247,7 +251,7 @@ class AdmissionController:
             return Demand(line.running, line.running + len(line.waiting), line.take_peak())
 
     def busy(self) -> set[TenantId]:
-        """Return the tenants that have had queries since their `demand` was last read."""
+        """Return the tenants that have had queries since `demand` was last called for them."""
         with self._lock:
             return {tenant for tenant, line in self._queue.lines.items() if line.peak}
 

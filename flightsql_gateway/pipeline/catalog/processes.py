@@ -1,4 +1,6 @@
-"""The catalog processes of one gateway: one per tenant, started on demand.
+"""Manages the child processes that run catalog queries, such as SHOW and DESCRIBE.
+
+Each tenant has one such process, which is started on demand.
 
 Client SQL never runs in the gateway process, because the gateway holds the cluster key. Executors
 cannot run catalog queries either: a tenant without data has no executor, and executors contain
@@ -32,11 +34,17 @@ MAX_PROCESSES: Final = 8
 _WAIT_SECONDS: Final = 0.05
 """The interval between cancellation checks while a query waits for a process."""
 _INHERITED: Final = ("PYTHONPATH", "PYTHONHOME", "PYTHONUSERBASE", "LD_LIBRARY_PATH")
-"""The only environment variables that a process inherits. Others may contain secrets."""
+"""The environment variables that a catalog process inherits.
+
+All other variables are removed, because they may contain secrets.
+"""
 _LEAN: Final = {
     "ARROW_DEFAULT_MEMORY_POOL": "system", "MALLOC_ARENA_MAX": "1", "OPENBLAS_NUM_THREADS": "1",
 }  # fmt: skip
-"""Settings that stop libraries from reserving the process's limited address space."""
+"""Environment variables that stop libraries from reserving large amounts of virtual memory.
+
+A catalog process has a limited address space.
+"""
 
 
 class CatalogResult(NamedTuple):
@@ -51,7 +59,7 @@ class _Process:
         self._connection, child_end = Pipe()
         life_line, self._life_line = Pipe(duplex=False)
         self._basis: object = None
-        """The catalog flavor and the tables that `_setup` was built from."""
+        """The SQL dialect's catalog name and the list of tables from which `_setup` was built."""
         self._setup: tuple[str, ...] = ()
         with child_end, life_line:
             passed = child_end.fileno(), life_line.fileno()
@@ -170,7 +178,7 @@ class Catalogs:
                 self._changed.notify_all()
 
     def close(self) -> None:
-        """Stop the idle processes. Busy processes exit together with the gateway."""
+        """Stop the idle catalog processes. Busy processes exit when the gateway exits."""
         with self._changed:
             while self._idle:
                 self._idle.popitem()[1].close()

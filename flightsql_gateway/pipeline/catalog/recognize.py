@@ -27,7 +27,10 @@ _VIEW: Final = re.compile(
 
 
 def flavor_of(query: Query) -> CatalogFlavor | None:
-    """Return the catalog that `query` reads, or None if it is not a catalog query."""
+    """Return the kind of system catalog that `query` reads.
+
+    Return None if it is not a catalog query.
+    """
     if query.catalog is not None or query.constants is not None:
         return query.catalog
     lowered = query.sql.lower()

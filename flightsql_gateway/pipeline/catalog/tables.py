@@ -1,4 +1,4 @@
-"""The tables that a tenant sees, and the statements that declare them to a catalog process."""
+"""Lists a tenant's tables, and builds the SQL that creates them in the tenant's catalog process."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from accel_dask.query_planner.plan import CATALOG
 
 
 def visible_routes(table: RoutingTable, tenant: TenantId) -> list[DatasetRoute]:
-    """Return the datasets that have a READY epoch or can use a fallback engine, sorted by name."""
+    """Return the datasets that the tenant can query, sorted by name.
+
+    A dataset can be queried if it has a READY epoch or can use a fallback engine.
+    """
     routes = list(table.datasets_of(tenant))
     routes += [
         DatasetRoute(
@@ -29,9 +32,9 @@ def visible_routes(table: RoutingTable, tenant: TenantId) -> list[DatasetRoute]:
 
 
 def declarations(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
-    """Yield statements that create `routes` as empty tables in the schema `accel.<tenant>`.
+    """Yield SQL statements that create an empty table for each dataset in `routes`.
 
-    That schema also becomes the current schema.
+    The tables are created in the schema `accel.<tenant>`, which becomes the current schema.
     """
     schema = f"{CATALOG}.{quoted(tenant)}"
     yield f"ATTACH ':memory:' AS {CATALOG}"

@@ -1,4 +1,6 @@
-"""Hedged requests: sends a query to one or more executors and uses the first that returns a batch.
+"""Sends a query to one or more executors, and uses the first executor that returns a batch.
+
+This technique is known as a hedged request.
 
 One thread waits for all attempts at once. An executor that hangs therefore cannot block an attempt
 on another executor or keep the query running past its deadline.
@@ -33,7 +35,7 @@ class Attempt:
         self.is_lost = False
         """Whether the executor exited or the connection broke after the ticket was sent."""
         self.call: TicketCall | None = None
-        """The call, or None if the ticket could not be sent."""
+        """The request to the executor, or None if the ticket could not be sent."""
         self._response = Incoming()
         self._first: pa.RecordBatch | None = None
 
@@ -67,7 +69,10 @@ class Attempt:
 
 
 class HedgedRequest:
-    """The attempts of one query. Only `wake` may be called from other threads."""
+    """The attempts to run one query on different executors.
+
+    Only `wake` may be called from other threads.
+    """
 
     def __init__(self, query_id: str, clients: ExecutorClients) -> None:
         self.query_id: Final = query_id
@@ -93,7 +98,10 @@ class HedgedRequest:
         self.open.append(attempt)
 
     def next_ended(self, timeout_seconds: float) -> Attempt | None:
-        """Return the next attempt that succeeds or fails, or None on timeout or after `wake`."""
+        """Wait until an attempt returns its first batch or fails, and return that attempt.
+
+        Return None if the timeout expires or `wake` was called.
+        """
         if self._failed:
             return self._failed.pop()
         if self._is_woken:

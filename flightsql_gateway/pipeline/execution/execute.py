@@ -38,13 +38,13 @@ from flightsql_gateway.routing.cache import RoutingCache
 log = logging.getLogger(__name__)
 
 MAX_LOST: Final = 3
-"""Retries stop once this many executors have been lost while running the query."""
+"""The number of executors that may crash or disconnect during one query before retries stop."""
 _FIRST_PAUSE_SECONDS: Final = 0.01
 _MAX_PAUSE_SECONDS: Final = 0.1
 _POLL_SECONDS: Final = 0.1
 
 _RETRYABLE: Final = (StaleEpoch, ExecutorUnavailable, ResourceExhausted, ColdReadFailed)
-"""The errors after which another executor with the same data may succeed."""
+"""The errors after which a query is retried on another executor that has the same data."""
 _Candidate = tuple[QueryPlan, ExecutorRoute]
 
 
@@ -56,10 +56,13 @@ class Order:
     parameters: bytes
     describe_only: bool
     plan: QueryPlan | None
-    """The plan that was made with the routing table `planned_on`, or None if planning failed."""
+    """The query's plan, or None if planning failed. It is based on the table `planned_on`."""
     planned_on: RoutingTable
     replan: Callable[[RoutingTable, frozenset[str]], QueryPlan]
-    """Plans the query on a routing table, avoiding the given executor addresses if possible."""
+    """A function that plans the query again on a given routing table.
+
+    Its second argument lists the addresses of executors to avoid if possible.
+    """
 
 
 class Execution:
@@ -72,9 +75,13 @@ class Execution:
         store_unreachable: Callable[[], bool] = lambda: False,
         retry_seconds: float = 5.0,
     ) -> None:
-        """Create the stage. `store_unreachable` supplies `Ticket.store_unreachable`."""
+        """Create the execution stage.
+
+        `store_unreachable` returns whether the gateway has lost contact with the metastore. Its
+        result is sent to executors in each ticket.
+        """
         self.retry_seconds = retry_seconds
-        """How long a query waits for an executor to become available, within its deadline."""
+        """How long a query may wait for an available executor. Its deadline also applies."""
         self._store_unreachable = store_unreachable
         self._routing = routing
         self._clients = clients
@@ -126,7 +133,7 @@ class _Run:
         on_gone: Callable[[str], None],
     ) -> None:
         self.lost = 0
-        """The number of executors that were lost while running the query."""
+        """The number of executors that crashed or disconnected while running the query."""
         self._store_error: ColdStoreUnavailable | None = None
         self._on_gone = on_gone
         self._clients = clients
@@ -137,7 +144,9 @@ class _Run:
         self._avoid: frozenset[str] = frozenset()
 
     def attempt(self, table: RoutingTable) -> Stream:
-        """Plan the query on `table` and return the stream of the first executor that succeeds.
+        """Run the query with the routing table `table`, and return its result stream.
+
+        Executors are tried until one succeeds.
 
         Raises:
             AccelError: If all available executors fail; see `Execution.start`.
@@ -145,7 +154,9 @@ class _Run:
         candidates = self._candidates(table)
         first = next(candidates, None)
         if first is None:
-            raise NotResident("The tenant currently has no executor. Retry the query later.")
+            raise NotResident(
+                "No executor is currently available for the tenant. Retry the query later."
+            )
         self._scope.on_end(self._race.wake)
         try:
             return self._first_of(first, candidates)
@@ -205,10 +216,10 @@ class _Run:
         return stream
 
     def _candidates(self, table: RoutingTable) -> Iterator[_Candidate]:
-        """Yield the executors that can run the query, best first.
+        """Yield the executors that can run the query, best first, each with its plan.
 
-        The plan of a distributed query names one coordinating executor. Further candidates come
-        from replanning without the executors that were already tried.
+        The plan of a distributed query names only one coordinating executor. To find more
+        candidates, the query is planned again without the executors that were already tried.
         """
         plan = self._order.plan
         if plan is None or table is not self._order.planned_on or self._avoid:

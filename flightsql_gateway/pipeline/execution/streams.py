@@ -78,7 +78,9 @@ class Stream:
             silent = self._clients.silence(self.executor.address, since)
             if silent > LOST_SECONDS:
                 self._is_lost = True
-                raise ExecutorUnavailable(f"No response to pings for {silent:.1f} s.")
+                raise ExecutorUnavailable(
+                    f"The executor has not responded to pings for {silent:.1f} s."
+                )
         return found
 
     @property

@@ -14,7 +14,7 @@ from accel_dask.query_planner.plan import Fragment, Part, PartInput, QueryPlan
 
 TICKET_VERSION: Final = 1
 COUNTED_ROWS: Final = 5_000_000
-"""DuckDB counts scanned rows if at least this many rows are estimated per executor."""
+"""The estimated number of scanned rows per executor at which DuckDB starts to count them."""
 _SPARE_MS: Final = 1000
 
 
@@ -26,14 +26,17 @@ class TicketContext:
     parameters: bytes
     describe_only: bool
     key: bytes
-    """The cluster key. Tickets are signed with a tenant key that is derived from it."""
+    """The cluster's secret key, from which each tenant's key for signing tickets is derived."""
     store_unreachable: bool = False
 
 
 def ticket_of(
     plan: QueryPlan, fragment: Fragment, context: TicketContext, remaining_seconds: float
 ) -> bytes:
-    """Return the signed ticket for `fragment`, with a timeout of `remaining_seconds`."""
+    """Return a signed ticket that lets an executor run one fragment of `plan`.
+
+    The ticket's timeout is `remaining_seconds`.
+    """
     timeout_ms = max(int(remaining_seconds * 1000), 1)
     ticket = Ticket(
         version=TICKET_VERSION,
@@ -79,7 +82,10 @@ def is_worth_counting(plan: QueryPlan) -> bool:
 
 
 def _piece(ticket: Ticket, source: PartInput, part: Part, context: TicketContext) -> Piece:
-    """Return the signed request for one part, which has the same deadline as the query."""
+    """Return the signed tickets that request one part of a distributed query.
+
+    The part has the same deadline as the whole query.
+    """
     own = replace(
         ticket,
         sql=part.sql,
@@ -99,9 +105,9 @@ def _piece(ticket: Ticket, source: PartInput, part: Part, context: TicketContext
 
 
 def select_parameters(parameters: bytes, wanted: tuple[int, ...] | None) -> bytes:
-    """Select the columns `wanted` from `parameters`, an Arrow IPC stream with one row.
+    """Return the query parameters at the positions in `wanted`, or all of them if it is None.
 
-    If `wanted` is None, return all columns.
+    Both `parameters` and the result are Arrow IPC streams with one row.
     """
     if not parameters or wanted is None:
         return parameters

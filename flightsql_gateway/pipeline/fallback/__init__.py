@@ -1,4 +1,4 @@
-"""Runs queries at a fallback engine when they cannot run in memory.
+"""Runs queries on a fallback engine when they cannot run in memory.
 
 Start reading at `request`.
 """

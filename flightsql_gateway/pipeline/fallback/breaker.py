@@ -1,4 +1,4 @@
-"""The circuit breaker for a failing fallback engine. Callers pass in the current time."""
+"""A circuit breaker for fallback engines. It reads no clock; callers pass the current time."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Breaker:
     rest_seconds: float = 0.0
     rest_until: float | None = None
     probe_until: float | None = None
-    """The time until which the current probe is assumed to be running."""
+    """The deadline of the probe query, which tests whether the fallback engine has recovered."""
     because: str = ""
     """The message of the most recent failure."""
 
@@ -34,7 +34,10 @@ class Breaker:
         return now < self.rest_until or (self.probe_until is not None and now < self.probe_until)
 
     def state(self, now: float) -> str:
-        """Return `closed`, `open`, or `probing` if the next query may test the fallback engine."""
+        """Return the state of the breaker: `closed`, `open` or `probing`.
+
+        `probing` means that one query at a time may test whether the fallback engine has recovered.
+        """
         if self.rest_until is None:
             return "closed"
         return "open" if now < self.rest_until else "probing"
@@ -44,7 +47,7 @@ class Breaker:
         return max((self.rest_until or now) - now, 0.1)
 
     def began(self, now: float, seconds: float) -> Breaker:
-        """Return the state after admitting a query that ends within `seconds`."""
+        """Return the breaker's new state after the start of a query with a timeout of `seconds`."""
         if self.rest_until is None:
             return self
         return replace(self, probe_until=now + seconds)
@@ -53,7 +56,10 @@ class Breaker:
         return Breaker()
 
     def inconclusive(self) -> Breaker:
-        """Return the state after a query that neither succeeded nor failed (a cancellation)."""
+        """Return the breaker's new state after a query that says nothing about the engine's health.
+
+        An example is a canceled query.
+        """
         return replace(self, probe_until=None)
 
     def failed(self, now: float, because: str) -> Breaker:

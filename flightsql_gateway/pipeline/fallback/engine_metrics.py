@@ -1,4 +1,4 @@
-"""Counts and latencies of one tenant's queries at one fallback engine."""
+"""Counts and latencies of one tenant's queries on one fallback engine."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class EngineCounts:
 
 
 class EngineMetrics:
-    """Accumulates the metrics. This class is thread-safe."""
+    """Accumulates the counts and latencies of queries on a fallback engine. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -50,7 +50,7 @@ class Engine:
         self._columns: OrderedDict[str, tuple[float, tuple[tuple[str, str], ...]]] = OrderedDict()
 
     def run(self, target: Target, limits: RunLimits) -> EngineStream:
-        """Check the column types of the target's tables, then start its query.
+        """Start a compiled query on the fallback engine, after checking its tables' column types.
 
         Raises:
             EngineDisagrees: If the columns do not match those of the dataset.
@@ -93,7 +93,10 @@ class Engine:
 
 
 class TenantEngine:
-    """One tenant's handle on a fallback engine. Its failures do not affect other tenants."""
+    """One tenant's handle on a shared fallback engine.
+
+    Each handle has its own circuit breaker, so one tenant's failures do not affect other tenants.
+    """
 
     def __init__(self, tenant: TenantId, engine: Engine) -> None:
         self.tenant: Final = tenant
@@ -114,10 +117,11 @@ class TenantEngine:
             if breaker.is_open(now):
                 self._metrics.refused()
                 raise EngineUnavailable(
-                    f"The fallback engine {self.engine.settings} has failed {breaker.failures} "
-                    f"times in a row for tenant {self.tenant}, and its circuit breaker is open; "
-                    f"retry after {round(breaker.retry_after(now) * 1000)} ms. The last failure "
-                    f"was: {breaker.because}"
+                    f"Queries of tenant {self.tenant} to the fallback engine "
+                    f"{self.engine.settings} are suspended, because it has failed "
+                    f"{breaker.failures} times in a row. The circuit breaker is open; retry "
+                    f"after {round(breaker.retry_after(now) * 1000)} ms. The last failure was: "
+                    f"{breaker.because}"
                 )
             self._breaker = breaker.began(now, seconds)
         return self._metrics.began()

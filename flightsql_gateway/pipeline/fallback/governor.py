@@ -1,4 +1,4 @@
-"""Runs queries at fallback engines within the tenant's fallback limits.
+"""Runs queries on fallback engines within the tenant's fallback limits.
 
 Slots, time, rows and bytes are limited per tenant, and connections per fallback engine. Identical
 concurrent queries share one query at the fallback engine. The client receives either exactly the
@@ -110,7 +110,7 @@ class Fallback:
         return self._tenants[tenant]
 
     def engines(self) -> tuple[TenantEngine, ...]:
-        """Return all tenants' handles on the fallback engines that they have used."""
+        """Return one handle for each pair of a tenant and a fallback engine that it has used."""
         return self.pool.engines()
 
     def close(self) -> None:
@@ -118,7 +118,10 @@ class Fallback:
 
 
 class TenantFallback:
-    """One tenant's slots, running queries and circuit breakers. This class is thread-safe."""
+    """One tenant's use of fallback engines: slots, running queries and circuit breakers.
+
+    This class is thread-safe.
+    """
 
     def __init__(self, tenant: TenantId, pool: Engines) -> None:
         self._tenant = tenant
@@ -128,12 +131,12 @@ class TenantFallback:
         self._slots = EngineSlots()
         self._running: dict[tuple[object, ...], SourceQuery] = {}
         self.source_queries = 0
-        """The number of queries that have been started at fallback engines."""
+        """The number of queries that have been started on fallback engines."""
 
     def start(
         self, request: FallbackRequest, table: RoutingTable, quota: Quota, scope: CancelScope
     ) -> FallbackStream:
-        """Run the request at its fallback engine, and return once the first batch has arrived.
+        """Run the request on its fallback engine, and return once the first batch has arrived.
 
         Raises:
             FallbackForbidden: If the request forbids fallbacks.
@@ -166,7 +169,10 @@ class TenantFallback:
         return stream
 
     def _join(self, target: Target, quota: Quota) -> SharedReader:
-        """Return a reader for an identical running query, or start a new query."""
+        """Return a reader for the result of the query `target`.
+
+        If an identical query is already running, share its result. Otherwise start the query.
+        """
         key = (*target.key, quota.fallback_max_rows, quota.fallback_max_bytes)
         engine = self._engine((target.settings, target.dialect))
         with self._lock:
@@ -206,7 +212,7 @@ class TenantFallback:
             if not has_slot:
                 raise ResourceExhausted(
                     f"Tenant {target.tenant} is at its limit of {quota.fallback_concurrency} "
-                    "concurrent fallback queries, and none finished within "
+                    "concurrent fallback queries. No query finished within "
                     f"{quota.queue_wait_ms} ms. Raise fallback_concurrency, or retry after "
                     f"{quota.queue_wait_ms} ms."
                 )
@@ -250,7 +256,7 @@ def _forbidden(memory: AccelError | None) -> FallbackForbidden:
     if memory is None:
         return FallbackForbidden(
             "The dataset's policy sends all queries to its fallback engine, but the request "
-            "forbids fallbacks."
+            "forbids fallbacks. Allow fallbacks in the request, or change the policy."
         )
     return FallbackForbidden(
         "The query cannot run in memory, and the request forbids fallbacks. The in-memory "
@@ -261,8 +267,8 @@ def _forbidden(memory: AccelError | None) -> FallbackForbidden:
 def _breaker_error(error: AccelError | None, ends_at: float) -> AccelError | None:
     """Return the error to record in the circuit breaker.
 
-    A cancellation shortly before the deadline `ends_at` is recorded as a timeout, because readers
-    cancel the query when they time out.
+    A client that times out cancels its query, which would hide the timeout from the breaker. A
+    cancellation shortly before the deadline `ends_at` is therefore recorded as a timeout.
     """
     if isinstance(error, QueryCancelled) and time.monotonic() >= ends_at - _LATE_SECONDS:
         return DeadlineExceeded(
@@ -272,7 +278,10 @@ def _breaker_error(error: AccelError | None, ends_at: float) -> AccelError | Non
 
 
 def combine_errors(memory: AccelError | None, engine: BaseException) -> BaseException:
-    """Return the error to report when both the in-memory attempt and the fallback failed."""
+    """Return the error for a query that failed both in memory and on its fallback engine.
+
+    `memory` is the first error, and `engine` is the second.
+    """
     if memory is None or isinstance(engine, FallbackForbidden):
         return engine
     if isinstance(engine, NotPortable | ConfigError):
@@ -283,7 +292,7 @@ def combine_errors(memory: AccelError | None, engine: BaseException) -> BaseExce
 
 
 def _plan_of(query: Query, target: Target, quota: Quota, note: FallbackNote) -> QueryPlan:
-    """Return a plan for a fallback query, for use by receipts and protocol servers."""
+    """Return a `QueryPlan` that describes a fallback query in receipts and to protocol servers."""
     parts = target.query
     because = f", because {note.because}" if note.because else ""
     return QueryPlan(

@@ -1,4 +1,4 @@
-"""Maps errors of the in-memory attempt to fallback reasons."""
+"""Determines whether an error justifies running a query on a fallback engine, and why."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from accel_dask.model.datasets.fallback import FallbackReason
 
 
 def reason_of(error: AccelError) -> FallbackReason | None:
-    """Return the fallback reason for `error`, or None if a fallback is useless or not allowed."""
+    """Return the reason for using a fallback engine after a query failed with `error`.
+
+    Return None if a fallback would not help or is not allowed.
+    """
     if isinstance(error, NotResident):
         return FallbackReason.MISS
     if not error.falls_back and not isinstance(error, RoutingError):

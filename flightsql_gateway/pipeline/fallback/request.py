@@ -22,10 +22,13 @@ class FallbackRequest:
 
     query: Query
     statement: ParsedQuery
-    """The parsed statement that the gate accepted. The SQL text is never parsed again."""
+    """The parsed and validated statement, from which the fallback engine's SQL is generated."""
     reason: FallbackReason
     error: AccelError | None
-    """The error of the in-memory attempt, or None if the policy skips that attempt."""
+    """The error with which the query failed in memory.
+
+    None if the policy sends the query directly to the fallback engine.
+    """
 
 
 def fallback_request(
@@ -34,11 +37,14 @@ def fallback_request(
     error: AccelError | None,
     statement_of: Callable[[Query], ParsedQuery],
 ) -> FallbackRequest | None:
-    """Return the request for a fallback engine, or None if the query does not fall back.
+    """Decide whether the query runs on a fallback engine. Return the request if so, or else None.
 
-    Before the in-memory attempt, `error` is None, and the query falls back if any of its datasets
-    has the policy ALWAYS. After a failed attempt, all of its datasets must allow a fallback for
-    `error`. `statement_of` is called only if the decision depends on the statement's tables.
+    If `error` is None, the query has not been tried in memory yet. It then falls back if any of its
+    datasets has the policy ALWAYS. Otherwise it falls back if all of its datasets allow a fallback
+    for `error`.
+
+    `statement_of` parses the query. It is called only if the decision depends on the query's
+    tables.
 
     Raises:
         QueryError: If `error` is None and the gate rejects the statement.
@@ -68,7 +74,10 @@ def fallback_request(
 def fallback_routes(
     statement: ParsedQuery, tenant: TenantId, table: RoutingTable
 ) -> list[FallbackRoute]:
-    """Return the fallback of each of the statement's tables, or [] if any table has none."""
+    """Return the fallback route of each table in the statement.
+
+    Return an empty list if any of the tables has no fallback engine.
+    """
     routes = [_route_of(reference, tenant, table) for reference in statement.tables]
     known = [route for route in routes if route is not None]
     return known if len(known) == len(routes) else []

@@ -1,4 +1,4 @@
-"""Concurrency slots that limit one tenant's queries at fallback engines."""
+"""Limits the number of concurrent queries that one tenant runs on fallback engines."""
 
 from __future__ import annotations
 
@@ -16,12 +16,13 @@ class EngineSlots:
     def __init__(self) -> None:
         self._changed = threading.Condition()
         self.queue: Final[list[object]] = []
-        """The owners of the slots, followed by the waiters in order of arrival."""
+        """The queries that hold a slot, followed by the waiting queries in order of arrival."""
 
     def acquire(self, owner: object, limit: int, until: float, check: Callable[[], None]) -> bool:
-        """Wait for one of `limit` slots, and return False if none is free by the time `until`.
+        """Wait until `owner` gets a slot. There are `limit` slots in total.
 
-        `check` is called periodically and may raise an exception to abandon the wait.
+        Return False if no slot becomes free before the monotonic time `until`. `check` is called
+        periodically, and can abort the wait by raising an exception.
         """
         with self._changed:
             self.queue.append(owner)

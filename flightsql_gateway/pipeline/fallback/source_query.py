@@ -1,4 +1,4 @@
-"""One query at a fallback engine, shared by all clients that send it concurrently.
+"""A query on a fallback engine whose result is shared by concurrent identical requests.
 
 A dedicated thread fetches the result, and each reader consumes it from the start at its own pace.
 The rows are buffered, within the fallback limits, until the last reader closes.
@@ -35,8 +35,9 @@ class SourceQuery:
     ) -> None:
         """Create the query without starting it.
 
-        `on_end` is called once with the outcome, before any reader sees it. A driver that is still
-        running shortly after the monotonic time `ends_at` is abandoned.
+        `on_end` is called once when the query ends, before any reader learns the outcome. It
+        receives the error, or None on success. `ends_at` is the deadline in monotonic seconds. If
+        the driver is still running shortly after the deadline, the query is abandoned.
         """
         self._ends_at = ends_at
         self._start = start
@@ -80,7 +81,8 @@ class SourceQuery:
         except Exception as failure:  # report a driver's bug to the readers instead of losing it
             log.exception("A fallback query failed unexpectedly.")
             error = EngineFailed(
-                f"The fallback engine's driver failed with {type(failure).__name__}."
+                f"The fallback engine's driver failed with {type(failure).__name__}. See the "
+                "gateway's log for details."
             )
             error.__cause__ = failure
         finally:

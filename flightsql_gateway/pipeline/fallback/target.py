@@ -44,8 +44,10 @@ class Target:
     schema: pa.Schema
     query: PortableQuery
     tables: tuple[tuple[FallbackRoute, EngineTable, str], ...]
-    """One entry per dataset: its route, its table in the fallback engine, and the SQL that refers
-    to that table.
+    """The tables that the query reads, one for each dataset.
+
+    Each entry has the dataset's route, its table in the fallback engine, and the SQL for that
+    table.
     """
     is_pinned: bool
     """Whether the fallback engine reads the same snapshot of every table as the executors do."""
@@ -78,7 +80,7 @@ def target_of(request: FallbackRequest, table: RoutingTable) -> Target:
     query, parsed = request.query, request.statement
     routes = fallback_routes(parsed, query.principal.tenant, table)
     if not routes:
-        raise NotPortable("A table of the query has no fallback engine.")
+        raise NotPortable("The query reads a table that has no fallback engine.")
     parameters = _parameters(query, parsed)
     engines = {_engine_of(route) for route in routes}
     if len(engines) > 1:
@@ -135,7 +137,7 @@ def _table_of(route: FallbackRoute, writer: type[Writer]) -> EngineTable:
 
 
 def _parameters(query: Query, parsed: ParsedQuery) -> list[Node]:
-    """Return the values of the query's parameters as nodes.
+    """Return the query's parameter values as literal nodes of the syntax tree.
 
     Raises:
         NotPortable: If a value has a type that cannot be sent to a fallback engine.

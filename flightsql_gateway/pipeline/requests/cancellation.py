@@ -28,14 +28,20 @@ _POLL_SECONDS: Final = 0.01
 _MAX_CHECK_SECONDS: Final = 0.05
 """The maximum interval between two checks of a client's connection."""
 _CHECKS_PER_AGE: Final = 8
-"""A query's age is divided by this number to get the interval between connection checks."""
+"""The divisor that determines how often a query's client connection is checked.
+
+The interval between checks is the query's age divided by this number.
+"""
 _LINGER_SECONDS: Final = 1.0
-"""How long the thread keeps polling after the last scope closes, to avoid a wake-up per query."""
+"""How long the monitor thread keeps polling after the last query has finished.
+
+This avoids waking the thread for every query.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientLimit:
-    """How long a client may leave an available batch unread."""
+    """The time limit for a client to read the next batch of a result."""
 
     seconds: float
     message: str
@@ -48,7 +54,8 @@ _DEFAULT_CLIENT_LIMIT: Final = ClientLimit(60.0, "The client did not read the re
 class CancelScope:
     """The deadline and the cancellation state of one query.
 
-    The handler must close the scope before Flight invalidates the call's context.
+    The scope uses the context of the Flight call. The handler must therefore close the scope before
+    the call ends.
     """
 
     def __init__(
@@ -64,7 +71,7 @@ class CancelScope:
         self._clock = monitor.clock
         self._client_limit = client_limit
         self._client_until: float | None = None
-        """While paused, the time by which the client must request the next batch."""
+        """The time by which the client must request the next batch, or None unless paused."""
         self._monitor = monitor
         self.is_cancelled: Final = is_cancelled
         self._deadline_text = deadline_text
@@ -91,7 +98,7 @@ class CancelScope:
         return left
 
     def check(self) -> None:
-        """Raise DeadlineExceeded or QueryCancelled if the scope has ended."""
+        """Raise DeadlineExceeded if the query timed out, or QueryCancelled if it was canceled."""
         error = self._poll()
         if error is not None:
             raise type(error)(str(error))
@@ -120,9 +127,10 @@ class CancelScope:
         self._client_until = None
 
     def on_end(self, action: Callable[[], None] | None) -> None:
-        """Run `action` once, on the monitor's thread, if the scope ends before it is closed.
+        """Register `action` to be called if the query is canceled or times out.
 
-        This replaces the previous action. Pass None to remove it.
+        The action runs at most once, on the monitor's thread, and not after `close`. It replaces
+        the previous action. Pass None to remove the action.
         """
         with self._lock:
             self._on_end = action
@@ -149,7 +157,7 @@ class CancelScope:
             return self._ended
 
     def poll(self) -> bool:
-        """Return whether the scope has ended, and run its callback if so."""
+        """Return whether the query was canceled or timed out. If so, run the `on_end` action."""
         now = self._clock()
         checks_client = now >= self._next_check
         if checks_client:
@@ -169,7 +177,7 @@ def client_check_interval(age_seconds: float) -> float:
 
 
 class CancelMonitor:
-    """Polls all open scopes on one thread."""
+    """Checks all running queries for cancellation and timeouts, on one background thread."""
 
     def __init__(
         self,
@@ -178,8 +186,8 @@ class CancelMonitor:
     ) -> None:
         """Start the monitor's thread.
 
-        The thread calls `on_turn` every few milliseconds while scopes are open, and before it goes
-        idle.
+        The thread calls `on_turn` every few milliseconds while queries are running, and once more
+        before it goes idle.
         """
         self.clock: Final = clock
         self._on_turn = on_turn
@@ -197,7 +205,7 @@ class CancelMonitor:
         deadline_text: str,
         client_limit: ClientLimit = _DEFAULT_CLIENT_LIMIT,
     ) -> CancelScope:
-        """Return a new scope, which is monitored until it is closed."""
+        """Start monitoring a query, and return its `CancelScope`. The caller must close it."""
         scope = CancelScope(self, is_cancelled, deadline, deadline_text, client_limit)
         with self._changed:
             self._open.add(scope)
@@ -256,10 +264,10 @@ class NamedQueries:
     def watched(
         self, principal: Principal, name: str, is_cancelled: Callable[[], bool]
     ) -> Callable[[], bool]:
-        """Return a function that reports whether the query named `name` is canceled.
+        """Register a query under `name`, and return a function that reports its cancellation.
 
-        The function returns True if `is_cancelled` does, or if `cancel` was called with `name`. The
-        name stays registered as long as the function is referenced.
+        The function returns True if `is_cancelled` returns True, or if `cancel` was called with
+        `name`. The name stays registered until the function is garbage-collected.
         """
         if not name:
             return is_cancelled

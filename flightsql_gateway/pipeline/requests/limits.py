@@ -43,7 +43,8 @@ def read_limits(headers: Mapping[str, Iterable[str]]) -> RequestedLimits:
                 requested[name] = min(_number(key, value), requested.get(name, 10**_MAX_DIGITS))
         elif key.startswith(_LIMITING):
             raise InvalidQuery(
-                f"Unknown limit {key[:60]}. Supported limits: {', '.join(_BY_HEADER)}."
+                f"The request header {key[:60]} is not a known limit. Supported limits: "
+                f"{', '.join(_BY_HEADER)}."
             )
     return tuple((name, requested[name]) for name in LIMITS if name in requested)
 
@@ -63,7 +64,7 @@ def lowered(quota: Quota, requested: RequestedLimits) -> Quota:
 
 
 def lowered_at_engine(quota: Quota, requested: RequestedLimits) -> Quota:
-    """Return `quota` with the client's result limits also applied to fallback queries."""
+    """Return `quota` with its fallback limits on rows and bytes lowered to the requested values."""
     wanted, rows, size = dict(requested), quota.fallback_max_rows, quota.fallback_max_bytes
     return replace(
         quota,
@@ -73,9 +74,9 @@ def lowered_at_engine(quota: Quota, requested: RequestedLimits) -> Quota:
 
 
 def limit_origin(quota: Quota, requested: RequestedLimits, name: str, tenant: str) -> str:
-    """Return the end of an error message, which states who set the limit `name`.
+    """Return a phrase that says whether the client or the tenant's quota set the limit `name`.
 
-    The string includes the final period.
+    The phrase is the end of an error message, and includes the final period.
     """
     value = dict(requested).get(name)
     if value is not None and value < getattr(quota, name):

@@ -17,13 +17,25 @@ from flightsql_gateway.pipeline.requests.limits import PREFIX, RequestedLimits, 
 from flightsql_gateway.routing.pins import Pins
 
 EPOCHS: Final = "x-accel-epochs"
-"""The epochs to read, as in `flights@12,airlines@3`. An unavailable epoch gives `EPOCH_RETIRED`."""
+"""The header that selects the epochs to read, as in `flights@12,airlines@3`.
+
+If an epoch is unavailable, the query fails with `EPOCH_RETIRED`.
+"""
 SHARD: Final = "x-accel-shard"
-"""The only shard to read, as in `flights@12/<shard id>`. The `accel.shards` action lists shards."""
+"""The header that restricts a query to one shard, as in `flights@12/<shard id>`.
+
+The `accel.shards` action lists the shards.
+"""
 FALLBACK: Final = "x-accel-fallback"
-"""`forbid` disables the fallback engine. `allow`, the default, follows the dataset's policy."""
+"""The header that controls the use of fallback engines.
+
+`forbid` disables them. `allow`, the default, follows the dataset's policy.
+"""
 REQUEST: Final = "x-accel-request"
-"""A name of 8 to 64 letters, digits or dashes, used to cancel the query or find its receipt."""
+"""The header that names a query, so that the client can cancel it or find its receipt.
+
+A name consists of 8 to 64 letters, digits or dashes.
+"""
 _PIN: Final = re.compile(r"([^@,]{1,200})@(\d{1,18})")
 _SHARD: Final = re.compile(r"([^@,]{1,200})@(\d{1,18})/([0-9A-Za-z]{1,64})")
 _NAME: Final = re.compile(r"[0-9A-Za-z-]{8,64}")
@@ -75,7 +87,7 @@ def read_options(headers: Mapping[str, Iterable[str]], tenant: str) -> Options:
 
 
 def _pins(text: str) -> Pins:
-    """Parse a list of pins such as `flights@12,airlines@3`."""
+    """Parse a list of datasets and epoch numbers, such as `flights@12,airlines@3`."""
     pins: dict[str, int] = {}
     for pin in filter(None, text.split(",")):
         match = _PIN.fullmatch(pin.strip())
@@ -103,5 +115,5 @@ def parse_shard(text: str, tenant: str) -> ShardRef:
 
 
 def pin_of(shard: ShardRef | None) -> Pins:
-    """Return the epoch pin that reading `shard` implies."""
+    """Return the dataset and epoch of `shard` as a list of pins, which is empty for None."""
     return () if shard is None else ((shard.dataset, shard.epoch),)

@@ -1,4 +1,4 @@
-"""A request after translation, as the remaining stages receive it."""
+"""A query that has been translated to DuckDB's SQL, which is the input of the later stages."""
 
 from __future__ import annotations
 
@@ -40,11 +40,14 @@ class Query:
     describe_only: bool = False
     transaction: Transaction | None = None
     catalog: CatalogFlavor | None = None
-    """The catalog to query, if the translation found that the statement reads no dataset."""
+    """The system catalog to run the statement on, if translation found that it reads no dataset."""
     constants: pa.RecordBatch | None = None
-    """The result, if the translation could already compute it."""
+    """The result of a constant query, if it was already computed during translation."""
     verify: Callable[[QueryPlan], None] | None = None
-    """Checks a plan, and raises an AccelError if its datasets have changed since translation."""
+    """A function that checks the plan against the columns that the translation assumed.
+
+    It raises an AccelError if the columns of a dataset have changed.
+    """
     text: str = ""
     """The statement as the client sent it. If empty, it equals `sql`."""
     dialect: str = "duckdb"

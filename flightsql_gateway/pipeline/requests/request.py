@@ -37,7 +37,7 @@ class TranslationContext(NamedTuple):
     routing: Callable[[], RoutingTable]
     """Returns the routing table with the statement's pinned epochs applied."""
     check_dataset: Callable[[str], None]
-    """Raises the planner's error for a dataset name that cannot be queried."""
+    """A function that raises the planner's error if the named dataset cannot be queried."""
     translators: Translators
     turn: Turn
 
@@ -59,7 +59,7 @@ class Dialect(Protocol[D_co]):
 
     @property
     def name(self) -> str:
-        """The name that receipts show."""
+        """The name of the dialect, as shown in receipts."""
 
     def translate(self, text: str, context: TranslationContext) -> Translation[D_co]:
         """Translate one statement.

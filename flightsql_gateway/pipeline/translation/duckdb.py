@@ -8,7 +8,10 @@ from flightsql_gateway.pipeline.requests.request import Translation, Translation
 
 
 class DuckDbDialect:
-    """Passes statements through unchanged. Executors report the result columns."""
+    """The DuckDB dialect, which passes statements through unchanged.
+
+    It does not describe the result columns, because executors report them.
+    """
 
     name: Final = "duckdb"
 

@@ -1,4 +1,4 @@
-"""MySQL's dialect: connects its translator to the datasets that a tenant can read."""
+"""Translates MySQL statements, and resolves their table names to the tenant's datasets."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def returns_rows(text: str) -> bool:
 
 
 class MySqlDialect(NamedTuple):
-    """MySQL's SQL, as one session interprets it."""
+    """The MySQL dialect, with the variables and parameter values of one session."""
 
     variables: Variables
     database: str
@@ -70,7 +70,10 @@ class MySqlDialect(NamedTuple):
             text = as_select(text, context.principal, tables.route)
         query = _QUERY.fullmatch(text)
         if query is None:
-            raise InvalidQuery(f"{text[:60]!r} is not a query. Send a SELECT, SHOW or DESCRIBE.")
+            raise InvalidQuery(
+                f"The statement {text[:60]!r} is not a query. Send a SELECT, SHOW or DESCRIBE "
+                "statement."
+            )
         translator, session = context.translators.mysql, tables.session_context()
         if self.values is None:
             count, columns = translator.describe(query["query"], session, context.turn)
@@ -99,7 +102,10 @@ class Tables:
         return visible_routes(self._context.routing(), self._context.principal.tenant)
 
     def session_context(self) -> Context:
-        """Return the session context for the translator, with this object as its name resolver."""
+        """Return the session's context for the MySQL translator.
+
+        The translator calls back into this object to resolve table names.
+        """
         dialect = self._dialect
         return Context(
             table=self.relation,
@@ -144,7 +150,10 @@ class Tables:
         )
 
     def catalog(self) -> CatalogFlavor | None:
-        """Return the catalog that runs the statement, or None if an executor runs it."""
+        """Return the MySQL system catalog if the statement must run in a catalog process.
+
+        Return None if the statement runs on an executor.
+        """
         if self._reads_metadata and self._read:
             raise refused(
                 "a query of both information_schema and a dataset", "send two separate queries"

@@ -1,4 +1,4 @@
-"""PostgreSQL's dialect: connects its translator to the datasets that a tenant can read."""
+"""Translates PostgreSQL statements, and resolves their table names to the tenant's datasets."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _PLAN: Final = (Field("QUERY PLAN", types.TEXT),)
 
 
 class PostgresDialect(NamedTuple):
-    """PostgreSQL's SQL, as one session interprets it."""
+    """The PostgreSQL dialect, with the settings and parameters of one session."""
 
     settings: Settings
     parameters: Parameters
@@ -58,7 +58,7 @@ class PostgresDialect(NamedTuple):
         )
 
     def session_context(self, context: TranslationContext) -> Context:
-        """Return the translator's view of the session, for one statement."""
+        """Return the session state that the translator needs for one statement."""
         return Context(
             principal=context.principal,
             settings=self.settings,

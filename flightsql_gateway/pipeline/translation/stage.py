@@ -40,7 +40,9 @@ class TranslationStage:
         self._turns = turns
 
     def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
-        """Return the query for `request`, and the dialect's description of its result.
+        """Translate `request` to DuckDB's SQL.
+
+        Return the query, and its result columns as the client's dialect describes them.
 
         Raises:
             AccelError: If the statement is invalid or not supported.

@@ -31,19 +31,22 @@ def receipts(body: bytes, call: FlightCall) -> bytes:
         return encode([] if receipt is None else [receipt])
     last = fields.get("last", 10)
     if not isinstance(last, int):
-        raise InvalidQuery("The field 'last' must be an integer.")
+        raise InvalidQuery("The field 'last' of the action body must be an integer.")
     user = call.principal.user if fields.get("mine") is True else ""
     return encode(call.receipts.last(tenant, last, user))
 
 
 def history(body: bytes, call: FlightCall) -> bytes:
-    """Return the tenant's query history on this gateway, grouped by shape. Takes no body."""
+    """Return the totals of the tenant's queries on this gateway, grouped by query shape.
+
+    The request body is ignored.
+    """
     del body
     return encode(call.receipts.history.shapes(call.principal.tenant))
 
 
 def datasets(body: bytes, call: FlightCall) -> bytes:
-    """Return the tenant's datasets and their serving epochs. Takes no body."""
+    """Return the tenant's datasets and the epoch that each serves. The request body is ignored."""
     del body
     listed = [
         {"dataset": route.dataset_id.name, "epoch": route.epoch, "same_rows_as": route.same_rows_as}
@@ -53,24 +56,27 @@ def datasets(body: bytes, call: FlightCall) -> bytes:
 
 
 def temporary_token(body: bytes, call: FlightCall) -> bytes:
-    """Return an expiring bearer token for the caller's Dask tasks. Takes no body."""
+    """Return an expiring bearer token for the caller's Dask tasks. The request body is ignored."""
     del body
     return json.dumps(call.temporary_token()).encode()
 
 
 def cancel(body: bytes, call: FlightCall) -> bytes:
-    """Cancel the caller's query whose x-accel-request header matches `{"request": "..."}`."""
+    """Cancel one of the caller's queries by name.
+
+    The body is `{"request": "<name>"}`, with the name from the query's x-accel-request header.
+    """
     name = read_body(body).get("request")
     if not isinstance(name, str):
-        raise InvalidQuery("The field 'request' must be a string.")
+        raise InvalidQuery("The field 'request' of the action body must be a string.")
     return json.dumps(call.pipeline.named_calls.cancel(call.principal, name)).encode()
 
 
 def explain(body: bytes, call: FlightCall) -> bytes:
-    """Return the plan of the query in `{"sql": "..."}` as a JSON string."""
+    """Return the plan of a query as a JSON string. The body is `{"sql": "..."}`."""
     sql = read_body(body).get("sql")
     if not isinstance(sql, str):
-        raise InvalidQuery("The field 'sql' must be a string.")
+        raise InvalidQuery("The field 'sql' of the action body must be a string.")
     with call.recording_errors(sql):
         query = Query(sql=sql, principal=call.principal)
         plan = call.pipeline.planner.plan(query, is_cancelled=call.is_cancelled)

@@ -1,4 +1,4 @@
-"""Parameter values for clients that keep using a statement's original handle after binding.
+"""Caches the parameter values of prepared statements, for older Flight SQL drivers.
 
 Binding returns a new handle that contains the values, and newer drivers use that handle. Older
 drivers ignore it, so the gateway that they are connected to also caches the values.
@@ -37,7 +37,10 @@ class Bindings:
                 size -= _size(oldest)
 
     def latest(self, handle: StatementHandle) -> StatementHandle:
-        """Return `handle` with the most recently bound values, unless it already has values."""
+        """Return `handle` with the parameter values that were last bound to its statement.
+
+        A handle that already contains values is returned unchanged.
+        """
         if handle.parameters or not handle.name:
             return handle
         with self._lock:

@@ -46,7 +46,10 @@ class FlightCall:
 
     @property
     def pinned_table(self) -> RoutingTable:
-        """The routing table with the epochs pinned by the call's headers, if they still exist."""
+        """The routing table, adjusted to the epochs that the call's headers request.
+
+        A requested epoch that no longer exists is ignored.
+        """
         return seen_by(self.table, self.principal.tenant, self.options.pins, None)[0]
 
     def recording_errors(self, sql: str) -> AbstractContextManager[None]:
@@ -54,7 +57,10 @@ class FlightCall:
         return self.pipeline.recording_errors(self.principal, DUCKDB.name, sql)
 
     def is_command(self, sql: str) -> bool:
-        """Return whether `sql` is a session command. See `command_of` for the errors raised."""
+        """Return whether `sql` is a session command, such as BEGIN or SET.
+
+        This method raises the same errors as `command_of`.
+        """
         with self.recording_errors(sql):
             return command_of(sql, self.principal.tenant) is not None
 

@@ -25,7 +25,10 @@ class StatementHandle:
     """The parameter values, as an Arrow IPC stream with one row."""
     parameter_count: int = 0
     name: str = ""
-    """The unique key under which `Bindings` caches the values, if there are parameters."""
+    """A unique name under which `Bindings` caches the parameter values.
+
+    Empty if the statement has no parameters.
+    """
 
 
 def issue(handle: StatementHandle, key: bytes) -> bytes:
@@ -42,7 +45,13 @@ def redeem(data: bytes, tenant: TenantId, key: bytes) -> StatementHandle:
     try:
         handle = decode(verify(data, key), StatementHandle)
     except (InvariantViolated, Unauthenticated) as error:
-        raise InvalidQuery("The statement handle is not valid on this cluster.") from error
+        raise InvalidQuery(
+            "The statement handle is not valid on this cluster. Prepare or send the statement "
+            "again."
+        ) from error
     if handle.tenant != tenant:
-        raise InvalidQuery("The statement handle is not valid on this cluster.")
+        raise InvalidQuery(
+            "The statement handle is not valid on this cluster. Prepare or send the statement "
+            "again."
+        )
     return handle

@@ -20,9 +20,10 @@ MIDDLEWARE = "accel"
 
 
 class NoHandshake(flight.ServerAuthHandler):  # type: ignore[misc]
-    """A handler that does nothing. Flight needs a handler to accept Handshake calls.
+    """An authentication handler that does nothing.
 
-    The middleware performs the actual authentication.
+    Flight accepts Handshake calls only if the server has a handler. The actual authentication is
+    done by the middleware.
     """
 
     def authenticate(self, outgoing: object, incoming: object) -> None:
@@ -49,7 +50,10 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
         return next(iter(self.headers.get("user-agent", ())), "")
 
     def sending_headers(self) -> dict[str, str]:
-        """Return the response headers. Flight calls this twice and needs the same result."""
+        """Return the response headers.
+
+        Flight calls this method twice per call, and both results must be the same.
+        """
         return {"authorization": self._bearer} if self._bearer else {}
 
     def call_completed(self, exception: BaseException | None) -> None:  # noqa: ARG002

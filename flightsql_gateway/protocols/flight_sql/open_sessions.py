@@ -1,4 +1,7 @@
-"""The sessions that have begun a transaction. Flight has no connection object to store them in."""
+"""Stores the Flight sessions that have begun a transaction.
+
+Other protocols store a session with its connection, but Flight does not expose connections.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,10 @@ from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.tenant_state import TenantLocal
 
 MAX_PER_USER: Final = 1000
-"""Flight does not report dead clients, so the least recently used session is evicted."""
+"""The maximum number of stored sessions per user.
+
+Flight does not report when a client has gone, so the least recently used session is evicted.
+"""
 
 
 class OpenSessions:
@@ -51,9 +57,10 @@ class OpenSessions:
         elif command is Command.COMMIT and not session.in_transaction:
             # gRPC reconnects silently, so this error is the client's only sign of a lost session.
             raise InvalidQuery(
-                "Cannot commit: no transaction is active. If you began one, the gateway has "
-                "restarted or the client has reconnected to another gateway, and the "
-                "transaction may have read several epochs. Retry the transaction."
+                "Cannot commit, because no transaction is active. If you began a transaction, "
+                "it was lost when the gateway restarted or the client reconnected to another "
+                "gateway. Its queries may have read different versions of the data. Retry the "
+                "transaction."
             )
         elif command is not Command.NOTHING:
             session.end()

@@ -62,7 +62,10 @@ def handle_of(command: Any, call: FlightCall) -> StatementHandle:
 
 
 def bind(command: Any, call: FlightCall, reader: flight.MetadataRecordBatchReader) -> bytes:
-    """Handle DoPut(CommandPreparedStatementQuery): return a new handle that includes the values."""
+    """Bind parameter values to a prepared statement, and return a new handle that contains them.
+
+    This implements DoPut for CommandPreparedStatementQuery.
+    """
     handle = _redeemed(command.prepared_statement_handle, call)
     row = _one_row(reader)
     sink = pa.BufferOutputStream()
@@ -82,7 +85,7 @@ def bind(command: Any, call: FlightCall, reader: flight.MetadataRecordBatchReade
 
 
 def close(body: bytes, call: FlightCall) -> None:
-    """Discard the statement's cached parameter values, which are its only state."""
+    """Close a prepared statement by discarding its cached parameter values."""
     with suppress(InvalidQuery):  # Closing an invalid handle is harmless.
         _, command = messages.unwrap(body)
         call.bindings.forget(_redeemed(command.prepared_statement_handle, call))
@@ -106,11 +109,14 @@ def _one_row(reader: flight.MetadataRecordBatchReader) -> pa.RecordBatch:
         if batch is None or batch.num_rows == 0:
             continue
         if found is not None or batch.num_rows > 1:
-            raise UnsupportedQuery("Only one row of parameters can be bound at a time.")
+            raise UnsupportedQuery(
+                "Only one row of parameters can be bound at a time. Execute the statement once "
+                "for each row."
+            )
         if batch.nbytes > _MAX_PARAMETER_BYTES:
             raise TextLimit(
                 f"The parameters have {batch.nbytes:,} bytes, which exceeds the limit of "
-                f"{_MAX_PARAMETER_BYTES:,} bytes."
+                f"{_MAX_PARAMETER_BYTES:,} bytes. Send fewer or smaller values."
             )
         found = batch
     if found is None:

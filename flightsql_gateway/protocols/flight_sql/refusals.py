@@ -1,4 +1,6 @@
-"""Converts errors to Flight errors, so that drivers show the right status and no repeated message.
+"""Converts errors to Flight errors that drivers display correctly.
+
+Drivers should show the right status, and should show the message only once.
 
 Flight appends a "detail" to each message. For Flight's own exceptions the detail is one word, but
 for other exceptions it repeats the message. Go drivers ignore both message and detail if there is a
@@ -16,13 +18,15 @@ from accel_dask.wire.flight_errors import to_flight
 from flightsql_gateway.protocols.flight_sql import messages
 
 _CODE_TRAILER: Final = "x-accel-code"
-"""With an error, this trailer contains the error code."""
+"""The gRPC trailer that contains the error code of a failed call."""
 _RETRY_TRAILER: Final = "x-accel-retry-after-ms"
-"""With `RESOURCE_EXHAUSTED`, this trailer contains the milliseconds to wait before retrying."""
+"""The gRPC trailer with the milliseconds to wait before retrying after `RESOURCE_EXHAUSTED`."""
 _STATUS_TRAILER: Final = "grpc-status-details-bin"
 _READS_STATUS: Final = "grpc-go"
-"""The user agent substring of clients that read the status trailer. Other clients must not receive
-the trailer, because Arrow's own client would report the error as an internal error.
+"""The user agent substring that identifies clients that read the gRPC status trailer.
+
+Other clients must not receive the trailer. It would make Arrow's own client report every error as
+an internal error.
 """
 _UNKNOWN: Final = 2
 _GRPC_CODES: Final[dict[type[Exception], int]] = {
@@ -70,7 +74,10 @@ def refusal(
 
 
 def without_repetition(raised: Exception) -> Exception:
-    """Return a copy of the Flight exception `raised` that does not repeat its message."""
+    """Return a copy of a Flight exception whose message reaches the client only once.
+
+    By default, Flight repeats the message in the error's detail.
+    """
     extra = (
         [_status(raised, _GRPC_CODES[type(raised)])]
         if isinstance(raised, flight.FlightError)

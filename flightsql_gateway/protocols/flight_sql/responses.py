@@ -23,10 +23,11 @@ log = logging.getLogger(__name__)
 _SMALL_ROWS: Final = 4096
 _SMALL_BYTES: Final = 256 * 1024
 _RECEIPT_TRAILER: Final = "x-accel-receipt"
-"""With a complete result, this trailer contains the query's receipt as JSON."""
+"""The gRPC trailer that contains the query's receipt as JSON, after a complete result."""
 _TRAILER_PARTS: Final = 16
-"""The maximum number of parts in a trailer's receipt. If there are more, all are omitted, and
-clients must fetch them with `accel.receipts`.
+"""The maximum number of query parts that are listed in the receipt trailer.
+
+If a query has more parts, the trailer lists none. Clients can fetch them with `accel.receipts`.
 """
 
 
@@ -40,10 +41,11 @@ def stream_of(result: QueryResult, context: flight.ServerCallContext) -> flight.
 
 
 def _first_batches(result: QueryResult) -> list[pa.RecordBatch | None]:
-    """Return the batches that can be read without delaying the start of the stream.
+    """Read the first batches of `result`, so that a small result can be sent in one piece.
 
-    Executors fill every batch but the last, so a small first batch usually ends the result. A final
-    None in the list means that the result is complete.
+    Executors fill every batch except the last. If the first batch is small, the result has
+    therefore probably ended, and a second read confirms this. The list ends with None if the result
+    is complete.
     """
     fragments = result.plan.fragments
     if not fragments or fragments[0].kind is FragmentKind.OLAP:

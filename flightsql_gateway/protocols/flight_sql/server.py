@@ -123,7 +123,7 @@ ACTIONS: Final[dict[str, _Action]] = {
 _ADBC: Final = "ADBC"
 """The user agent substring that identifies the ADBC Flight SQL driver."""
 _DONE: Final = b"done"
-"""The ticket for a session command that has already been executed."""
+"""The placeholder ticket for a session command, which GetFlightInfo has already executed."""
 _NO_ROWS: Final = pa.schema([("Success", pa.bool_())])
 """The result schema of a session command, which is the same as in DuckDB."""
 
@@ -268,7 +268,10 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             return _info(descriptor, descriptor.command, _METADATA[name].schema(command))
         if name in _QUERIES:
             return _query_info(descriptor, _QUERIES[name].handle_of(command, call), call)
-        return _refuse(f"GetFlightInfo does not support {name}, which has no result.")
+        return _refuse(
+            f"GetFlightInfo does not support the command {name}, because that command returns "
+            "no rows."
+        )
 
     def _schema(self, descriptor: flight.FlightDescriptor, call: FlightCall) -> pa.Schema:
         name, command = _command(descriptor)
@@ -278,7 +281,9 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             handle = _QUERIES[name].handle_of(command, call)
             is_command = call.is_command(handle.sql)
             return _NO_ROWS if is_command else statement_query.annotated_schema(handle, call)
-        return _refuse(f"GetSchema does not support {name}, which has no result.")
+        return _refuse(
+            f"GetSchema does not support the command {name}, because that command returns no rows."
+        )
 
     def _get(
         self, context: flight.ServerCallContext, ticket: bytes, call: FlightCall
@@ -295,7 +300,10 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             if call.apply_command(handle.sql):
                 return _no_rows()
         else:
-            return _refuse(f"{name} is not a valid ticket for DoGet.")
+            return _refuse(
+                f"A message of type {name} is not a valid ticket for DoGet. Use the ticket that "
+                "GetFlightInfo returns."
+            )
         result = statement_query.run(handle, call)
         # Close the result when the call ends. Waiting for the generator to be collected is not
         # enough, because an exception's frames can keep it alive after the call.
@@ -341,7 +349,10 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         work: Callable[[FlightCall], T],
         **flags: bool,
     ) -> T:
-        """Run `work` for the call and convert its errors. `flags` are passed to `refusal`."""
+        """Run `work` for a Flight call, and convert any exception to a Flight error.
+
+        `flags` are passed to `refusal`.
+        """
         try:
             return work(self._new_call(context))
         except Exception as error:  # noqa: BLE001 - a traceback must never reach a client
@@ -371,7 +382,10 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
 
 def _command(descriptor: flight.FlightDescriptor) -> tuple[str, Any]:
     if descriptor.descriptor_type != flight.DescriptorType.CMD or not descriptor.command:
-        raise InvalidQuery("The Flight descriptor contains no command.")
+        raise InvalidQuery(
+            "The Flight descriptor contains no command. Send a Flight SQL command in a "
+            "descriptor of type CMD."
+        )
     return messages.unwrap(descriptor.command)
 
 

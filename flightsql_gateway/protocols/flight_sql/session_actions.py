@@ -23,7 +23,10 @@ def get_options(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001 - share
 
 
 def set_options(body: bytes, call: FlightCall) -> bytes:
-    """Accept options that are set to their current values, and report an error for all others."""
+    """Handle SetSessionOptions. No option can be changed.
+
+    Setting an option to its current value succeeds. Every other option is reported as an error.
+    """
     options = _options(call)
     result = messages.new("SetSessionOptionsResult")
     for option in messages.decode("SetSessionOptionsRequest", body).session_options:

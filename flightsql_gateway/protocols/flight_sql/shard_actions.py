@@ -19,10 +19,11 @@ from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 
 def shards(body: bytes, call: FlightCall) -> bytes:
-    """Return the shards that the query in `{"sql": "..."}` reads, with their column statistics.
+    """Return the shards that a query reads, with their column statistics.
 
-    The query must read exactly one dataset. The shards belong to the pinned or serving epoch and
-    are listed in that epoch's order.
+    The body is `{"sql": "..."}`. The query must read exactly one dataset. The shards come from the
+    epoch that the request pins, or else from the served epoch, and are listed in that epoch's
+    order.
     """
     sql = _string_field(body, "sql")
     with call.recording_errors(sql):
@@ -46,7 +47,7 @@ def shards(body: bytes, call: FlightCall) -> bytes:
 
 
 def ticket(body: bytes, call: FlightCall) -> bytes:
-    """Return a signed ticket for `{"sql": ..., "shard": ...}` and the executors that accept it.
+    """Return a signed ticket for running a query on one shard, and the executors that accept it.
 
     The body is `{"sql": "...", "shard": "flights@12/<shard id>"}`. The ticket is valid until the
     query's deadline. The list of executors is empty if no executor can run the query on its own.
@@ -90,5 +91,5 @@ def _describe(shard: ShardSummary) -> dict[str, Any]:
 def _string_field(body: bytes, name: str) -> str:
     text = read_body(body).get(name)
     if not isinstance(text, str):
-        raise InvalidQuery(f"The field {name!r} must be a string.")
+        raise InvalidQuery(f"The field {name!r} of the action body must be a string.")
     return text

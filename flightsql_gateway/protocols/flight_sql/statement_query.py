@@ -21,7 +21,7 @@ def handle_of(command: Any, call: FlightCall) -> StatementHandle:
 
 
 def ticket(handle: StatementHandle, call: FlightCall) -> bytes:
-    """Check the statement against the gate and return a ticket for it.
+    """Validate the statement and return a Flight ticket for running it.
 
     The query is planned when the ticket is redeemed, using the routing table at that time.
     """

@@ -19,14 +19,20 @@ import threading
 from typing import Any, Final
 
 _LOCKED: Final = 0
-"""PyGILState_LOCKED: the calling thread already held the GIL and keeps it after the release."""
+"""The value of PyGILState_LOCKED.
+
+Passing it to PyGILState_Release makes the calling thread keep the GIL.
+"""
 
 _thread_local: Final = threading.local()
 _allowed: Final = threading.Event()
 
 
 def _release_state(_: object) -> None:
-    """Release the pinned state at thread exit. The ctypes callback itself acquires the GIL."""
+    """Release the Python thread state that `pin_thread_state` kept alive.
+
+    This runs when the thread exits. It needs the GIL, which ctypes acquires for the callback.
+    """
     ctypes.pythonapi.PyGILState_Release(_LOCKED)
 
 
@@ -42,11 +48,18 @@ def _find_thread_atexit() -> Any:
 
 _at_exit: Final = _find_thread_atexit()
 _library_address: Final = ctypes.cast(ctypes.pythonapi.PyGILState_Release, ctypes.c_void_p)
-"""An address in Python's library. It tells glibc which library to keep loaded for the callback."""
+"""An address inside the Python library.
+
+glibc uses it to identify the shared library that must stay loaded until the exit callback runs.
+"""
 
 
 def allow_pinning() -> None:
-    """Enable pinning. The process must keep its Flight server until it calls `os._exit`."""
+    """Enable `pin_thread_state` in this process.
+
+    The process must then never free its Flight server, and must exit with `os._exit`. Otherwise it
+    would deadlock.
+    """
     _allowed.set()
 
 

@@ -1,4 +1,6 @@
-"""The MySQL protocol: `server` handles login, `commands` packets, and `statements` the SQL.
+"""The MySQL protocol.
+
+`server` handles login, `commands` handles command packets, and `statements` runs the SQL.
 
 The mysql-mimic package provides the protocol's constants and builds its packets. Its server is not
 used, because it evaluates SQL in its own process, encodes results row by row, and does not enforce

@@ -38,7 +38,10 @@ class Responder:
         *,
         allows_multi_statements: bool,
     ) -> None:
-        """Create a responder. `allows_multi_statements` is the client's CLIENT_MULTI_STATEMENTS."""
+        """Create a responder.
+
+        `allows_multi_statements` is whether the client set the flag CLIENT_MULTI_STATEMENTS.
+        """
         self._channel = channel
         self._session = session
         self._process = process
@@ -48,7 +51,9 @@ class Responder:
         """The SQL text that the current command refers to."""
 
     def handle(self, packet: bytes) -> None:
-        """Run one command and send its response, which can end with an error even after rows.
+        """Run one command and send its response.
+
+        If the command fails, an error packet is sent, even if some rows were already sent.
 
         Raises:
             OSError: If the client has disconnected.

@@ -1,4 +1,4 @@
-"""Reads and writes MySQL packets, which are sent as numbered frames, and parses their fields."""
+"""Reads and writes MySQL packets, and parses their fields."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, 
 from flightsql_gateway.protocols.tcp.link import Link
 
 _FULL_FRAME: Final = 0xFFFFFF
-"""A frame of exactly this size is continued in the next frame."""
+"""The maximum size of a frame. A frame of this size means that the packet has another frame."""
 _FLUSH_BYTES: Final = 64 * 1024
 _LENGTH_BYTES: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}
 _ERROR_CODES: Final[dict[type, tuple[int, str]]] = {
@@ -97,7 +97,8 @@ class Channel:
         size, self._sequence = int.from_bytes(header[:3], "little"), header[3] + 1
         if size > limit:
             raise TextLimit(
-                f"The packet has {size:,} bytes, which exceeds the limit of {limit:,} bytes."
+                f"The packet has {size:,} bytes, which exceeds the limit of {limit:,} bytes. "
+                "Send less data in one request."
             )
         return self._link.read(size)
 

@@ -20,8 +20,9 @@ MAX_STATEMENTS: Final = 1024
 _MAX_CHARACTERS: Final = 1 << 20
 """Maximum total length of a connection's prepared statements."""
 _LAST: Final = 0xFFFFFFFF
-"""The ID that means "the statement prepared last". MariaDB drivers use it so that they need not
-wait for the real ID.
+"""The statement ID that refers to the most recently prepared statement.
+
+MariaDB drivers use it to execute a statement without waiting for its real ID.
 """
 _UNSIGNED: Final = 0x80
 _WIDTHS: Final = {
@@ -41,7 +42,10 @@ class _Statement:
     count: int
     """The number of parameters."""
     types: bytes = b""
-    """The last parameter types sent, two bytes each. Clients resend them only on a change."""
+    """The parameter types that the client last sent, two bytes each.
+
+    Clients send the types again only if they change.
+    """
     long_data: dict[int, bytes] = field(default_factory=dict)
     """Values received through COM_STMT_SEND_LONG_DATA, by parameter index."""
     long_data_bytes: int = 0
@@ -58,8 +62,9 @@ class PreparedStatements:
     def next_id(self) -> int:
         """Allocate an ID for a new statement.
 
-        A statement that fails to prepare also uses an ID. Otherwise a client that executes "the
-        statement prepared last" would run an older statement.
+        An ID is allocated even if preparing the statement then fails. A client can execute the most
+        recently prepared statement without naming its ID, and must not get an older statement
+        instead.
         """
         self._last = self._last % (_LAST - 1) + 1
         return self._last
@@ -68,8 +73,9 @@ class PreparedStatements:
         size = len(sql) + sum(len(statement.sql) for statement in self._statements.values())
         if len(self._statements) >= MAX_STATEMENTS or size > _MAX_CHARACTERS:
             raise ResourceExhausted(
-                f"A connection is limited to {MAX_STATEMENTS:,} prepared statements with "
-                f"{_MAX_CHARACTERS:,} characters in total. Close unused statements."
+                "Cannot prepare another statement. A connection is limited to "
+                f"{MAX_STATEMENTS:,} prepared statements and {_MAX_CHARACTERS:,} characters of "
+                "SQL in total. Close unused statements."
             )
         self._statements[number] = _Statement(sql, count)
 
@@ -125,7 +131,10 @@ def _values(statement: _Statement, fields: Fields) -> list[Constant]:
     if fields.integer(1):
         statement.types = fields.take(2 * statement.count)
     if statement.has_overflowed:
-        raise TextLimit(f"The parameters exceed the limit of {MAX_TEXT_BYTES:,} bytes.")
+        raise TextLimit(
+            f"The parameters exceed the limit of {MAX_TEXT_BYTES:,} bytes. Send fewer or "
+            "smaller values."
+        )
     types, values = Fields(statement.types), list[Constant]()
     for index in range(statement.count):
         code, flags = types.take(2)
@@ -142,10 +151,11 @@ def _values(statement: _Statement, fields: Fields) -> list[Constant]:
 
 
 def _string(data: bytes) -> str | bytes:
-    """Decode `data` if it is UTF-8 without NUL bytes, and otherwise return it unchanged.
+    """Return a parameter value as a string if possible, and otherwise as bytes.
 
-    The declared type is no guide, because drivers send strings as blobs and bytes as strings. Both
-    are compared bytewise.
+    The value is decoded if it is valid UTF-8 without NUL bytes. The declared type is ignored,
+    because drivers send strings as blobs and bytes as strings. Comparisons are bytewise in both
+    cases.
     """
     try:
         return data if b"\0" in data else data.decode()

@@ -18,7 +18,10 @@ from flightsql_gateway.protocols.rows.cells import is_small, joined, lengths, pa
 from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanoseconds
 
 _NULL: Final = 0xFB
-"""The NULL marker, sent in place of a length. Lengths below this value take one byte."""
+"""The byte that marks a NULL value in place of its length.
+
+Lengths below this value are encoded in one byte.
+"""
 _DATE: Final = [("size", "u1"), ("year", "<u2"), ("month", "u1"), ("day", "u1")]
 _CLOCK: Final = [("hour", "u1"), ("minute", "u1"), ("second", "u1"), ("fraction", "<u4")]
 _LAYOUTS: Final = {
@@ -77,8 +80,8 @@ def _checked(column: pa.Array, kind: MySqlType) -> pa.Array:
         return column.cast(pa.int8())
     if kind.kind is Kind.DOUBLE and not pc.all(pc.is_finite(column), min_count=0).as_py():
         raise UnsupportedQuery(
-            "The result contains infinity or NaN, which MySQL cannot represent. Select "
-            "IF(ABS(x) <= 1e308, x, NULL) instead."
+            "The result contains infinity or NaN, which MySQL cannot represent. To replace "
+            "these values in a column x with NULL, select IF(ABS(x) <= 1e308, x, NULL)."
         )
     if kind.kind is Kind.DATE:
         _check_days(column.view(pa.int32()), 1)
@@ -93,8 +96,9 @@ def _check_days(ticks: pa.Array, per_day: int) -> None:
     ends = pc.min_max(ticks).as_py().values()
     if not all(_FIRST_DAY <= (end or 0) // per_day <= _LAST_DAY for end in ends):
         raise UnsupportedQuery(
-            "The result contains a date outside MySQL's range of years 1 to 9999. Select "
-            "IF(YEAR(x) BETWEEN 1 AND 9999, x, NULL) instead."
+            "The result contains a date outside MySQL's range of years 1 to 9999. To replace "
+            "these dates in a column x with NULL, select IF(YEAR(x) BETWEEN 1 AND 9999, x, "
+            "NULL)."
         )
 
 

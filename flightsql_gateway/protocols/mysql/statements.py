@@ -60,7 +60,10 @@ class Result(NamedTuple):
 
 
 class Statements:
-    """The statement runner of a connection. Not thread-safe. Rejections raise `AccelError`."""
+    """Runs the statements of one MySQL connection. Not thread-safe.
+
+    Methods raise `AccelError` if a statement is rejected.
+    """
 
     def __init__(self, session: Session, process: Process, processes: Processes) -> None:
         self.variables = Variables()
@@ -130,7 +133,11 @@ class Statements:
             self._process.statement = None
 
     def _begins_implicitly(self) -> bool:
-        """Return whether reading a dataset begins a transaction that pins its epoch."""
+        """Return whether a query starts a transaction implicitly.
+
+        This is the case if autocommit is off and the isolation level is stricter than READ
+        COMMITTED.
+        """
         if self.variables.get("autocommit"):
             return False
         return "COMMITTED" not in str(self.variables.get("transaction_isolation"))

@@ -77,7 +77,10 @@ class Backend:
         return output
 
     def ready(self) -> bytes:
-        """End a query cycle. Return ParameterStatus for changed settings, then ReadyForQuery."""
+        """End a query cycle, and return the messages that tell the client so.
+
+        These are a ParameterStatus message for each changed setting, followed by ReadyForQuery.
+        """
         self._awaits_sync = False
         if not self._transaction.is_open:
             self._runner.end_portals()
@@ -138,7 +141,7 @@ class Backend:
             self._runner.statements.discard(name)
         if unknown := set(oids) - {0, *types.BY_OID}:
             raise not_supported(
-                f"a parameter of the type with OID {min(unknown)}", "send the parameter as text"
+                f"parameters whose type has the OID {min(unknown)}", "send the parameter as text"
             )
         parameters = Parameters([types.BY_OID.get(oid, types.UNKNOWN) for oid in oids])
         portal = self._portal(sql, parameters)
@@ -227,14 +230,17 @@ def _names_statement(body: Body) -> bool:
     kind = body.take(1)
     if kind not in b"SP":
         raise State.PROTOCOL_VIOLATION.error(
-            "The message must refer to a statement (S) or a portal (P)."
+            "A Describe or Close message must refer to a statement (S) or a portal (P)."
         )
     return kind == b"S"
 
 
 def _are_binary(formats: Sequence[int], count: int) -> list[bool]:
     if len(formats) not in (0, 1, count) or not set(formats) <= {0, 1}:
-        raise State.PROTOCOL_VIOLATION.error(f"The format codes are not valid for {count} values.")
+        raise State.PROTOCOL_VIOLATION.error(
+            f"The Bind message has invalid format codes for {count} values. Send no code, one "
+            "code, or one code per value. Each code must be 0 (text) or 1 (binary)."
+        )
     return list(map(bool, formats)) if len(formats) == count else [any(formats)] * count
 
 

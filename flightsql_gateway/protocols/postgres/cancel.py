@@ -31,7 +31,10 @@ class BackendKey:
 
     @contextmanager
     def busy(self) -> Iterator[None]:
-        """Mark a statement as running. A cancel request at any other time has no effect."""
+        """Mark a statement as running during the `with` block.
+
+        A cancel request has no effect outside this block.
+        """
         self._is_busy = True
         try:
             yield
@@ -47,9 +50,10 @@ class BackendKey:
         return self._is_cancelled or self.link.is_gone()
 
     def signal(self, process_id: int, *, hang_up: bool) -> bool:
-        """Cancel the statement of a connection, and close the connection if `hang_up` is set.
+        """Cancel the running statement of the connection that has the given process ID.
 
-        Return False if the same user has no connection with that process ID.
+        If `hang_up` is set, also close that connection. Return False if the connection does not
+        exist or belongs to another user.
         """
         other = self._keys.get(process_id)
         if other is None or other.principal != self.principal:

@@ -14,8 +14,9 @@ from accel_dask.sql_dialects.postgres.types import Field, PgType
 
 STALE_STATEMENT: Final = "cached plan must not change result type; prepare it again"
 _RAISED: Final = re.compile(r"Could not convert string ['\"]error: ([^'\"]+)")
-"""Extracts the message of an error that translated SQL raises on purpose. See
-`translate.values.raising`.
+"""A pattern that extracts the message from an error that translated SQL raised deliberately.
+
+See `translate.values.raising`.
 """
 
 

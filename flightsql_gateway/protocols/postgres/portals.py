@@ -25,7 +25,7 @@ class Prepared:
     """A prepared statement, and the parameter and column types reported to the client."""
 
     sql: str
-    """The SQL text. The syntax tree is not stored, because it needs 100 times the memory."""
+    """The SQL text. It is stored instead of the syntax tree, which is 100 times larger."""
     parameters: tuple[PgType, ...]
     columns: tuple[Field, ...]
 
@@ -72,15 +72,16 @@ class Portal:
     """A statement with bound parameters that is ready to run."""
 
     command: Statement | None
-    """The session command to run. None for a query, which has `rows`, and for an empty statement,
-    which has no `rows`.
+    """The session command to run, or None for a query or an empty statement.
+
+    A query has `rows`, and an empty statement does not.
     """
     columns: tuple[Field, ...] = ()
     rows: Rows | None = None
     declared: Portal | None = None
     """For DECLARE, the cursor that the statement opens."""
     held_from: int | None = None
-    """For a cursor WITH HOLD, the session's count of ended transactions at the time of DECLARE."""
+    """For a cursor WITH HOLD, the sequence number of the transaction that declared it."""
     sql: str = ""
     """The SQL text of the prepared statement, which the receipt shows if the statement fails."""
 
@@ -90,7 +91,11 @@ class Portal:
 
 
 class Registry(Generic[T]):
-    """A size-limited registry of statements or portals. The unnamed entry is always accepted."""
+    """A session's prepared statements or portals, by name.
+
+    Their number and total size are limited. The limits never reject the unnamed statement or
+    portal.
+    """
 
     def __init__(
         self, kind: str, limit: int, missing: State, duplicate: State, close: Callable[[T], None]
@@ -116,8 +121,9 @@ class Registry(Generic[T]):
         size += len(name)
         if name and (len(self._entries) >= self._limit or self._bytes + size > _MAX_TOTAL_BYTES):
             raise LimitExceeded(
-                f"A connection is limited to {self._limit} {self._kind}s with "
-                f"{_MAX_TOTAL_BYTES:,} bytes in total. Close unused {self._kind}s."
+                f"Cannot create another {self._kind}. A connection is limited to {self._limit} "
+                f"{self._kind}s and {_MAX_TOTAL_BYTES:,} bytes in total. Close unused "
+                f"{self._kind}s."
             )
         self._entries[name] = entry, size
         self._bytes += size

@@ -45,7 +45,10 @@ _MAX_PORTALS: Final = 64
 
 
 class Runner:
-    """The statement runner of a session. Not thread-safe. Rejections raise AccelError."""
+    """Runs the statements of one PostgreSQL session. Not thread-safe.
+
+    Methods raise AccelError if a statement is rejected.
+    """
 
     def __init__(
         self,
@@ -71,7 +74,10 @@ class Runner:
         )
 
     def split(self, sql: str) -> tuple[Sequence[Statement | None], str]:
-        """Return the statements of `sql`, and the AS OF clause of the last one, if any."""
+        """Split `sql` into statements.
+
+        Return the statements, and the trailing AS OF clause or an empty string.
+        """
         statements, pins = split_as_of(sql)
         context = self.session.translation_context(self._backend.is_cancelled, sql)
         found = context.translators.postgres.split(statements, context.turn)
@@ -82,7 +88,10 @@ class Runner:
         self.session.pipeline.record_error(self.session.principal, "postgres", sql, error)
 
     def bind(self, statement: Statement | None, parameters: Parameters, as_of: str) -> Portal:
-        """Check and describe `statement` without running it, and infer its parameter types."""
+        """Validate `statement` and return a portal for it, without running it.
+
+        This also infers the types of its parameters.
+        """
         self.transaction.check(statement)
         if as_of and not isinstance(statement, QueryText | SessionCall | Explain | Declare):
             raise InvalidQuery("AS OF can only be used with a query.")
@@ -175,7 +184,11 @@ class Runner:
         return Portal(None, columns, Rows(self._batches(query)))
 
     def _batches(self, query: Query) -> Batches:
-        """Run `query` when the first batch is requested, using the settings at that time."""
+        """Yield the result batches of `query`.
+
+        The query starts when the first batch is requested, and uses the session's settings at that
+        time.
+        """
         if timeout := timeout_ms(self.transaction.settings):
             options = replace(query.options, limits=(("deadline_ms", timeout),))
             query = replace(query, options=options)

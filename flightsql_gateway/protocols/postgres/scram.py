@@ -24,7 +24,7 @@ _FINAL: Final = re.compile(rb"(c=[^,]+,r=[^,]+),p=([A-Za-z0-9+/]{43}=)")
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """A client's proof, and the messages that it signs."""
+    """A client's SCRAM proof, and the authentication messages that the proof signs."""
 
     signed: bytes
     proof: bytes

@@ -32,7 +32,10 @@ _OK, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 10, 11, 12
 _MAX_LOGIN_BYTES: Final = 10_000
 _MAX_MESSAGE_BYTES: Final = 1024 * 1024
 _MAX_BATCH_MESSAGES: Final = 16
-"""Maximum number of messages handled before a write. An extended query consists of five."""
+"""The maximum number of client messages to handle before the responses are written.
+
+One query in the extended protocol consists of five messages.
+"""
 
 
 def endpoint(parts: GatewayParts) -> Endpoint:

@@ -43,7 +43,7 @@ class TransactionState:
         return b"E" if self.has_failed else b"T" if self.is_open else b"I"
 
     def check(self, statement: Statement | None) -> None:
-        """Reject every statement except COMMIT and ROLLBACK if the transaction has failed."""
+        """Raise an error if the transaction has failed, unless `statement` ends the transaction."""
         ends = isinstance(statement, TransactionControl) and statement.tag in ("COMMIT", "ROLLBACK")
         if self.has_failed and not ends:
             raise State.IN_FAILED_SQL_TRANSACTION.error(
@@ -57,7 +57,10 @@ class TransactionState:
             )
 
     def before_reading(self) -> None:
-        """Pin epochs for an open transaction, unless its level is READ COMMITTED or weaker."""
+        """Make an open transaction keep reading the same epochs. Call this before each query.
+
+        This has no effect at the isolation levels READ COMMITTED and READ UNCOMMITTED.
+        """
         if self.is_open and not self.settings["transaction_isolation"].startswith("read"):
             self._session.begin()
 

@@ -19,7 +19,10 @@ _DECIMAL: Final = pa.decimal128(1).id
 
 
 def is_small(batch: pa.RecordBatch) -> bool:
-    """Return whether Python encodes `batch` faster than Arrow kernels, which are slow to start."""
+    """Return whether `batch` has so few rows that plain Python encodes it fastest.
+
+    Arrow's compute functions have a high fixed cost per call.
+    """
     return len(batch) <= _SMALL_ROWS
 
 
@@ -37,7 +40,10 @@ def python_text(column: pa.Array) -> list[bytes | None] | None:
 
 
 def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-    """Split `batch` into slices of about 1 MiB, so that rows are encoded as the client reads."""
+    """Split `batch` into slices of about 1 MiB.
+
+    The caller can then encode one slice at a time, at the pace at which the client reads.
+    """
     if batch.num_rows == 1:
         yield batch
         return
@@ -47,9 +53,10 @@ def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
 
 
 def packed(values: NDArray[Any], nulls_of: pa.Array | None = None) -> pa.Array:
-    """Return a binary column with the raw bytes of each item, or each row, of `values`.
+    """Convert a NumPy array to an Arrow binary column that contains its raw bytes.
 
-    The dtype determines the width and byte order. The result is NULL where `nulls_of` is NULL.
+    Each item of `values` becomes one value, or each row if the array has two dimensions. The dtype
+    determines the width and byte order. The result is NULL wherever the column `nulls_of` is NULL.
     """
     width = values.itemsize * (values.shape[1] if values.ndim == 2 else 1)
     offsets = np.arange(len(values) + 1, dtype=np.int32) * width
@@ -61,7 +68,7 @@ def packed(values: NDArray[Any], nulls_of: pa.Array | None = None) -> pa.Array:
 
 
 def lengths(cells: pa.Array, null: int = -1) -> NDArray[np.int32]:
-    """Return the length of each cell in bytes, or the value of `null` for NULL cells."""
+    """Return the length of each cell in bytes. The argument `null` is the length of a NULL."""
     return np.asarray(pc.binary_length(cells).fill_null(null), dtype=np.int32)
 
 
@@ -72,7 +79,7 @@ def joined(*parts: pa.Array | bytes) -> pa.Array:
 
 
 def contiguous(rows: pa.Array) -> memoryview:
-    """Return the bytes of all rows of a `joined` result, without copying."""
+    """Return the concatenated bytes of all values in a binary column, without copying them."""
     _, offsets, data = rows.buffers()
     ends = np.frombuffer(offsets, np.int32, len(rows) + 1, rows.offset * 4)
     return memoryview(data).cast("B")[ends[0] : ends[-1]]

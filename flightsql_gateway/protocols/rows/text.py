@@ -13,7 +13,7 @@ from accel_dask.errors import UnsupportedQuery
 
 _INTERVAL: Final = np.dtype([("months", "i4"), ("days", "i4"), ("nanoseconds", "i8")])
 _PLAIN_SCALE: Final = 6
-"""Arrow formats small decimals with an exponent if their scale exceeds this value."""
+"""The largest decimal scale for which Arrow never uses exponent notation."""
 
 
 def plain(column: pa.Array) -> pa.Array:
@@ -73,7 +73,9 @@ def as_json(column: pa.Array) -> pa.Array:
     column = plain(column)
     kind = column.type
     if pa.types.is_union(kind):
-        raise UnsupportedQuery(f"A value of type {kind} cannot be sent. Cast it to text.")
+        raise UnsupportedQuery(
+            f"A value of type {kind} cannot be sent over this protocol. Cast the value to text."
+        )
     if pa.types.is_struct(kind):
         names = _quoted(pa.array([field.name for field in kind], pa.string()))
         members = [
@@ -114,7 +116,10 @@ def joined_items(lists: pa.Array, items: pa.Array) -> pa.Array:
 
 
 def interval_parts(column: pa.Array) -> NDArray[Any]:
-    """Return (`months`, `days`, `nanoseconds`) records. Records of NULL values are undefined."""
+    """Return an interval column as a NumPy array with fields `months`, `days` and `nanoseconds`.
+
+    The fields are undefined for NULL values.
+    """
     start = column.offset * _INTERVAL.itemsize
     return np.frombuffer(column.buffers()[1], _INTERVAL, len(column), start)
 
@@ -153,7 +158,10 @@ def _instants(column: pa.Array) -> pa.Array:
     text = pc.if_else(pc.equal(ticks, infinite), "infinity", text)
     text = pc.if_else(pc.equal(ticks, -infinite), "-infinity", text)
     if pc.any(pc.starts_with(text, "<")).as_py():
-        raise UnsupportedQuery("A year after 32767 cannot be sent. Cast the value to text.")
+        raise UnsupportedQuery(
+            "The result contains a year after 32767, which cannot be sent over this protocol. "
+            "Cast the value to text."
+        )
     return text
 
 

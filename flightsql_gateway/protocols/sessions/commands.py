@@ -72,13 +72,13 @@ def _check_setting(name: str, value: str, tenant: TenantId) -> None:
         _check_schema(value, tenant)
     elif name not in {"timezone", "time zone"}:
         raise ReadOnly(
-            f"SET {name[:60]} is not allowed, because all sessions of tenant {tenant} share "
-            "DuckDB's settings, and the tenant's quota determines its limits."
+            f"SET {name[:60]} is not allowed, because all sessions of tenant {tenant} share the "
+            "same DuckDB settings. To change resource limits, change the tenant's quota."
         )
     elif value not in _UTC:
         raise ReadOnly(
-            "The session time zone is always UTC. To get local time, use an expression such as "
-            "sold_at AT TIME ZONE 'Europe/Berlin'."
+            "The session time zone cannot be changed from UTC. To get local time, use an "
+            "expression such as sold_at AT TIME ZONE 'Europe/Berlin'."
         )
 
 

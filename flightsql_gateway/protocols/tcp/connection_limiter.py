@@ -15,8 +15,11 @@ from flightsql_gateway.authentication.credentials import Credential, Login
 from flightsql_gateway.protocols.tcp.link import NO_DEADLINE, Link
 
 MAX_PENDING: Final = 512
-"""Maximum number of connections that have not logged in yet. At the limit, a new connection
-replaces the oldest, so that silent connections cannot lock out other clients."""
+"""The maximum number of connections that have not logged in yet.
+
+At the limit, a new connection replaces the oldest one. Connections that never log in therefore
+cannot lock out other clients.
+"""
 
 
 class ConnectionLimiter:

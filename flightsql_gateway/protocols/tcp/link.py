@@ -23,12 +23,18 @@ Buffer = bytes | bytearray | memoryview
 
 _READ_BYTES: Final = 64 * 1024
 _WRITE_BYTES: Final = 256 * 1024
-"""The number of bytes that a client must read within `Link.write_limit`."""
+"""The minimum number of bytes that a client must read within the timeout `Link.write_limit`."""
 _TLS_RECORD_BYTES: Final = 16 * 1024
-"""OpenSSL's buffers never shrink, so at most this many bytes are passed to them at once."""
+"""The maximum number of bytes to pass to OpenSSL at once.
+
+OpenSSL's buffers never shrink, so larger writes would increase each connection's memory use.
+"""
 _DEFAULT_WRITE_LIMIT: Final = ClientLimit(60.0, "The client did not read the result for 60 s.")
 _STALL_SECONDS: Final = 3600.0
-"""How long a stalled connection stays open, so that the client can still read its error."""
+"""How long a connection stays open after its client has stopped reading.
+
+If the client resumes in that time, it receives the error message.
+"""
 _MAX_POLL_SECONDS: Final = 86_400.0
 NO_DEADLINE: Final = float("inf")
 
@@ -56,7 +62,7 @@ class Link:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._unread = bytearray()
         self._backlog: list[memoryview] = []
-        """The rest of a stalled write, which must be sent before anything else."""
+        """The output that has not been sent yet. It must be sent before any new output."""
         self._is_idle = self._is_stalled = self._is_draining = False
 
     def fileno(self) -> int:
@@ -73,7 +79,10 @@ class Link:
         return len(self._unread)
 
     def start_tls(self) -> None:
-        """Perform the handshake. Bytes that the client has already sent count as part of it."""
+        """Perform the TLS handshake.
+
+        Any unread bytes from the client are treated as the start of the handshake.
+        """
         assert self._context is not None
         tls = self._context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._incoming.write(self._unread)
@@ -92,7 +101,11 @@ class Link:
         return bool(self._readable.poll(timeout * 1000)) or remaining <= seconds
 
     def read(self, size: int) -> bytes:
-        """Return exactly `size` bytes. The caller must have limited `size`."""
+        """Read and return exactly `size` bytes.
+
+        This method has no size limit, so the caller must validate any size that the client
+        supplied.
+        """
         unread = self._unread
         while len(unread) < size:
             unread += self._read_some()
@@ -106,7 +119,10 @@ class Link:
         self._finish_backlog()
 
     def write_rows(self, data: Buffer) -> None:
-        """Send a part of a result. The caller must call `write` afterwards.
+        """Send some of the rows of a result.
+
+        The caller must finish the response with `write`, which also sends any data that is still
+        queued.
 
         Raises:
             DeadlineExceeded: If the client stops reading for `write_limit`. The rest of `data` is
@@ -128,7 +144,7 @@ class Link:
         return bool(poll.poll(0))
 
     def hang_up(self) -> None:
-        """Make every read and write fail, including one that is waiting."""
+        """Shut down the connection, so that all current and future reads and writes fail."""
         with self._closing, suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
@@ -147,7 +163,7 @@ class Link:
         self._is_idle = False
 
     def drain(self) -> None:
-        """Close the connection as soon as it is idle or stalled."""
+        """Close the connection once it is idle or its client has stopped reading."""
         self._is_draining = True
         if self._is_idle or self._is_stalled:
             self.hang_up()
@@ -205,7 +221,7 @@ class Link:
                 raise TimeoutError("The client has stopped reading.")
 
     def _send_backlog(self, seconds: float) -> bool:
-        """Send the backlog. Return False if one piece of it takes longer than `seconds`."""
+        """Send the queued output. Return False if sending one chunk takes longer than `seconds`."""
         while self._backlog:
             if not self._send_piece(seconds):
                 return False

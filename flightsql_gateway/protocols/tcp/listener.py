@@ -30,13 +30,18 @@ from flightsql_gateway.protocols.tcp.link import Link
 log = logging.getLogger(__name__)
 
 Conversation = Callable[[Link, ConnectionLimiter], Generator[None]]
-"""A generator function that serves one connection and yields before it reads each command. The
-listener never cancels the generator. To end the connection, it makes reads and writes fail.
+"""A generator function that serves one connection.
+
+The generator yields before it reads each command. The listener never cancels it. To end the
+connection, the listener shuts down the socket, so that reads and writes fail.
 """
 
 LINGER_SECONDS: Final = 2.0
 _MAX_LINGERING: Final = 64
-"""Beyond this many idle threads, further ones exit sooner, because each thread retains memory."""
+"""The number of threads that may wait the full `LINGER_SECONDS` on idle connections.
+
+Additional threads exit sooner, because each thread uses memory.
+"""
 _CROWDED_LINGER_SECONDS: Final = 0.02
 _SWEEP_SECONDS: Final = 1.0
 _ACCEPT_RETRY_SECONDS: Final = 0.1
@@ -84,7 +89,10 @@ class Listener:
         self._thread.start()
 
     def shutdown(self) -> None:
-        """Accept no more commands, and wait for the running ones without a timeout."""
+        """Stop accepting connections and commands, and wait for running commands to finish.
+
+        There is no timeout.
+        """
         self._is_stopping = True
         self._wake()
         self._thread.join()
@@ -209,7 +217,10 @@ def _bind(host: str, endpoint: Endpoint) -> tuple[socket.socket, str]:
     try:
         listening = socket.create_server((host, endpoint.port), family=family, backlog=MAX_PENDING)
     except OSError as error:
-        raise ConfigError(f"Cannot listen on {address}:{endpoint.port}: {error}") from error
+        raise ConfigError(
+            f"Cannot listen on {address}:{endpoint.port}: {error}. Check that the host address "
+            "is correct and that the port is free."
+        ) from error
     listening.setblocking(False)
     return listening, f"{address}:{listening.getsockname()[1]}"
 
@@ -224,14 +235,17 @@ def _tls_context(settings: GatewaySettings) -> ssl.SSLContext | None:
         context.load_cert_chain(settings.tls_cert_file, settings.tls_key_file)
     except OSError as error:
         raise ConfigError(
-            f"Cannot load tls_cert_file {settings.tls_cert_file} with tls_key_file "
-            f"{settings.tls_key_file}: {error}"
+            f"Cannot load the TLS certificate {settings.tls_cert_file} (tls_cert_file) with the "
+            f"key {settings.tls_key_file} (tls_key_file): {error}"
         ) from error
     return context
 
 
 def _raise_open_file_limit() -> None:
-    """Raise the soft limit on open files. The usual 1,024 is less than `max_connections`."""
+    """Raise the process's soft limit on open files to the hard limit.
+
+    The usual soft limit of 1,024 is too low for `max_connections` connections.
+    """
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(ValueError, OSError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

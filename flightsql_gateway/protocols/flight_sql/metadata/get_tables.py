@@ -21,26 +21,35 @@ from flightsql_gateway.protocols.flight_sql.call import FlightCall
 from flightsql_gateway.protocols.flight_sql.metadata.patterns import matches, optional
 
 TABLE_TYPE = "table"
-"""Lowercase, because SQLAlchemy's ADBC dialect filters by this spelling."""
+"""The type of every table. It is lowercase, because SQLAlchemy's ADBC dialect expects that."""
 
 SORT_BY = "accel:sort_by"
-"""Schema metadata key: the columns of the declared sort order, separated by U+001F."""
+"""The schema metadata key that lists the dataset's sort columns, separated by U+001F."""
 
 NAN = "accel:nan"
-"""Metadata key of a float column. The value is always `0`, because NaN is loaded as NULL."""
+"""The column metadata key that says whether a float column contains NaN.
+
+Its value is always `0`, because NaN is loaded as NULL.
+"""
 
 NULLS = "accel:nulls"
-"""Column metadata key: `never` if the source declares the column NOT NULL, `0` if the serving epoch
-has no NULLs in it, and `some` if it has. The key is absent if this is unknown.
+"""The column metadata key that says whether a column contains NULLs.
+
+Its value is `never` if the source declares the column NOT NULL. Otherwise it is `0` if the served
+epoch has no NULLs in the column, and `some` if it has any. The key is absent if this is unknown.
 """
 
 ZONE = "accel:zone"
-"""Metadata key of a timestamp column: the IANA time zone that the data was written with, by default
-UTC. Results are always in UTC.
+"""The column metadata key for the IANA time zone in which a timestamp column was written.
+
+The default is UTC. Query results are always in UTC.
 """
 
 NA = "accel:na"
-"""Column metadata key: `1` if the data was written from a nullable pandas type such as `Int64`."""
+"""The column metadata key that is `1` for a column written from a nullable pandas type.
+
+An example of such a type is `Int64`.
+"""
 
 TYPE_NAME = "ARROW:FLIGHT:SQL:TYPE_NAME"
 """Column metadata key: the SQL type, which includes the labels of an enum."""
@@ -109,7 +118,10 @@ def _serialized(route: DatasetRoute) -> bytes:
 
 
 def _type_metadata(column: Column) -> dict[str, str]:
-    """Return the metadata that remains valid when the values of `column` are copied to a result."""
+    """Return the metadata that describes the type of `column`, such as its time zone.
+
+    Unlike metadata about NULLs, it remains valid for any result column that copies the values.
+    """
     return {
         **({ZONE: column.zone} if column.zone else {}),
         **({NA: "1"} if column.has_na else {}),
@@ -118,7 +130,7 @@ def _type_metadata(column: Column) -> dict[str, str]:
 
 
 def annotated(result: pa.Schema, lineage: Lineage) -> pa.Schema:
-    """Return the schema `result` with each column's metadata copied from its dataset.
+    """Return the schema of a query's result, with metadata from the datasets' columns added.
 
     Metadata about missing values and sort order is added only if the rows come from a single
     dataset.
@@ -148,7 +160,10 @@ def null_counts(route: DatasetRoute) -> list[dict[str, int | None]]:
 
 
 def missing_metadata(nulls: Sequence[Mapping[str, int | None]], column: Column) -> dict[str, str]:
-    """Return the NULL and NaN metadata of `column`, from the source schema and `null_counts`."""
+    """Return the metadata that says whether `column` contains NULL or NaN values.
+
+    `nulls` is the result of `null_counts`.
+    """
     is_float = column.type in FLOATS
     metadata = {NAN: "0"} if is_float else {}
     if not column.nullable and not is_float:

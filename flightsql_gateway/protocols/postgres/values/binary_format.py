@@ -61,7 +61,10 @@ def _datetimes(column: pa.Array, kind: PgType) -> pa.Array:
 
 
 def _numerics(column: pa.Array) -> pa.Array:
-    """Encode decimals as a header and base-10,000 digits without leading or trailing zeros."""
+    """Encode decimals in PostgreSQL's binary format for `numeric`.
+
+    Each value consists of a header and base-10,000 digits, without leading or trailing zero digits.
+    """
     scale = column.type.scale
     is_negative, groups = _digit_groups(column)
     from_first_digit, to_last_digit = groups != 0, groups != 0

@@ -96,7 +96,10 @@ def _framed(cells: Sequence[pa.Array]) -> memoryview:
 
 
 def _conformed(column: pa.Array, kind: PgType) -> pa.Array:
-    """Cast `column` to the type reported to the client. Only nanoseconds may be lost."""
+    """Cast `column` to the type that was reported to the client.
+
+    The cast is lossless, except that nanoseconds are truncated to microseconds.
+    """
     target = _arrow_type(kind)
     if column.type == target:
         return column

@@ -39,7 +39,7 @@ def text_cells(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
 
 
 def _floats(column: pa.Array) -> pa.Array:
-    """Format floats with the shortest round-trip digits, using exponents where PostgreSQL does."""
+    """Format floats as PostgreSQL does, with the fewest digits that preserve each value."""
     text, size = as_text(column), np.abs(column.fill_null(0).to_numpy())
     exponent_threshold = 1e6 if column.type == pa.float32() else 1e15
     needs_reformat = ~((size >= 1e-4) & (size < min(exponent_threshold, 1e10)) | (size == 0))
