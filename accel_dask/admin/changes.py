@@ -21,10 +21,10 @@ Decided = tuple[Record, tuple[Requirement, ...]]
 
 
 def change(store: StateStore, because: str, decide: Callable[[ClusterView], Decided]) -> Revision:
-    """Write the record that `decide` computes from the current state, and return the revision.
+    """Write the record that the `decide` callback computes from the current cluster state.
 
-    If a precondition no longer holds, `decide` is called again, so concurrent changes are never
-    overwritten.
+    Return the revision of the write. If another process changed the state in the meantime, `decide`
+    is called again with the new state, so concurrent changes are never overwritten.
     """
 
     def attempt(view: ClusterView) -> Revision:
@@ -36,7 +36,10 @@ def change(store: StateStore, because: str, decide: Callable[[ClusterView], Deci
 
 
 def retry_on_conflict(store: StateStore, attempt: Callable[[ClusterView], T]) -> T:
-    """Call `attempt` with a fresh view until it commits without a conflict, or time runs out."""
+    """Call `attempt` with the latest cluster view, and retry if it raises `CommitConflict`.
+
+    Retries stop after `COMMIT_SECONDS`, and the last conflict is raised.
+    """
     deadline = time.monotonic() + COMMIT_SECONDS
     while True:
         try:

@@ -109,15 +109,15 @@ def check_dataset(view: ClusterView, dataset: Dataset) -> None:
             raise ConfigError(f"Dataset {dataset.dataset_id}: {field} must be at least 1.")
     if dataset.hot_shards is not None and dataset.cold is ColdPolicy.REFUSE:
         raise ConfigError(
-            f"Dataset {dataset.dataset_id}: hot_shards keeps only some shards in memory, so it "
-            "requires cold reads. Set cold=allow or remove hot_shards."
+            f"Dataset {dataset.dataset_id}: hot_shards requires cold reads, because it keeps "
+            "only some shards in memory. Set cold=allow or remove hot_shards."
         )
     if dataset.hot_shards is not None and dataset.hot_shards < 0:
         raise ConfigError(f"Dataset {dataset.dataset_id}: hot_shards must be 0 or more.")
     _check_times(dataset)
     previous = view.dataset(dataset.dataset_id)
-    # Validate the source only if it changed. Otherwise an old declaration that is no longer valid
-    # could not have its hold released.
+    # Validate the source only if it changed. An unchanged source may have become invalid since it
+    # was declared, and that must not block other changes, such as releasing a hold.
     if previous is None or previous.source != dataset.source:
         check_source(dataset)
     _check_fallback(dataset)
@@ -158,8 +158,9 @@ def _check_retention(dataset: Dataset) -> None:
         )
     if dataset.max_retained and dataset.cold is ColdPolicy.ALLOW:
         raise ConfigError(
-            f"Dataset {dataset.dataset_id}: only epochs that are entirely in memory can be "
-            "retained. Set cold=refuse, or set retain_epochs=0 retain_for=0."
+            f"Dataset {dataset.dataset_id}: retain_epochs and retain_for cannot be used with "
+            "cold=allow, because a retained epoch must be entirely in memory. Set cold=refuse, "
+            "or set retain_epochs=0 retain_for=0."
         )
 
 
@@ -183,7 +184,8 @@ def _check_residency(view: ClusterView, dataset: Dataset, previous: Dataset | No
     if dataset.cold is ColdPolicy.REFUSE or dataset.hot_shards is not None:
         raise ConfigError(
             f"Dataset {dataset.dataset_id}: pin_where and guaranteed_bytes require cold=allow "
-            "without hot_shards. Change those settings, or set pin_where= guaranteed_bytes=0."
+            "and cannot be used with hot_shards. Set cold=allow and remove hot_shards, or "
+            "clear both options with `pin_where= guaranteed_bytes=0`."
         )
     if dataset.guaranteed_bytes < 0:
         raise ConfigError(f"Dataset {dataset.dataset_id}: guaranteed_bytes must be 0 or more.")
@@ -211,8 +213,8 @@ def _check_guarantees(view: ClusterView, dataset: Dataset) -> None:
         if promised > limit:
             raise ConfigError(
                 f"Dataset {dataset.dataset_id}: the guaranteed_bytes of tenant {dataset.tenant} "
-                f"would total {promised:,} bytes, but {field} leaves only {limit:,} bytes for "
-                f"shards. Lower guaranteed_bytes or raise {field}."
+                f"would total {promised:,} bytes. The quota {field} allows only {limit:,} bytes "
+                f"of shards. Lower guaranteed_bytes or raise {field}."
             )
 
 
@@ -232,9 +234,9 @@ def _check_fallback(dataset: Dataset) -> None:
     ref = dataset.source.option("ref")
     if ref not in {None, "main"} and not is_pinned and not spec.option("table"):
         raise ConfigError(
-            f"Dataset {dataset.dataset_id} follows the ref {ref!r}, but the fallback engine "
-            "would read the main branch. Set time_travel=iceberg, or set table= to the "
-            "fallback engine's name for that ref."
+            f"Dataset {dataset.dataset_id} reads the branch or tag {ref!r}, but its fallback "
+            "engine would read the main branch. Set the fallback option time_travel=iceberg, "
+            "or set the option table to the engine's name for that branch or tag."
         )
 
 
@@ -297,8 +299,8 @@ def hold_dataset(
         wanted = snapshot or served
         if wanted is None:
             raise ConfigError(
-                f"Dataset {dataset} is not serving a snapshot yet. Specify the snapshot to hold "
-                "it at."
+                f"Cannot hold dataset {dataset} at its current snapshot, because it is not "
+                "serving a snapshot yet. Specify a snapshot, or publish the dataset first."
             )
         before = previous.hold
         if before is not None and before.snapshot == served:  # The earlier hold has taken effect.

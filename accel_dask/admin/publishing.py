@@ -24,7 +24,9 @@ class Published:
     """The outcome of a publish request."""
 
     epoch: Epoch
-    """The epoch that the request created, or the epoch that already served the snapshot."""
+    """The epoch that the request created. If the snapshot was already being served, this is the
+    existing epoch.
+    """
     is_new: bool
 
 
@@ -75,7 +77,11 @@ def publish_result(view: ClusterView, requested: Requested) -> Published | None:
 
 
 def _set_outcome(view: ClusterView, requested: Requested, serving: Epoch) -> Published | None:
-    """Return the outcome for an unchanged dataset, based on the other datasets in its set."""
+    """Return the outcome of a publish request that created no new epoch for its own dataset.
+
+    If the dataset belongs to an epoch set, the outcome depends on the other datasets in the set.
+    Return None while the set is still being published, or the failed epoch if a member has failed.
+    """
     if switch_of(view, requested.dataset) is not None:
         return None
     for member in members_of(view, requested.dataset):
@@ -86,10 +92,10 @@ def _set_outcome(view: ClusterView, requested: Requested, serving: Epoch) -> Pub
 
 
 def _is_waiting(view: ClusterView, requested: Requested) -> bool:
-    """Return whether the request is still pending.
+    """Return whether this particular publish request is still pending.
 
-    This compares turn numbers to identify the request. Checking for any pending request would not
-    work, because a constant stream of requests always leaves one pending.
+    The request is identified by its sequence number (`turn`). It is not enough to check whether the
+    dataset has any pending request, because new requests may keep arriving.
     """
     request = view.publish_request(requested.dataset)
     if request is None or request.turn > requested.turn:

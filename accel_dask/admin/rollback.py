@@ -53,7 +53,10 @@ def roll_back(
 def rollback_commit(
     view: ClusterView, dataset: DatasetId, snapshot: str | None, because: str, now_ns: int
 ) -> Commit | None:
-    """Return the commit that performs the rollback, or None if the epochs are not retained."""
+    """Return the commit that rolls back `dataset` and the other datasets in its epoch set.
+
+    Return None if the earlier epochs are no longer retained in memory.
+    """
     table, members = build_routing(view), members_of(view, dataset)
     members = tuple(member for member in members if member.dataset_id in table.datasets)
     if snapshot is None:
@@ -93,13 +96,16 @@ def rollback_commit(
 
 
 def _is_newer(view: ClusterView, route: DatasetRoute) -> bool:
-    """Return whether `route` has a later snapshot than the one that its dataset serves."""
+    """Return whether the epoch in `route` has a newer snapshot than the dataset's serving epoch."""
     epoch, serving = view.epoch(route.dataset_id, route.epoch), view.serving_epoch(route.dataset_id)
     return epoch is not None and serving is not None and serving.is_older_than(epoch)
 
 
 def _rollback_changes(epoch: Epoch, target: int, now_ns: int) -> tuple[Change, ...]:
-    """Return the changes to `epoch` when its dataset rolls back to epoch `target`."""
+    """Return the metastore changes for one epoch when its dataset is rolled back.
+
+    `target` is the number of the epoch that will serve again.
+    """
 
     def put(state: EpochState) -> Put:
         return Put(advance(epoch, state, because=f"rolled back to epoch {target}", at_ns=now_ns))

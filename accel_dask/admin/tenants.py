@@ -112,7 +112,10 @@ def change_quota(store: StateStore, tenant: str, **changes: int) -> Quota:
 def _commit_quota(
     store: StateStore, tenant: TenantId, compute_quota: Callable[[ClusterView], Quota]
 ) -> Quota:
-    """Write a quota if all quotas still fit on their hosts. Retry after a concurrent change."""
+    """Validate and store the quota that `compute_quota` returns, and retry after a conflict.
+
+    The quota is rejected if it does not fit on the tenant's hosts.
+    """
     deadline = time.monotonic() + COMMIT_SECONDS
     while True:
         view = read_view(store)
@@ -140,10 +143,10 @@ def _check_quota(tenant: TenantId, quota: Quota) -> None:
         )
     if quota.shard_bytes_per_host <= 0:
         raise ConfigError(
-            f"Tenant {tenant}: executor_memory_bytes ({quota.executor_memory_bytes / MIB:,.1f} "
-            f"MiB) uses all of memory_bytes_per_host ({quota.memory_bytes_per_host / MIB:,.1f} "
-            "MiB) and leaves no memory for data. Lower executor_memory_bytes or raise "
-            "memory_bytes_per_host."
+            f"Tenant {tenant}: the quota leaves no memory for data. executor_memory_bytes "
+            f"({quota.executor_memory_bytes / MIB:,.1f} MiB) must be less than "
+            f"memory_bytes_per_host ({quota.memory_bytes_per_host / MIB:,.1f} MiB). Lower "
+            "executor_memory_bytes or raise memory_bytes_per_host."
         )
 
 

@@ -66,7 +66,10 @@ class WatchBatch:
 
 @dataclass(frozen=True, slots=True)
 class ModRevisionIs:
-    """Requires that the key was last written at `mod_revision`, or is absent if that is 0."""
+    """A condition that the key was last written at `mod_revision`.
+
+    If `mod_revision` is 0, the key must not exist.
+    """
 
     key: str
     mod_revision: int
@@ -74,7 +77,10 @@ class ModRevisionIs:
 
 @dataclass(frozen=True, slots=True)
 class CreateRevisionIs:
-    """Requires that the key was created at `create_revision`, or is absent if that is 0."""
+    """A condition that the key was created at `create_revision`.
+
+    If `create_revision` is 0, the key must not exist.
+    """
 
     key: str
     create_revision: int
@@ -124,8 +130,8 @@ class Transaction:
     compares: tuple[Compare, ...] = ()
     ops: tuple[Op, ...]
     idempotent: bool = False
-    """Whether applying the transaction twice is harmless. If so, it is retried when the response is
-    lost. Otherwise a lost response raises `OutcomeUnknown`.
+    """Whether it is harmless to apply the transaction twice. If True, the transaction is retried
+    when its response is lost. If False, a lost response raises `OutcomeUnknown`.
     """
 
 
@@ -142,12 +148,13 @@ class Lease(Protocol):
         """
 
     def is_lost(self) -> bool:
-        """Return whether the metastore has reported that the lease is gone permanently."""
+        """Return whether the metastore has reported that the lease has expired or was revoked."""
 
     def is_unanswered(self) -> bool:
-        """Return whether two consecutive renewals received no response.
+        """Return whether the last two renewal requests both went without a response.
 
-        One missed response is not enough, because this process may have been suspended meanwhile.
+        A single missed response does not indicate an outage, because this process may have been
+        suspended while it was waiting.
         """
 
     def close(self) -> None:
@@ -200,7 +207,8 @@ class StateStore(Protocol):
     def watch(self, prefix: str, from_revision: int) -> Watch:
         """Watch the keys under `prefix`, starting with `from_revision`, which must be at least 1.
 
-        A compaction at or above the next revision to deliver ends the watch with `WatchCompacted`.
+        The watch ends with `WatchCompacted` if the metastore compacts its history up to a revision
+        that the watch has not delivered yet.
         """
 
     def lease(

@@ -1,4 +1,7 @@
-"""Stores content that is too large for one value as compressed chunks, named by its hash."""
+"""Stores blobs: content that is too large for a single metastore value.
+
+A blob is compressed, split into chunks and identified by the hash of its content.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ _MAX_BLOB_BYTES: Final = 1024 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlobHeader:
-    """Chunk 0 of a blob. It is written last, so a blob that has a header is complete."""
+    """The header of a blob, which is stored as chunk 0.
+
+    The header is written after all other chunks, so a blob that has a header is complete.
+    """
 
     chunks: int
     size_bytes: int

@@ -8,10 +8,12 @@ from accel_dask.metastore.etcd.store import EtcdStore
 
 
 def open_store(settings: StoreSettings, *, renew_in_subprocess: bool = False) -> StateStore:
-    """Open the metastore, which connects on first use. Call this after any fork.
+    """Return a metastore client, which connects on first use.
 
-    With `renew_in_subprocess`, a helper process renews the leases at normal priority, so that a
-    busy process is not mistaken for a dead one. In that case, open the metastore before lowering
-    the process's priority.
+    The client does not survive a fork, so a child process must call this function itself.
+
+    With `renew_in_subprocess`, a helper process renews the leases, so that they do not expire while
+    this process is busy. The helper inherits this process's priority, so call this function before
+    lowering the priority.
     """
     return EtcdStore(settings, renew_in_subprocess=renew_in_subprocess)

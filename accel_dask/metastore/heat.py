@@ -38,7 +38,7 @@ T = TypeVar("T")
 def send_reports(
     store: StateStore, gateway: GatewayId, reports: Sequence[HeatReport], lease_id: int
 ) -> None:
-    """Store `reports` for the master to collect.
+    """Store a gateway's shard read statistics until the master collects them.
 
     Raises:
         CommitConflict: If the master has not yet collected the gateway's previous reports.
@@ -46,7 +46,10 @@ def send_reports(
     key = heat_key(gateway)
     # Check first, because even a rejected transaction is written to etcd's log.
     if store.read(key, keys_only=True).items:
-        raise CommitConflict(f"The previous heat report of {gateway} has not been collected yet.")
+        raise CommitConflict(
+            "The master has not yet collected the previous heat report (shard read statistics) "
+            f"of gateway {gateway}."
+        )
     put = PutOp(key, zlib.compress(encode(reports), 1), lease_id)
     store.commit(Transaction(compares=(CreateRevisionIs(key, 0),), ops=(put,)))
 
@@ -59,12 +62,15 @@ def take_reports(store: StateStore, token: FencingToken) -> list[HeatReport]:
 
 
 def read_ledgers(store: StateStore) -> list[DatasetLedger]:
-    """Return all ledgers as the master last wrote them."""
+    """Return the ledgers (per-shard read statistics) of all datasets, as last stored."""
     return list(_decoded(store.read(LEDGERS).items, DatasetLedger))
 
 
 def write_ledger(store: StateStore, token: FencingToken, ledger: DatasetLedger) -> int:
-    """Store `ledger` for operators and for the next master, and return its size in bytes."""
+    """Store a dataset's ledger of shard statistics, and return its size in bytes.
+
+    Operators read the stored ledger, and the next leading master continues from it.
+    """
     brief = replace(
         ledger,
         entries=tuple(replace(e, formerly=()) if e.formerly else e for e in ledger.entries),

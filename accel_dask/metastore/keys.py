@@ -8,13 +8,17 @@ from urllib.parse import quote, unquote
 from accel_dask.model.ids import DatasetId, GatewayId, Path
 
 RECORDS: Final = "record/"
-"""The prefix of all records, which lets them be listed and watched without reading blobs."""
+"""The key prefix of all records. Blobs have a different prefix, so records can be listed and
+watched without reading any blobs.
+"""
 BLOBS: Final = "blob/"
 HEAT: Final = "heat/"
 LEDGERS: Final = "ledger/"
 
 _EMPTY_SEGMENT: Final = "%"
-"""Represents an empty segment. Escaping never produces a lone percent sign."""
+"""The placeholder for an empty path segment in a key. It is unambiguous, because percent-escaping
+never produces a lone percent sign.
+"""
 
 
 def key_of(path: Path) -> str:

@@ -44,10 +44,12 @@ def is_leader(token: FencingToken) -> CreateRevisionIs:
 
 
 class Campaign:
-    """Takes part in leader elections until closed, and leads for as long as its lease is alive.
+    """A master's participation in leader elections, which continues until `close` is called.
 
-    Callbacks run on the campaign's thread. `may_renew` ties leadership to the progress of the
-    master's control loop: if it returns False for `ttl_seconds`, another master is elected.
+    An elected master remains the leader for as long as its lease is renewed. `may_renew` is a
+    health
+    check of the master's control loop. If it keeps returning False for `ttl_seconds`, the lease
+    expires and another master is elected. Callbacks run on this object's background thread.
     """
 
     def __init__(
@@ -78,7 +80,7 @@ class Campaign:
     def token(self) -> FencingToken | None:
         """Return this master's fencing token, or None if it is not the leader.
 
-        The result is also None while the leader's lease may have expired.
+        Also return None if the leader's lease was not renewed in time and might have expired.
         """
         won = self._won
         if won is None:
@@ -136,7 +138,10 @@ class Campaign:
             self._follow(create_revision)
 
     def _try_to_lead(self, lease: Lease) -> int:
-        """Try to create the leader record. Return its revision, or 0 if another master won."""
+        """Try to become the leader by creating the leader record.
+
+        Return the revision of the new record, or 0 if another master created it first.
+        """
         record = encode(self._make_leader())
         transaction = Transaction(
             compares=(CreateRevisionIs(self._key, 0),),

@@ -9,7 +9,8 @@ from typing import Final
 logger = logging.getLogger(__name__)
 
 LEASE_MARGIN: Final = 0.1
-"""The fraction of a lease's time to live that its holder leaves unused, to allow for clock drift.
+"""A safety margin for clock drift, as a fraction of a lease's time to live. The holder treats the
+lease as expired this much earlier than etcd does.
 """
 
 

@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 
 _POLL_SECONDS: Final = 0.5
 _BURST_EVENTS: Final = 5000
-"""The number of events after which a new view is published even if more are queued."""
+"""The maximum number of queued watch events that are combined into one update of the view."""
 _BACKOFF: Final = Backoff(0.1, 5.0)
 
 _Changes = dict[Path, Versioned[Record] | None]
@@ -85,8 +85,10 @@ class Mirror:
     ) -> ClusterView:
         """Wait until `predicate` is true for the latest view, and return that view.
 
+        `what` describes the awaited condition in the error message.
+
         Raises:
-            WaitTimedOut: If that does not happen in time. The message includes `what`.
+            WaitTimedOut: If the predicate is still false after `timeout_seconds`.
         """
         deadline = time.monotonic() + timeout_seconds
         with self._changed:
@@ -101,8 +103,9 @@ class Mirror:
         what = what or getattr(predicate, "__qualname__", repr(predicate))
         silence = time.monotonic() - self._last_contact
         raise WaitTimedOut(
-            f"Timed out after {timeout_seconds:g} s waiting for: {what}. The view is at "
-            f"revision {view.revision}, and the metastore last responded {silence:.1f} s ago."
+            f"Timed out after {timeout_seconds:g} s waiting for: {what}. The metastore last "
+            f"responded {silence:.1f} s ago, and the local copy of its records is at revision "
+            f"{view.revision}."
         )
 
     def close(self) -> None:
@@ -174,9 +177,10 @@ class Mirror:
         self._publish(revision, _changes_of(events))
 
     def _replace(self, revision: int, items: deque[KeyValue]) -> None:
-        """Replace the view with a listing, decoding only the records that have changed.
+        """Replace the cluster view with the records in `items`, a complete listing of the
+        metastore.
 
-        `items` is consumed, so that the decoded records can reuse the memory of the raw ones.
+        Only changed records are decoded. `items` is emptied during decoding, to limit peak memory.
         """
         changes: _Changes = dict.fromkeys(self._view.entries)
         while items:

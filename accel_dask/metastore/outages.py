@@ -17,7 +17,9 @@ _BACKOFF: Final = Backoff(0.2, 0.2)
 
 
 def retry_during_outage(operation: Callable[[], T], may_retry: Callable[[], bool]) -> T:
-    """Return the result of `operation`, which must be safe to repeat.
+    """Call `operation` and return its result, retrying while the metastore is unavailable.
+
+    `operation` must be safe to repeat.
 
     Raises:
         StoreUnavailable, OutcomeUnknown: If the metastore did not respond and `may_retry` returned

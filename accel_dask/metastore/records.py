@@ -66,9 +66,10 @@ def new_publish_request(dataset: DatasetId, by: str, snapshot: str | None = None
 
 
 def read_view(store: StateStore, *only: type[Record]) -> ClusterView:
-    """Read all records at one revision, or only the records of the types in `only`.
+    """Read all records at one revision, and return them as a cluster view.
 
-    Types are read one after another, and the view has the revision of the first read.
+    If record types are passed in `only`, read just those types. Each type is then read separately,
+    and the view has the revision of the first read.
     """
     prefixes = [keys_under((record_type.KIND,)) for record_type in only] or [RECORDS]
     listings = [store.read(prefix) for prefix in prefixes]
@@ -93,7 +94,9 @@ def versioned_of(item: KeyValue) -> Versioned[Record] | None:
     try:
         record = decode(item.value, record_type)
         if record.path != path:
-            raise InvariantViolated(f"The record's own path is {record.path}.")
+            raise InvariantViolated(
+                f"The record is stored under the wrong key. Its content belongs at {record.path}."
+            )
     except (InvariantViolated, ValueError) as error:
         logger.error("Record %s is left out of the view: %s", item.key, error)
         return None
@@ -116,8 +119,8 @@ def commit_records(store: StateStore, commit: Commit, *, idempotent: bool = Fals
     )
     if max(len(compares), len(transaction.ops)) > MAX_TRANSACTION_OPS:
         raise StoreError(
-            f"Commit '{commit.because}' has {len(compares)} requirements and "
-            f"{len(transaction.ops)} changes, but a transaction allows at most "
+            f"Commit '{commit.because}' is too large for one metastore transaction. It has "
+            f"{len(compares)} requirements and {len(transaction.ops)} changes, and the limit is "
             f"{MAX_TRANSACTION_OPS} of each."
         )
     try:
@@ -167,7 +170,9 @@ def get_record(store: StateStore, path: Path) -> Versioned[Record] | None:
 
 
 def ensure_meta(store: StateStore, cluster_id: str = "") -> ClusterMeta:
-    """Return the cluster's meta record, creating it with a new ticket key if necessary.
+    """Return the record with the cluster's ID and format version, creating it if necessary.
+
+    A new record also gets a random key for signing tickets.
 
     Raises:
         StoreMismatch: If the cluster's ID is not `cluster_id`, or its record format is not
@@ -193,7 +198,8 @@ def _checked_meta(meta: ClusterMeta, cluster_id: str) -> ClusterMeta:
     if meta.format_version != FORMAT_VERSION:
         raise StoreMismatch(
             f"Cluster {meta.cluster_id} stores its records in format {meta.format_version}, but "
-            f"this version of accel-dask supports only format {FORMAT_VERSION}."
+            f"this version of accel-dask supports only format {FORMAT_VERSION}. Use the version "
+            "of accel-dask that the cluster runs."
         )
     if cluster_id and meta.cluster_id != cluster_id:
         raise StoreMismatch(

@@ -17,18 +17,22 @@ from accel_dask.model.serving.replica import Replica
 from accel_dask.model.views.tree import differences
 
 BUSY_HOSTS: Final = ("busy hosts",)
-"""The address that a decision depends on when it reads `Ages.busy_hosts`. Pass it to
-`Incremental.touch` when the busy hosts change.
+"""A dependency key that stands for the set of busy hosts. A cached decision depends on this key if
+it has read `Ages.busy_hosts`. When the set changes, pass the key to `Incremental.touch` to
+invalidate those decisions.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Ages:
-    """How long each record and host has been unchanged. Valid until the next `ChangeTimes.observe`.
+    """The time for which each record and host has been unchanged.
 
-    Prefer `exceeds` for timeouts: the result of a decision that calls it stays cached until the
-    timeout is reached. A decision that reads the clock in any other way is recomputed in every
-    round.
+    An instance is valid until the next call of `ChangeTimes.observe`.
+
+    Use `exceeds` to implement timeouts. The master caches its decisions, and a decision that calls
+    `exceeds` stays cached until the timeout is reached. A decision that reads the clock in any
+    other
+    way is recomputed in every round of the control loop.
     """
 
     _view: ClusterView
@@ -38,7 +42,10 @@ class Ages:
     _busy_hosts: frozenset[WorkerId]
 
     def on(self, view: ClusterView) -> Ages:
-        """Return a copy that reports its use to `view`, so that cached decisions expire on time."""
+        """Return a copy that records in `view` when the clock is read.
+
+        This lets a cached decision that depends on the time expire at the right moment.
+        """
         return Ages(view, self._now, self._first_observed, self._since, self._busy_hosts)
 
     @property
@@ -82,7 +89,10 @@ def _replicas_of(worker: str) -> Path:
 
 
 class ChangeTimes:
-    """The times at which this master saw each record change. Replicas are tracked per host."""
+    """Tracks when this master last saw each metastore record change.
+
+    All replica records of one host share a single timestamp.
+    """
 
     def __init__(self) -> None:
         self._view: ClusterView | None = None
@@ -92,7 +102,10 @@ class ChangeTimes:
     def observe(
         self, view: ClusterView, now: float, busy_hosts: frozenset[WorkerId] = frozenset()
     ) -> Ages:
-        """Record the changes in `view` at the monotonic time `now`, and return the new ages."""
+        """Record which records have changed in `view`, and return how long each has been unchanged.
+
+        `now` is the current monotonic time.
+        """
         if self._view is None:
             self._view, self._first_observed = view, now
         for path, previous, entry in differences(self._view.read(()), view.read(())):

@@ -56,14 +56,15 @@ logger = logging.getLogger(__name__)
 
 _MAX_EVENTS: Final = 500
 _STUCK_SECONDS: Final = 30.0
-"""A round that takes this long is considered stuck. On a busy machine, several seconds are normal.
+"""The control loop is considered stuck if one round takes this long. The limit is generous, because
+a round may take several seconds on a busy machine.
 """
 _BLOBS: Final = "blobs"
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """A load that should run, and the order for its loader."""
+    """A shard load that should run, together with the instructions for its loader process."""
 
     wanted: WantedLoad
     order: LoadOrder
@@ -88,7 +89,7 @@ class MasterEvent:
 
 
 class Controller:
-    """Owns the mirror, the leader election and the thread of the control loop."""
+    """Runs the master's control loop, its leader election and its local copy of the metastore."""
 
     def __init__(
         self,
@@ -109,8 +110,8 @@ class Controller:
         self._min_revision = 0
         self._is_uncertain = False
         self._term: FencingToken | None = None
-        """The fencing token of this master's most recent term as leader. The term is suspended
-        while the leader's lease may have expired.
+        """The fencing token from this master's most recent election as leader. It is kept while the
+        lease is in doubt, so that the master can resume if the lease turns out to be valid.
         """
         self._is_suspended = True
         self._plans: dict[str, LoadPlan] = {}
@@ -195,10 +196,13 @@ class Controller:
             self._wake.wait(self._settings.master.tick_seconds)
 
     def _lead(self, token: FencingToken | None, view: ClusterView) -> bool:
-        """Update the leadership state, and return whether this master may act on `view`.
+        """Update the leadership state, and return whether this master may make decisions on `view`.
 
-        A new `token` begins a term as leader, None suspends the current term, and the same token as
-        before resumes it. The result is also False while `view` lacks this master's latest writes.
+        `token` is the current fencing token, or None if this master is not certain to be the
+        leader.
+        None suspends the master's work. The previous token resumes that work, and a new token
+        starts a
+        new term as leader. Also return False until `view` includes this master's latest writes.
         """
         if token is None:
             self._suspend()
@@ -269,10 +273,10 @@ class Controller:
         self._term = token
 
     def _suspend(self) -> None:
-        """Stop all work of the current term and discard the results of its jobs.
+        """Stop acting as the leader, and discard the results of running background jobs.
 
-        If the lease turns out to have survived, the same term resumes, and the cleanup that runs at
-        the start of a term is not repeated.
+        If the leader's lease turns out to be still valid, work resumes later without repeating the
+        cleanup that follows an election.
         """
         if self._is_suspended:
             return
@@ -288,9 +292,11 @@ class Controller:
         self._loads.want(())
 
     def _apply(self, commit: Commit) -> bool:
-        """Try to apply `commit`. Return True if it was, or may have been, applied.
+        """Try to write `commit` to the metastore.
 
-        In that case the caller's view is out of date.
+        Return True if it was applied or if the outcome is unknown. The caller's view of the cluster
+        is
+        then out of date.
         """
         try:
             self._min_revision = max(self._min_revision, commit_records(self._store, commit))
@@ -357,7 +363,7 @@ class Controller:
         )
 
     def _fail_unreadable(self, round_: Round, wanted: WantedLoad, error: AccelError) -> None:
-        """Fail the epoch of a load whose load plan cannot be read."""
+        """Mark an epoch as FAILED because its load plan cannot be read."""
         if wanted.plan_digest not in self._unreadable:
             self._unreadable.add(wanted.plan_digest)
             logger.error("Cannot read the load plan of %s: %s", wanted.name, error)
@@ -391,10 +397,13 @@ class Controller:
         self._digests = needed
 
     def _sweep_blobs(self, token: FencingToken) -> None:
-        """Delete the load plans that earlier terms left unused, before this term plans anything.
+        """Delete the unused load plans that earlier leaders left in the metastore.
 
-        Jobs of earlier terms may still be running, here or in another master. The metastore rejects
-        their writes and deletions, which require their own term's token.
+        This runs after an election, before the new leader plans anything. Background jobs of
+        earlier
+        leaders may still be running. They cannot interfere, because the metastore rejects writes
+        that
+        carry an old fencing token.
         """
         stored = frozenset(list_blobs(self._store))
         self._digests = needed_digests(self._mirror.view)

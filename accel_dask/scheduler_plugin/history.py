@@ -16,13 +16,16 @@ from accel_dask.scheduler_plugin.round import Round
 
 CHECK_SECONDS: Final = 300.0
 MAX_HOURS: Final = 3
-"""The master warns if etcd still has revisions that are this many hours old. An etcd that is set to
-retain one hour of history can keep up to two hours.
+"""The master warns if etcd still has revisions that are this many hours old. The limit is above two
+hours, because an etcd that is configured to retain one hour of history can keep up to two.
 """
 
 
 class HistoryCheck:
-    """Remembers a revision, and periodically checks during one term whether it still exists."""
+    """Detects an etcd that does not compact its history.
+
+    The check remembers one revision and periodically tests whether etcd still has it.
+    """
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
@@ -31,7 +34,9 @@ class HistoryCheck:
         self._revision_at = 0.0
 
     def commit(self, round_: Round) -> Commit | None:
-        """Return the commit that writes or deletes the `LongHistory` record, or None.
+        """Return a commit that raises or clears the warning that etcd does not compact its history.
+
+        The warning is stored as a `LongHistory` record. Return None if nothing has changed.
 
         Raises:
             StoreError: If the metastore could not be read.

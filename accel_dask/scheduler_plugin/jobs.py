@@ -80,7 +80,10 @@ class Jobs:
         return True
 
     def abandon(self, key: Hashable, outcome: object) -> None:
-        """Complete the job under `key` with `outcome`, and leave its thread running."""
+        """Stop waiting for the job with the given key, and set its result to `outcome`.
+
+        The job's thread keeps running, but its result is ignored.
+        """
         job = self._running[key]
         job.outcome = outcome
         job.is_done = True

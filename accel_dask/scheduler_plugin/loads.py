@@ -31,19 +31,25 @@ share one prefix, because Dask keeps each prefix in memory forever.
 """
 
 _RUNS_PER_HOST: Final = 4
-"""The maximum number of loads submitted to one host. The others wait here, where they cost nothing.
+"""The maximum number of loads that are submitted to Dask for one host at a time. Further loads wait
+in the dispatcher, where they use no Dask resources.
 """
 _BACKOFF: Final = Backoff(1.0, 30.0)
 _SETTLE_SECONDS: Final = 2.0
-"""The end of a load is reported twice, by its task and by its replica, in either order. A load is
-not retried or canceled until the second report has had this long to arrive.
+"""The delay before a load that appears to have ended is retried or canceled. Both the Dask task and
+the replica record report the end of a load, in either order. The delay gives the second report time
+to arrive.
 """
 _START_TIMEOUT_SECONDS: Final = 120.0
-"""A host's oldest submitted load is considered lost if it has not started within this time."""
+"""The time within which the first load in a host's queue must start. Otherwise Dask is assumed to
+have lost the task.
+"""
 _BUSY_SECONDS: Final = 10.0
 """A host is reported as busy once other tasks have blocked its loads for this long."""
 _STEP_SECONDS: Final = 60.0
-"""The timeout for Dask, which runs in this process and normally responds immediately."""
+"""The timeout for calls to the Dask scheduler. The scheduler runs in this process and normally
+responds immediately.
+"""
 _TICK_SECONDS: Final = 0.5
 _MAX_SPAN_ENTRIES: Final = 100
 
@@ -58,7 +64,9 @@ class _Run:
     address: str
     future: Any
     first_since: float | None = None
-    """The time at which this load became the oldest of its host's submitted loads, or None."""
+    """The time at which this load reached the front of its host's queue, or None if it is not
+    waiting there.
+    """
     unwanted_since: float | None = None
 
 
@@ -69,7 +77,8 @@ class _Attempts:
     epoch: EpochNumber
     failures: int = 0
     lost: int = 0
-    """How often Dask has lost the load. Each new task needs a key that differs from the lost one.
+    """How many times Dask has lost the load's task. The count is included in the key of the next
+    task, because the key of a lost task cannot be reused.
     """
     not_before: float = 0.0
 
@@ -86,7 +95,9 @@ class LoadDispatcher:
         self._runs: dict[Slot, _Run] = {}
         self._tried: dict[Slot, _Attempts] = {}
         self._full_since: dict[WorkerId, float] = {}
-        """The hosts on which other tasks are blocking a load, and since when."""
+        """The hosts on which other Dask tasks are blocking a load, each with the time at which the
+        blocking began.
+        """
         self._busy_hosts: frozenset[WorkerId] = frozenset()
         self._client: Any = None
         self._anchor: Any = None
@@ -95,12 +106,19 @@ class LoadDispatcher:
         self._is_closing = False
 
     def start(self) -> None:
-        """Start in the background, since the scheduler accepts no clients until it has started."""
+        """Start the dispatcher as a background task.
+
+        This method cannot wait for a connection, because the Dask scheduler accepts clients only
+        after
+        its plugins have started.
+        """
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._run())
 
     async def close(self) -> None:
-        """Stop dispatching. Running loads finish on their own, and the next master finds them."""
+        """Stop submitting loads. Loads that are already running continue, and record their own
+        results.
+        """
         self._is_closing = True
         if self._task is not None:
             self._task.cancel()
@@ -256,7 +274,11 @@ class LoadDispatcher:
         logger.info("Submitted load %s (shard %s) to %s.", wanted.name, wanted.shard_id, address)
 
     def _trim_span(self) -> None:
-        """Trim the metadata that Dask appends to the group's span for every submission."""
+        """Discard old entries from the metadata of the Dask span that contains the load tasks.
+
+        Dask appends an entry for every submitted task, so the list would otherwise grow without
+        limit.
+        """
         group = self._scheduler.task_groups.get(TASK_PREFIX)
         if group is not None and group.span_id is not None:
             notes = self._scheduler.extensions["spans"].spans[group.span_id].metadata
@@ -293,4 +315,4 @@ class LoadDispatcher:
 
 
 def _anchor() -> None:
-    """Do nothing. This task exists only to keep the task group alive."""
+    """Do nothing. This placeholder task keeps Dask's task group for loads from becoming empty."""

@@ -140,7 +140,12 @@ class AccelSchedulerPlugin(SchedulerPlugin):
             await asyncio.to_thread(self._store.close)
 
     def valid_workers_downscaling(self, scheduler: Any, workers: list[Any]) -> list[Any]:
-        """Return the workers that Dask may remove. Hosts with shards only appear to be idle."""
+        """Return the workers that Dask may remove when it scales the cluster down.
+
+        Workers whose hosts store shards are excluded. They serve queries even though Dask sees no
+        tasks
+        on them.
+        """
         del scheduler
         if self.controller is None:
             return []
@@ -177,7 +182,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
     async def request_publish(
         self, tenant: str, dataset: str, snapshot: str | None, requested_by: str
     ) -> str:
-        """Write a publish request and return its nonce.
+        """Store a publish request and return its unique ID (nonce).
 
         Raises:
             ConfigError: If the dataset does not exist.
@@ -222,5 +227,7 @@ def plugin_of(scheduler: Any) -> AccelSchedulerPlugin:
     """
     plugin = scheduler.plugins.get(NAME)
     if not isinstance(plugin, AccelSchedulerPlugin) or plugin.controller is None:
-        raise ConfigError("This scheduler is not a master, or is still starting.")
+        raise ConfigError(
+            "This Dask scheduler is not an accel-dask master, or its master is still starting."
+        )
     return plugin

@@ -91,20 +91,21 @@ from accel_dask.scheduler_plugin.status.waiting import waiting_for
 
 _PLANNED: Final = ("planned view",)
 _MAX_PLACEMENTS: Final = 2
-"""The maximum number of datasets that are placed again in one round. A lost rack affects hundreds
-of datasets, and other datasets' switches must not wait for all of them.
+"""The maximum number of datasets whose shards are reassigned to other hosts in one round of the
+control loop. Losing a rack can affect hundreds of datasets, and the limit keeps that work from
+delaying publishes.
 """
 
 _Commits = tuple[Commit, ...]
 
 
 def reconcile(round_: Round) -> _Commits:
-    """Return the commits that the round's view requires, computed from scratch."""
+    """Return the commits that the master should apply next, without using cached decisions."""
     return Reconciler().commits(round_)
 
 
 class Reconciler:
-    """An incremental `reconcile`, whose cost is proportional to the changes between rounds.
+    """Computes the same commits as `reconcile`, but repeats only decisions whose inputs changed.
 
     All rounds must use the same `ChangeTimes` and the same settings.
     """
@@ -163,13 +164,16 @@ class Reconciler:
 
 
 class _NextRound(Exception):
-    """Raised when a round has reached its limit of placements."""
+    """Raised to postpone a dataset when this round has already reassigned too many datasets'
+    shards.
+    """
 
 
 class _Planned:
-    """The cluster view as it will be once the commits decided so far in this round are applied.
+    """A projected cluster view that includes the commits decided so far in this round.
 
-    Shards are placed on this view, so that two decisions cannot allocate the same memory.
+    Shards are assigned to hosts on this view, so that two decisions cannot allocate the same
+    memory.
     """
 
     def __init__(self, view: ClusterView) -> None:
@@ -204,7 +208,10 @@ class _Planned:
         return tuple(taken) or None
 
     def take(self, commit: Commit) -> bool:
-        """Apply `commit`, or return False if it conflicts with an earlier commit of this round."""
+        """Apply `commit` to the projected view.
+
+        Return False if it conflicts with an earlier commit of the same round.
+        """
         try:
             self._view = apply_commit(self._view, commit)
         except CommitConflict:
@@ -311,7 +318,10 @@ def _load(
 
 
 def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
-    """Move a loaded epoch to VALIDATING, unless it must wait for its set or its batch."""
+    """Yield the commit that moves a fully loaded epoch to VALIDATING.
+
+    Yield nothing while the epoch waits for other datasets that will begin serving together with it.
+    """
     view = round_.view
     differing = _differing_replicas(view, record)
     if differing:
@@ -346,7 +356,10 @@ def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Com
 
 
 def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Iterator[Commit]:
-    """Record for operators the hosts on which other Dask tasks are blocking the epoch's loads."""
+    """Yield a commit that records on which hosts other Dask tasks block the epoch's loads.
+
+    The information is shown to operators.
+    """
     waited_for = {worker for worker, _ in missing_pairs(round_.view, placement)}
     busy = tuple(sorted(waited_for & round_.ages.busy_hosts))
     if busy != epoch.busy_hosts:
@@ -358,7 +371,10 @@ def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Ite
 
 
 def _idle_host(round_: Round, epoch: Epoch, placement: Placement) -> WorkerId | None:
-    """Return a live host that has not started its loads for `epoch` within the timeout, or None."""
+    """Return a live host that should be loading shards of `epoch` but has been idle for too long.
+
+    The timeout is `idle_host_seconds`. Return None if there is no such host.
+    """
     view, timeout = round_.view, round_.settings.idle_host_seconds
     if not round_.ages.exceeds(epoch.path, timeout):
         return None
@@ -372,7 +388,10 @@ def _idle_host(round_: Round, epoch: Epoch, placement: Placement) -> WorkerId | 
 
 
 def _differing_replicas(view: ClusterView, placement: Placement) -> str:
-    """Describe a shard whose replicas contain different rows, or return an empty string."""
+    """Return an error message if the replicas of any shard contain different rows.
+
+    Return an empty string if all replicas agree.
+    """
     for shard_id, workers in placement.hosts:
         by_checksum = {
             r.row_checksum: r for r in view.ready_replicas(shard_id) if r.worker in workers
@@ -393,7 +412,10 @@ def _orphaned_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, 
 
 
 def _may_stay_cold(epoch: Epoch, failed: Replica) -> bool:
-    """Return whether a shard that unexpectedly did not fit in memory may be read cold instead."""
+    """Return whether a shard that failed to load may be read from the source instead.
+
+    This requires that the load failed for lack of memory and that the epoch allows cold reads.
+    """
     return epoch.cold is ColdPolicy.ALLOW and failed.error_code == QuotaExceeded.code
 
 
@@ -480,9 +502,10 @@ def _lost_since_loading(
 def _executor_failure(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, str] | None:
-    """Return a failed executor that the epoch needs and its reason, or None.
+    """Return the plan and the error message of a failed executor that `epoch` depends on.
 
-    Only the newest generation on each host that attaches the epoch is considered.
+    Return None if no such executor has failed. On each host, only the newest executor for the epoch
+    is considered.
     """
     for worker in sorted({worker for worker, _ in live_pairs(view, placement)}):
         needed = attachments_of(epoch, shards_on(placement, worker))
@@ -501,9 +524,9 @@ def _executor_failure(
 def _cold_failure(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, str] | None:
-    """Return a cold executor's plan and its error if all cold executors for `epoch` have failed.
+    """Return the plan and the error message of a failed cold executor of `epoch`.
 
-    Return None if one of them may still start.
+    Return None unless all of the epoch's cold executors have failed.
     """
     needed = attachments_of(epoch, placement.cold_shards)
     failure = None
@@ -520,17 +543,17 @@ def _cold_failure(
 
 
 def _is_shared(view: ClusterView, plan: ExecutorPlan, epoch: Epoch) -> bool:
-    """Return whether the plan also attaches another VALIDATING epoch."""
+    """Return whether the executor plan also includes a VALIDATING epoch other than `epoch`."""
     named = {(a.dataset, a.epoch) for a in plan.attachments} - {(epoch.dataset, epoch.number)}
     others = (view.epoch(DatasetId(plan.tenant, name), number) for name, number in named)
     return any(other is not None and other.state is EpochState.VALIDATING for other in others)
 
 
 def _serve(round_: Round, epoch: Epoch) -> Iterator[Commit]:
-    """Yield the commit that makes `epoch` serve, or fails it if it must not be served.
+    """Yield the commit that switches queries to `epoch`, or that marks it FAILED if it is invalid.
 
-    The epochs of an epoch set switch in one commit, which is yielded for the set's first epoch once
-    all of them are ready.
+    All epochs of an epoch set switch in a single commit. That commit is yielded only for the first
+    epoch of the set, once all of them are ready.
     """
     before = round_.view.serving(epoch.dataset_id)
     together = switching_with(round_.view, epoch)
@@ -609,9 +632,11 @@ def _move(
 
 
 def _retire(round_: Round, epoch: Epoch) -> Iterator[Commit]:
-    """Delete an epoch once every live gateway has applied the switch that replaced it.
+    """Yield the commit that deletes a RETIRING epoch once no gateway routes queries to it.
 
-    A gateway that joins later starts from a revision after the switch.
+    Only live gateways are checked. A gateway that starts later reads the current state, and so
+    never
+    uses the epoch.
     """
     behind, _ = gateways_behind(round_.view, epoch)
     grace = max(round_.settings.retire_grace_seconds, transaction_grace_seconds(round_.view, epoch))
@@ -627,7 +652,10 @@ def _retire(round_: Round, epoch: Epoch) -> Iterator[Commit]:
 
 
 def _deletion_changes(view: ClusterView, epoch: Epoch) -> tuple[Change, ...]:
-    """Return the changes that delete the epoch, preserving its number if it is the highest."""
+    """Return the metastore changes that delete `epoch`.
+
+    If the epoch has the dataset's highest number, the number is saved so that it is never reused.
+    """
     delete = Delete(epoch.path)
     if any(other.number > epoch.number for other in view.epochs_of(epoch.dataset_id)):
         return (delete,)
@@ -641,9 +669,10 @@ def _deletion_changes(view: ClusterView, epoch: Epoch) -> tuple[Change, ...]:
 def fail_epoch(
     round_: Round, epoch: Epoch, because: str, requires: tuple[Requirement | Path, ...] = ()
 ) -> Commit:
-    """Return the commit that fails `epoch`, frees its memory and removes a hold on its snapshot.
+    """Return the commit that marks `epoch` as FAILED and frees its memory.
 
-    The next round deletes the executor plans that are no longer needed.
+    If the dataset is held at the epoch's snapshot, the hold is removed. Executor plans that are no
+    longer needed are deleted in the next round of the control loop.
     """
     placement = placement_path(epoch.dataset_id, epoch.number)
     snapshot = epoch.snapshot_id.snapshot if epoch.snapshot_id else None
@@ -663,7 +692,11 @@ def fail_epoch(
 
 
 def _delete_old_failures(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
-    """Delete old FAILED epochs, but never the highest, from which the next number is derived."""
+    """Yield commits that delete the dataset's old FAILED epochs.
+
+    While the dataset exists, its newest epoch is kept, because the next epoch number is derived
+    from it.
+    """
     view = round_.view
     epochs = view.epochs_of(dataset)
     failed = [epoch for epoch in epochs if epoch.state is EpochState.FAILED]

@@ -38,14 +38,17 @@ from accel_dask.model.views.indexes import COLD_PLANS_BY_TENANT, EXECUTORS_BY_TE
 from accel_dask.scheduler_plugin.ages import Ages
 
 ShardsByEpoch = dict[tuple[str, EpochNumber], frozenset[ShardId]]
-"""A compact form of a set of attachments: the shard IDs by dataset and epoch."""
+"""The IDs of the shards that an executor serves, keyed by dataset name and epoch number."""
 
 _MAX_REPLICA_REQUIREMENTS: Final = 64
-"""The maximum number of replicas that a commit checks individually. With more, it checks each
-host's replicas as one key range, because a transaction allows only a limited number of comparisons.
+"""The maximum number of replicas for which a commit has one precondition each. A transaction allows
+only a limited number of preconditions. With more replicas, the commit has one precondition per
+host, which covers all replicas on that host.
 """
 _MAX_REQUIREMENTS: Final = 256
-"""A transaction allows 512 comparisons, and each requirement needs one or two."""
+"""The maximum number of preconditions in a commit. An etcd transaction allows 512 comparisons, and
+each precondition needs one or two.
+"""
 _HOST_KINDS: Final = frozenset({Worker.KIND, Replica.KIND, Executor.KIND, ExecutorPlan.KIND})
 
 
@@ -69,9 +72,9 @@ class Round:
         return self._now_ns
 
     def on(self, view: ClusterView) -> Round:
-        """Return a copy of this round that uses `view`, a view that records what is read.
+        """Return a copy of this round that reads the cluster state through `view`.
 
-        Reads of the copy's clocks are recorded in `view` too.
+        `view` tracks which records and clocks a decision reads, so that the decision can be cached.
         """
         return Round(view, self._now_ns, self.settings, self.token, self.ages.on(view))
 
@@ -93,10 +96,11 @@ class Round:
 
 
 def _within_limit(requirements: tuple[Requirement, ...]) -> tuple[Requirement, ...]:
-    """Drop the last host-related requirements if there are too many for one transaction.
+    """Return a commit's preconditions, reduced to the number that one transaction allows.
 
-    Correctness does not depend on them, because a host can fail just after a commit as easily as
-    just before it.
+    Only preconditions about hosts are dropped. That is safe, because the master has to handle a
+    host
+    that fails just after a commit anyway.
     """
     excess = len(requirements) - _MAX_REQUIREMENTS
     if excess <= 0:
@@ -112,9 +116,11 @@ def _within_limit(requirements: tuple[Requirement, ...]) -> tuple[Requirement, .
 
 
 def gateways_behind(view: ClusterView, epoch: Epoch) -> tuple[list[Gateway], int]:
-    """Return the gateways that may still route to a RETIRING epoch, and the switch's revision.
+    """Return the gateways that may still route queries to a RETIRING epoch.
 
-    The switch is the last commit that wrote the epoch's record.
+    Also return the metastore revision at which the epoch was retired. The returned gateways have
+    not
+    applied that revision yet.
     """
     versioned = view.get(epoch.path)
     switch = versioned.mod_revision if versioned else 0
@@ -122,7 +128,10 @@ def gateways_behind(view: ClusterView, epoch: Epoch) -> tuple[list[Gateway], int
 
 
 def transaction_grace_seconds(view: ClusterView, epoch: Epoch) -> float:
-    """Return how long a RETIRING epoch is retained for transactions, or 0 if none reads it."""
+    """Return how many seconds a RETIRING epoch is kept for open client transactions.
+
+    Return 0 if no transaction is reading the epoch.
+    """
     tenant, pin = view.tenant(epoch.tenant), (epoch.dataset_id, epoch.number)
     if tenant is None or not any(pin in g.held_epochs for g in view.records(Gateway)):
         return 0.0
@@ -135,7 +144,7 @@ def is_declared(view: ClusterView, dataset: DatasetId) -> bool:
 
 
 def host_is_same(view: ClusterView, worker: WorkerId) -> Incarnation:
-    """Return a requirement that the host has neither left nor registered again since `view`."""
+    """Return a commit precondition that the host has not left or rejoined since `view` was read."""
     host = view.workers.get(worker)
     return Incarnation(worker_path(worker), host.create_revision if host else Revision(0))
 
@@ -143,7 +152,7 @@ def host_is_same(view: ClusterView, worker: WorkerId) -> Incarnation:
 def replicas_unchanged(
     view: ClusterView, pairs: Iterable[tuple[WorkerId, ShardId]]
 ) -> Iterator[Requirement]:
-    """Yield the requirements that these replicas and their hosts are unchanged since the view."""
+    """Yield commit preconditions that the given replicas and their hosts have not changed."""
     wanted = tuple(pairs)
     for worker in sorted({worker for worker, _ in wanted}):
         yield host_is_same(view, worker)
@@ -172,7 +181,7 @@ def live_pairs(view: ClusterView, placement: Placement) -> Iterator[tuple[Worker
 
 
 def missing_pairs(view: ClusterView, placement: Placement) -> tuple[tuple[WorkerId, ShardId], ...]:
-    """Return the placement's (live host, shard) pairs that have no READY replica yet."""
+    """Return a (host, shard) pair for each assigned replica that is not READY on its live host."""
     ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
     if all(ready[worker].issuperset(shards) for worker, shards in placement.by_host.items()):
         return ()
@@ -180,7 +189,9 @@ def missing_pairs(view: ClusterView, placement: Placement) -> tuple[tuple[Worker
 
 
 def uncovered_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, ...]:
-    """Return the hot shards that are not READY on any live host of the placement."""
+    """Return the shards that should be in memory but have no READY replica on an assigned live
+    host.
+    """
     ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
     return tuple(
         s for s, hosts in placement.hosts if hosts and all(s not in ready[w] for w in hosts)
@@ -188,7 +199,10 @@ def uncovered_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, 
 
 
 def is_loaded(view: ClusterView, epoch: Epoch) -> bool:
-    """Return whether live hosts have loaded everything in the epoch's placement."""
+    """Return whether all of the epoch's shards that should be in memory have been loaded.
+
+    Each such shard must have at least one live host, and be READY on all of its live hosts.
+    """
     placement = view.placement(epoch.dataset_id, epoch.number)
     return not (
         placement is None or missing_pairs(view, placement) or uncovered_shards(view, placement)
@@ -210,10 +224,10 @@ def attachments_of(epoch: Epoch, shards: Iterable[ShardId]) -> frozenset[Attachm
 
 
 def target_epochs(view: ClusterView, tenant: TenantId, names: Iterable[str]) -> Iterator[Epoch]:
-    """Yield the epochs that executors should attach for the tenant's datasets `names`.
+    """Yield the epochs that executors should attach for the named datasets of `tenant`.
 
-    For each dataset, these are the VALIDATING epoch (or else the serving one) and the earlier
-    epochs retained with it.
+    For each dataset, this is its VALIDATING epoch if it has one, and otherwise its serving epoch.
+    Earlier epochs that are retained in memory are included too.
     """
     for name in names:
         dataset = DatasetId(tenant, name)
@@ -246,7 +260,7 @@ def retained_behind(view: ClusterView, epoch: Epoch) -> list[Epoch]:
 
 
 def has_restricted_data(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
-    """Return whether `old` may contain rows or columns that `new` hides from the tenant."""
+    """Return whether the old epoch may contain rows or columns that the new epoch excludes."""
     if new.row_filter not in {None, old.row_filter}:
         return True
     if new.source_query not in {"", old.source_query}:
@@ -255,7 +269,10 @@ def has_restricted_data(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
 
 
 def executor_of(view: ClusterView, plan: ExecutorPlan) -> Executor | None:
-    """Return the executor of `plan`, or None if there is none since its host last registered."""
+    """Return the executor that was started for `plan`, or None if there is none.
+
+    An executor from before its host last restarted is ignored.
+    """
     path = executor_path(plan.worker, plan.tenant, plan.generation)
     executor = view.find(Executor, path)
     host = view.workers.get(plan.worker)
@@ -290,7 +307,7 @@ def plan_serving(
 def serving_plans(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, ...] | None:
-    """Return the plan of a READY executor that serves `epoch` on each live host of `placement`.
+    """Return the plans of the READY executors that serve `epoch`, one for each of its live hosts.
 
     Return None if a live host has no such executor, or if a hot shard has no live host.
     """
@@ -343,7 +360,7 @@ def executors_of(view: ClusterView, epoch: Epoch) -> tuple[ExecutorPlan, ...] | 
 
 
 def inspection_results(view: ClusterView, epoch: Epoch) -> tuple[InspectionResult, ...]:
-    """Return what running cold executors found in the epoch's cold shards."""
+    """Return the results that cold executors reported after checking the epoch's cold shards."""
     if epoch.cold is ColdPolicy.REFUSE:
         return ()
     executors = (executor_of(view, plan) for plan in cold_plans_of(view, epoch.tenant))
@@ -358,10 +375,10 @@ def inspection_results(view: ClusterView, epoch: Epoch) -> tuple[InspectionResul
 def replica_failure(
     view: ClusterView, placement: Versioned[Placement], load_attempts: int
 ) -> Replica | None:
-    """Return a replica of the placement that failed and will not be retried, or None.
+    """Return a replica in `placement` whose load has failed permanently, or None.
 
-    A FAILED record that predates the placement or the host's current incarnation belongs to an
-    earlier load and is ignored.
+    A failure is ignored if it happened before the placement was created or before the host last
+    restarted, because it then belongs to an earlier load.
     """
     for worker, shard_id in missing_pairs(view, placement.record):
         versioned = view.get(replica_path(worker, shard_id))

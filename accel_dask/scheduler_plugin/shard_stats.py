@@ -34,19 +34,19 @@ from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.round import inspection_results
 
 MAX_EPOCH_BYTES: Final = 600_000
-"""The maximum size of an epoch with its placement. A switch writes two epochs in one transaction,
-which is limited to 1,500,000 bytes.
+"""The maximum encoded size of an epoch's record and its placement record together. Switching epochs
+writes two epoch records in one transaction, which is limited to 1,500,000 bytes.
 """
 MAX_STATS_BYTES: Final = 300_000
 """The maximum size of the column statistics of all shards of an epoch."""
 MAX_FIELDS_BYTES: Final = 100_000
-"""The maximum size of the struct field statistics of all shards of an epoch. These statistics are
-known only after loading.
+"""The maximum total size of the statistics for fields of STRUCT columns, over all shards of an
+epoch. These statistics are known only after loading.
 """
 _SHARD_BYTES: Final = 200
-"""The size of one shard in the epoch and its placement, excluding statistics."""
+"""The bytes that one shard adds to the epoch and placement records, excluding its statistics."""
 ROLLUP_BYTES: Final = 12
-"""The size of one rollup's row count for one shard."""
+"""The bytes that an epoch's record needs to store the row count of one rollup in one shard."""
 MAX_BOUND_CHARACTERS: Final = 48
 _FIXED_BYTES: Final = 75
 """The size of one column's statistics for one shard, excluding its name and bounds."""
@@ -62,10 +62,10 @@ def summary_stats(tasks: Sequence[LoadTask]) -> tuple[tuple[ColumnStats, ...], .
 
 
 def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> Epoch:
-    """Return `epoch` with the statistics that were measured, as far as they fit into its record.
+    """Return `epoch` with the column statistics that were measured while its shards were loaded.
 
-    Shards that are not in memory keep their statistics, except for the columns in which rows of
-    any shard contradicted the source.
+    Statistics that do not fit in the epoch's record are omitted. Cold shards keep the source's
+    statistics, except for columns in which those statistics have been found to be wrong.
     """
     measured = [_measured(shard, view.ready_replicas(shard.shard_id)) for shard in epoch.shards]
     # Keep the earlier contradictions unless every row has been measured. Rows that are cold, or
@@ -104,13 +104,16 @@ def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> 
 
 
 def found_contradictions(view: ClusterView, epoch: Epoch) -> tuple[Contradiction, ...]:
-    """Return the contradictions that loaders and cold executors found in the epoch's rows."""
+    """Return the errors in the source's statistics that were found by reading the epoch's rows."""
     inspected = (one for result in inspection_results(view, epoch) for one in result.contradictions)
     return one_per_column((*loaded_contradictions(view, epoch), *inspected))
 
 
 def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary | None:
-    """Return `shard` with the statistics of a replica, or None if no replica reports any."""
+    """Return `shard` with the statistics that one of its replicas measured.
+
+    Return None if no replica has reported statistics.
+    """
     replica = next((one for one in replicas if one.stats), None)
     if replica is None:
         return None
@@ -121,7 +124,7 @@ def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary 
 
 
 def _comparable(stats: ColumnStats, column_type: str) -> ColumnStats:
-    """Return `stats` without bounds that have no known order, such as infinite dates."""
+    """Return `stats` with any bound removed that cannot be compared, such as an infinite date."""
     lower, upper = (
         None if bound is None or bound_key(column_type, bound) is None else bound
         for bound in (stats.lower, stats.upper)
@@ -137,9 +140,9 @@ def _fitting(
     sort_by: Sequence[str] = (),
     preferred: Container[str] = (),
 ) -> tuple[tuple[ColumnStats, ...], ...]:
-    """Return each shard's statistics, reduced to the columns that fit in `left` bytes in total.
+    """Return each shard's column statistics, omitting columns until the total size fits.
 
-    The same columns are kept for every shard.
+    `left` is the number of bytes available. The same columns are kept for every shard.
     """
     by_task = [
         {one.name: shortened(one, MAX_BOUND_CHARACTERS) for one in stats if _is_informative(one)}
@@ -158,7 +161,7 @@ def _fitting(
 
 
 def fixed_bytes(tasks: Sequence[LoadTask]) -> int:
-    """Return the size of the shards and their rollup counts in the records, without statistics."""
+    """Return the bytes that these shards add to the epoch's records, excluding statistics."""
     rollups = len(tasks[0].rollups) if tasks else 0
     return (_SHARD_BYTES + ROLLUP_BYTES * rollups) * len(tasks)
 

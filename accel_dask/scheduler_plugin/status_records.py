@@ -33,7 +33,7 @@ class Problem:
     subject: str
     """The affected dataset or cluster component."""
     problem: str
-    """The rest of the sentence that begins with `subject`."""
+    """A description of the problem, phrased to follow `subject`, such as "was never published"."""
     advice: str
     """The remedy: an instruction or a command."""
 
@@ -172,7 +172,7 @@ class ExecutorRow(TenantScoped):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResidencyRow(DatasetScoped):
-    """A dataset whose shards are admitted and evicted by benefit."""
+    """The memory use of a dataset whose shards are loaded and evicted automatically."""
 
     shards: int
     shards_hot: int
@@ -182,8 +182,8 @@ class ResidencyRow(DatasetScoped):
     hit_ratio: float | None
     saved_seconds_per_hour: float
     more_shards: int
-    """The number of cold shards that would be loaded if the tenant had the additional memory that
-    the report assumes.
+    """The number of cold shards that would be loaded if the tenant had more memory (1 GiB more by
+    default).
     """
     more_bytes: int
     more_seconds_per_hour: float
@@ -192,14 +192,17 @@ class ResidencyRow(DatasetScoped):
     guaranteed_bytes: int
     is_below_guarantee: bool
     is_measured: bool
-    """False if no cold read has been timed yet, so that savings are estimates."""
+    """Whether a cold read of the dataset has been timed. If not, the reported time savings are
+    estimates.
+    """
     held_up: str
-    """Why the dataset's shards cannot move at present, or empty."""
+    """The reason that loads and evictions of the dataset's shards are paused, or an empty string.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardRow(DatasetScoped):
-    """A shard's benefit, and the reason that it is hot or cold."""
+    """One shard's read statistics, and the reason that it is or is not in memory."""
 
     shard: str
     key_column: str
@@ -217,21 +220,19 @@ class ShardRow(DatasetScoped):
     """A description of the shard's last admission or eviction, or empty."""
     since_seconds: float
     fits_in_more: bool = False
-    """Whether the shard would be loaded if the tenant had the additional memory that the report
-    assumes.
-    """
+    """Whether the shard would be loaded if the tenant had more memory (1 GiB more by default)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResidencyReport:
-    """Residency by dataset and by shard, and the shards that moved most recently."""
+    """A report of which shards are in memory and which were recently loaded or evicted."""
 
     residency: tuple[ResidencyRow, ...] = ()
     shards: tuple[ShardRow, ...] = ()
     moves: tuple[ShardRow, ...] = ()
 
     def for_dataset(self, name: str) -> ResidencyReport:
-        """Return only the rows of the datasets with this unqualified name."""
+        """Return a report with only the rows of the dataset `name`, given without its tenant."""
         return ResidencyReport(
             residency=tuple(row for row in self.residency if row.dataset == name),
             shards=tuple(row for row in self.shards if row.dataset == name),
@@ -282,7 +283,7 @@ class GatewayRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SlotShareRow(TenantScoped):
-    """One gateway's share of a tenant's slots."""
+    """The part of a tenant's concurrent query slots that is assigned to one gateway."""
 
     gateway: str
     share: int
@@ -326,7 +327,10 @@ class QueryRow(TenantScoped):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailureRow(QueryRow):
-    """A tenant's recent failures with one error code, represented by the latest of them."""
+    """A group of a tenant's recently failed queries that have the same error code.
+
+    The fields inherited from `QueryRow` describe the latest query in the group.
+    """
 
     count: int
     reason: str

@@ -171,7 +171,7 @@ def test_data_of_another_cluster_is_refused(data_dir: Path, binary: EtcdBinary) 
     shutil.copytree(other / "m0", ours / "m0")
     with pytest.raises(StoreMismatch, match=r"cluster\.json describes"):
         EmbeddedEtcd(ours, binary=binary).start()
-    with pytest.raises(StoreMismatch, match="of 1, not of 3"):
+    with pytest.raises(StoreMismatch, match=r"1 member.* 3 "):
         EmbeddedEtcd(other, 3, binary=binary).start()
     cluster = load_cluster(other, 1, binary)
     assert cluster is not None

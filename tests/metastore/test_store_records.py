@@ -162,7 +162,7 @@ def test_path_requirement_ignores_paths_with_same_prefix(store: StateStore) -> N
 
 def test_oversized_commit_is_rejected(store: StateStore) -> None:
     changes = tuple(Put(tenant(f"t{i}")) for i in range(513))
-    with pytest.raises(StoreError, match="'all at once' has 0 requirements and 513 changes"):
+    with pytest.raises(StoreError, match=r"'all at once'.* 513 changes"):
         commit_records(store, Commit(requirements=(), changes=changes, because="all at once"))
     assert read_view(store).entries == {}
 

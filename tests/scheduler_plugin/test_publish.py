@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -163,9 +164,9 @@ def test_over_budget_error_has_sizes_and_remedies() -> None:
     with pytest.raises(QuotaExceeded) as refused:
         admit(world.view, FLIGHTS, shards)
     message = str(refused.value)
-    assert "acme.flights needs 101.0 MiB for shards on one host" in message
-    assert "100.0 MiB new and 1.0 MiB that tenant acme" in message
-    assert "The budget is 100.0 MiB" in message
+    assert "acme.flights" in message
+    needed, allowed, new, used = re.findall(r"([\d.]+) MiB", message)
+    assert (needed, allowed, new, used) == ("101.0", "100.0", "100.0", "1.0")
     assert "Raise memory_bytes_per_host" in message
 
 

@@ -23,7 +23,7 @@ Version = tuple[int, int, int]
 _MIN_VERSION: Final = (3, 4, 0)
 _FAULTY: Final = ((3, 5, 0), (3, 5, 4))
 _FIXED_RELEASES: Final = {(3, 5): (3, 5, 28), (3, 6): (3, 6, 9)}
-"""The first release of each series that has none of the bugs that affect accel-dask."""
+"""For each etcd minor version, the first release that fixes all bugs known to affect accel-dask."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,11 +90,15 @@ def examine(path: Path) -> EtcdBinary:
     match = re.search(r"etcd Version: (\d+)\.(\d+)\.(\d+)", done.stdout)
     if match is None:
         raise ConfigError(
-            f"{path} is not an etcd server. Its version output is {done.stdout[:100]!r}."
+            f"{path} is not an etcd server. Its version output is {done.stdout[:100]!r}. Set "
+            "ACCEL_ETCD_BIN to the path of an etcd executable."
         )
     version = (int(match[1]), int(match[2]), int(match[3]))
     if version < _MIN_VERSION:
-        raise ConfigError(f"{path} reports {match[0]}, but 3.4 or later is required.")
+        raise ConfigError(
+            f"{path} reports {match[0]}, but 3.4 or later is required. Install a newer etcd and "
+            "set ACCEL_ETCD_BIN to its path."
+        )
     return EtcdBinary(path, version, _warning(version))
 
 

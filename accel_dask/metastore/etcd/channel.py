@@ -62,7 +62,8 @@ class Deadlines:
     has not been sent yet.
     """
     bar: float = 1.0
-    """After a call to a member fails, the other members are preferred for this long."""
+    """The number of seconds for which an etcd member is tried last after a call to it has failed.
+    """
 
 
 class Member:
@@ -99,7 +100,9 @@ class Member:
             call = self._calls[method]
             return off_main_thread(lambda: call(request, timeout=timeout, metadata=metadata))
         except ValueError as error:
-            raise StoreUnavailable(f"{method} failed: the channel is closed.") from error
+            raise StoreUnavailable(
+                f"The etcd call {method} failed because the channel is closed."
+            ) from error
 
 
 class EtcdChannel:
@@ -154,7 +157,8 @@ class EtcdChannel:
                     if not idempotent:
                         self.report_failure(member)
                         raise OutcomeUnknown(
-                            f"{name} was sent, but its response was lost ({unknown[-1]})."
+                            f"The etcd call {name} was sent, but its response was lost "
+                            f"({unknown[-1]}). The call may or may not have been applied."
                         ) from error
                 raise
 
@@ -164,15 +168,18 @@ class EtcdChannel:
         except (StoreUnavailable, StoreMismatch) as error:
             if unknown:
                 raise OutcomeUnknown(
-                    f"The outcome of {method} is unknown ({'; '.join(unknown[-3:])})."
+                    f"The outcome of the etcd call {method} is unknown, because no response "
+                    f"arrived ({'; '.join(unknown[-3:])})."
                 ) from error
             raise
 
     def verified_member(self, avoid: Member | None = None) -> Member:
-        """Return an up-to-date member, choosing `avoid` only if no other is available.
+        """Return an etcd member that is up to date.
+
+        The member passed as `avoid` is returned only if no other member is available.
 
         Raises:
-            StoreUnavailable, StoreMismatch: If there is no such member.
+            StoreUnavailable, StoreMismatch: If no member is both reachable and up to date.
         """
         failures: list[Exception] = []
         for member in sorted(self._in_order(), key=lambda m: m is avoid):
@@ -198,7 +205,9 @@ class EtcdChannel:
         return self._token
 
     def renew_token(self, rejected: str) -> None:
-        """Log in again, unless another thread has already replaced the `rejected` token.
+        """Log in to etcd again after it has rejected the authentication token `rejected`.
+
+        Do nothing if another thread has already replaced that token.
 
         Raises:
             ConfigError: If etcd requires a user and none is set, or if it rejects the user.
@@ -212,7 +221,10 @@ class EtcdChannel:
             self._token = self._authenticate()
 
     def report_failure(self, member: Member) -> None:
-        """Record a failed call, so that `member` is tried last and verified before a write."""
+        """Record that a call to the etcd member failed.
+
+        For a short time, the member is tried last. It is also checked again before the next write.
+        """
         member.verified = False
         member.penalized_until = time.monotonic() + self.deadlines.bar
 
@@ -296,7 +308,11 @@ class EtcdChannel:
         return response
 
     def read_attempt_seconds(self) -> float:
-        """Return the timeout of one read attempt, which is longer if there is only one member."""
+        """Return the timeout of one read attempt, in seconds.
+
+        The timeout is longer for a single-member cluster, which has no other member to fail over
+        to.
+        """
         return self.deadlines.read_attempt * (1 if len(self.members) > 1 else 3)
 
     def _verify(self, member: Member) -> None:
@@ -325,7 +341,12 @@ class EtcdChannel:
         return response
 
     def _authenticate(self) -> str:
-        """Obtain a new token. The old one is not sent, because the server would reject it."""
+        """Log in to etcd and return a new authentication token.
+
+        The request does not include the old token, because etcd would reject a request with an
+        expired
+        token.
+        """
         request = pb.AuthenticateRequest(
             name=self._settings.user, password=_password(self._settings)
         )

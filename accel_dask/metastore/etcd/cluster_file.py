@@ -21,8 +21,9 @@ HOST: Final = "127.0.0.1"
 FILE_NAME: Final = "cluster.json"
 
 _PORTS: Final = range(12_000, 32_000)
-"""The range from which members' ports are chosen. It is below the kernel's range of ephemeral
-ports, so that an outgoing connection cannot take a member's port while the member is down.
+"""The range from which the ports of etcd members are chosen. It lies below the ephemeral ports that
+the kernel assigns to outgoing connections. Such a connection therefore cannot take a member's port
+while the member is down.
 """
 
 
@@ -46,8 +47,8 @@ class ClusterFile:
     etcd_version: str
     members: tuple[EtcdMember, ...]
     has_tls: bool = False
-    """Whether members and clients use mutual TLS. etcd stores the members' URLs, including their
-    scheme, with its data.
+    """Whether members and clients use mutual TLS. This is recorded because etcd stores its members'
+    URLs with its data, and those URLs begin with either http or https.
     """
 
     @property
@@ -82,7 +83,10 @@ def load_cluster(data_dir: Path, members: int, binary: EtcdBinary) -> ClusterFil
     if not file.exists():
         foreign = [d.name for d in data_dir.iterdir() if (d / "member").exists()]
         if (data_dir / "member").exists() or foreign:
-            raise StoreMismatch(f"{data_dir} contains data of another etcd: {file} is missing.")
+            raise StoreMismatch(
+                f"{data_dir} contains data of another etcd: the file {file}, which accel-dask "
+                "writes for its own etcd, is missing. Use another directory."
+            )
         return None
     try:
         cluster = decode(file.read_bytes(), ClusterFile)
@@ -90,14 +94,16 @@ def load_cluster(data_dir: Path, members: int, binary: EtcdBinary) -> ClusterFil
         raise StoreMismatch(f"{file} is damaged: {error}") from error
     if len(cluster.members) != members:
         raise StoreMismatch(
-            f"{data_dir} contains an etcd cluster of {len(cluster.members)}, not of {members}. "
-            "Start it with the same number of members, or use another directory."
+            f"{data_dir} contains an etcd cluster of {len(cluster.members)} member(s), but "
+            f"{members} were requested. Start it with the same number of members, or use "
+            "another directory."
         )
     written_by = tuple(map(int, cluster.etcd_version.split(".")))
     if written_by[:2] > binary.version[:2]:
         raise StoreMismatch(
             f"{data_dir} was written by etcd {cluster.etcd_version}, but {binary.path} is "
-            f"version {binary.version_text}. etcd cannot be downgraded."
+            f"version {binary.version_text}. etcd cannot be downgraded. Set ACCEL_ETCD_BIN to a "
+            "newer etcd, or use another directory."
         )
     if cluster.etcd_cluster_id:
         lost = [m.name for m in cluster.members if not (data_dir / m.name / "member").exists()]
@@ -113,7 +119,8 @@ def with_tls(cluster: ClusterFile, *, has_tls: bool) -> ClusterFile:
     """Return `cluster` with TLS enabled or disabled.
 
     Raises:
-        StoreMismatch: If its members already know each other by URLs of the other scheme.
+        StoreMismatch: If this would change the TLS setting of an existing multi-member cluster.
+            Its members have stored each other's http or https URLs.
     """
     if cluster.has_tls != has_tls and cluster.etcd_cluster_id and len(cluster.members) > 1:
         raise StoreMismatch(

@@ -12,7 +12,7 @@ from accel_dask.errors import ConfigError, LeaseLost, StoreError, StoreUnavailab
 
 class Meaning(StrEnum):
     NOT_DONE = "not done"
-    """The member did not accept the call. Another member may."""
+    """The etcd member did not accept the call, so the call can safely be sent to another member."""
     UNKNOWN = "unknown"
     """The call was sent, and may have been applied or may still be applied."""
     STALE_LOGIN = "stale login"
@@ -55,12 +55,15 @@ def meaning_of(error: grpc.RpcError) -> Meaning:
 
 
 def refusal(error: grpc.RpcError, operation: str) -> StoreError | ConfigError:
-    """Return the error to raise for a `REFUSED` call."""
+    """Return the exception to raise for a call that etcd has permanently rejected."""
     details = details_of(error)
     if "lease not found" in details:
         return LeaseLost(f"{operation} failed: the lease no longer exists. Nothing was changed.")
     if "compacted" in details:
-        return WatchCompacted(f"{operation} failed: the revision has been compacted.")
+        return WatchCompacted(
+            f"{operation} failed: the requested revision has been compacted (removed from "
+            "etcd's history)."
+        )
     if "database space exceeded" in details:
         return StoreUnavailable(
             f"{operation} failed: etcd's database is full (alarm NOSPACE). Nothing was changed. "

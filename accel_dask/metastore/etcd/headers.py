@@ -33,9 +33,9 @@ class HeaderGuard:
     def floor(self) -> Floor:
         """Return the highest revision and Raft term seen so far.
 
-        Call this before sending a request, and pass the result to `check` with the response.
-        Responses may overtake each other, but a linearizable response is never older than what was
-        known when its request was sent.
+        Call this before sending a request, and later pass the result to `check` together with the
+        response. The values must be read beforehand because concurrent responses can arrive out of
+        order. A response only has to be as new as the values known when its request was sent.
         """
         return self._floor
 
@@ -56,15 +56,15 @@ class HeaderGuard:
         self.check_cluster(header, address)
         if header.revision < floor.revision:
             raise StoreMismatch(
-                f"{address} is at revision {header.revision}, but revision {floor.revision} was "
-                "seen earlier, so its history was rolled back. If you restored a backup, "
-                "restart this process."
+                f"etcd member {address} is at revision {header.revision}, but revision "
+                f"{floor.revision} was seen earlier. The member's history was rolled back. If "
+                "you restored a backup, restart this process."
             )
         if header.raft_term < floor.raft_term:
             raise StoreMismatch(
-                f"{address} is in raft term {header.raft_term}, but term {floor.raft_term} was "
-                "seen earlier. The member is cut off from its cluster, or its history was "
-                "rolled back."
+                f"etcd member {address} returned an outdated response: it is in raft term "
+                f"{header.raft_term}, but term {floor.raft_term} was seen earlier. The member "
+                "is cut off from its cluster, or its history was rolled back."
             )
         with self._lock:
             self._floor = Floor(

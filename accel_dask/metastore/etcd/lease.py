@@ -87,7 +87,7 @@ class EtcdLease:
         self._end_delegation()
 
     def _end_delegation(self) -> None:
-        """Withdraw the lease from the renewal process."""
+        """Stop the helper process from renewing this lease."""
         delegated, self._delegated = self._delegated, None
         if delegated is not None:
             self._renewed_at = max(self._renewed_at, delegated.renewed_at)
@@ -141,7 +141,9 @@ class EtcdLease:
         return max(self._renewed_at, delegated.renewed_at if delegated is not None else 0.0)
 
     def _renew(self) -> bool:
-        """Return whether the lease has been renewed, here or by the renewal process.
+        """Renew the lease, unless the helper process has renewed it recently.
+
+        Return False if etcd did not respond to the renewal.
 
         Raises:
             LeaseLost: If the lease has expired.

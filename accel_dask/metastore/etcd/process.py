@@ -22,9 +22,10 @@ def member_process(
     member: EtcdMember,
     tls: TlsFiles | None = None,
 ) -> ProcessSpec:
-    """Return the process spec of a member.
+    """Return the command line, environment and restart limit for one etcd member.
 
-    Restarts are limited, because a member that keeps exiting has unreadable data or a full disk.
+    The number of restarts is limited. A member that keeps exiting has unreadable data or a full
+    disk, and restarting it does not help.
     """
     return ProcessSpec(
         name=member.name,

@@ -16,7 +16,7 @@ from accel_dask.metastore.etcd.failures import Meaning, describe, meaning_of
 logger = logging.getLogger(__name__)
 
 RENEWALS: Final = 3
-"""The number of renewals within a lease's time to live."""
+"""How many times a lease is renewed during one time-to-live period."""
 
 
 class Renewals:
@@ -29,8 +29,8 @@ class Renewals:
     def renew(self, lease_id: int, *, is_quiet: bool = False) -> float | None:
         """Renew a lease and return the monotonic time at which the renewal was sent.
 
-        Return None if the current member does not respond, and use the next member next time. With
-        `is_quiet`, the failure is not counted against the member.
+        Return None if the current etcd member does not respond. The next call then tries another
+        member. The failure is also reported to the channel, unless `is_quiet` is True.
 
         Raises:
             LeaseLost: If the lease has expired.

@@ -85,7 +85,10 @@ class LeaseProcess:
         return self._process.pid if self._process else 0
 
     def keep(self, lease_id: int, ttl_seconds: float) -> DelegatedLease | None:
-        """Hand a lease to the helper process for renewal, or return None if the helper is full."""
+        """Start renewing a lease in the helper process.
+
+        Return None if the helper already renews the maximum number of leases.
+        """
         with self._lock:
             index = self._free.take()
         if index is None:

@@ -29,7 +29,9 @@ from accel_dask.model.codec import decode
 
 _MAX_PAUSE_SECONDS: Final = 0.5
 _RETRY_DIVISOR: Final = 30
-"""A renewal without a response is retried after the time to live divided by this number."""
+"""The delay before an unanswered renewal is retried is at most the lease's time to live divided by
+this number.
+"""
 _BYTES: Final = 65536
 
 
@@ -39,9 +41,13 @@ class _Renewer:
     def __init__(
         self, slots: LeaseSlots, renewals: Renewals, is_held: Callable[[], bool] = lambda: True
     ) -> None:
-        """Initialize with `is_held`, which returns whether the holder is alive.
+        """Initialize the renewer.
 
-        It is checked before each renewal, because a renewal may take seconds if etcd is slow.
+        `is_held` is a function that returns whether the process that holds the leases is still
+        alive.
+        It is called before every renewal, because that process may have exited during a slow
+        earlier
+        renewal.
         """
         self._is_held = is_held
         self._memory = slots

@@ -17,7 +17,9 @@ MAX_SLOTS: Final = 4096
 _SIZE: Final = 64
 _BYTES: Final = (MAX_SLOTS + 1) * _SIZE
 _REUSE_SECONDS: Final = 60.0
-"""A freed slot is reused after this delay, when no renewal of its last lease can be in flight."""
+"""The delay before a freed slot is reused. By then, no renewal of the slot's previous lease can
+still be in progress.
+"""
 
 _ID, _TTL, _HEALTHY_UNTIL, _RENEWED, _UNANSWERED, _LOST = range(6)
 """The positions of a slot's fields. The process that holds the lease writes the first three, and
@@ -26,7 +28,7 @@ the renewal process writes the others.
 
 
 class LeaseSlots:
-    """The shared memory, as mapped by either process."""
+    """The shared memory in which a lease holder and its renewal process exchange lease state."""
 
     def __init__(self, descriptor: int) -> None:
         self._memory = mmap.mmap(descriptor, _BYTES)
@@ -47,7 +49,7 @@ class LeaseSlots:
 
     @property
     def used(self) -> int:
-        """The number of slots that have ever been filled. Only the holder writes it."""
+        """The number of slots that have ever been used. Only the lease holder writes this."""
         return self._integers[MAX_SLOTS * _SIZE // 8]
 
     @used.setter
@@ -121,7 +123,7 @@ class LeaseSlot:
 
 
 class FreeSlots:
-    """Tracks which slots the holder may fill. It is not thread-safe."""
+    """Tracks which shared-memory slots are free for new leases. It is not thread-safe."""
 
     def __init__(self) -> None:
         self._next = 0

@@ -125,7 +125,7 @@ class EmbeddedEtcd:
 
     @property
     def supervisor(self) -> Supervisor:
-        """The supervisor of the members, which knows them by name."""
+        """The supervisor of the etcd member processes. It identifies them by member name."""
         assert self._supervisor is not None, "start() first"
         return self._supervisor
 
@@ -139,7 +139,11 @@ class EmbeddedEtcd:
         self.stop()
 
     def _lock_directory(self) -> None:
-        """Lock the data directory. A second etcd on the same data would hang without a message."""
+        """Lock the data directory, so that only one embedded etcd can use it.
+
+        Without the lock, a second etcd on the same directory would hang instead of reporting an
+        error.
+        """
         self._data_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         lock_file = (self._data_dir / "lock").open("a+b")
         try:
@@ -227,7 +231,10 @@ class EmbeddedEtcd:
         time.sleep(0.05)
 
     def _delete_fresh_data(self, cluster: ClusterFile) -> None:
-        """Delete the data of a cluster that has never started, and so has never stored anything."""
+        """Delete the member directories of a cluster whose first start has failed.
+
+        Nothing is lost, because such a cluster has never stored any data.
+        """
         for member in cluster.members:
             shutil.rmtree(self._data_dir / member.name, ignore_errors=True)
 
@@ -249,7 +256,8 @@ class EmbeddedEtcd:
         for name in followers:
             self.supervisor.stop(name, max(0.0, deadline - time.monotonic()))
         if leader is not None:
-            # A lone leader cannot commit anything, but would wait 7 s for a successor.
+            # Once the followers have stopped, the leader cannot commit anything. On shutdown it
+            # would still wait 7 s to hand over leadership, so kill it sooner.
             timeout = _LEADER_STOP_SECONDS if followers else _STOP_SECONDS
             self.supervisor.stop(names[leader], timeout)
         if self._channel is not None:

@@ -32,8 +32,8 @@ from accel_dask.metastore.transactions import check_transaction
 logger = logging.getLogger(__name__)
 
 _PAGE_KEYS: Final = (500, 5000)
-"""The number of keys per page in the first and second attempt to list a prefix. A listing starts
-again if etcd compacts its revision between two pages.
+"""The page sizes, in keys, for the first and the second attempt to list a prefix. A second attempt
+is needed if etcd compacts its history while the pages are being read.
 """
 _UNPAGED: Final = 0
 
@@ -85,8 +85,9 @@ class EtcdStore:
         if repeated:
             # The first attempt may have been applied, and so made the comparison fail.
             raise OutcomeUnknown(
-                "A retried transaction may already have been applied. One of its conditions no "
-                f"longer holds: {compares}"
+                "The outcome of a retried transaction is unknown: its first attempt may "
+                "already have been applied. The retry failed because one of these conditions "
+                f"no longer holds: {compares}"
             )
         raise CommitConflict(
             f"Nothing was changed because one of these conditions does not hold: {compares}"

@@ -29,10 +29,10 @@ from accel_dask.system.retry import Backoff
 logger = logging.getLogger(__name__)
 
 _SILENCE_SECONDS: Final = 1.0
-"""A member that has been silent for this long is pinged."""
+"""The watch pings its etcd member after this many seconds without a message."""
 _PING_TIMEOUT_SECONDS: Final = 1.5
-"""The time to wait for the response to a ping. The timeout doubles each time that a reopened stream
-does not respond either.
+"""The initial timeout for the response to a ping. After each timeout, the stream is reopened and
+the timeout is doubled.
 """
 _MAX_PING_TIMEOUT_SECONDS: Final = 12.0
 _BACKOFF: Final = Backoff(0.05, 1.0)
@@ -254,8 +254,8 @@ class EtcdWatch:
     def _canceled(self, stream: WatchStream, response: _Response) -> None:
         if response.compact_revision:
             raise WatchCompacted(
-                f"Revision {self._next_revision} has been compacted (up to "
-                f"{response.compact_revision}).",
+                f"The watch cannot continue from revision {self._next_revision}, because etcd "
+                f"has compacted its history up to revision {response.compact_revision}.",
                 response.compact_revision,
             )
         reason = response.cancel_reason

@@ -24,7 +24,9 @@ from accel_dask.scheduler_plugin.benefit.worth import with_reports
 from accel_dask.scheduler_plugin.round import Round
 
 _BATCH_TIMEOUT_SECONDS: Final = 120.0
-"""Moves that have not completed within this time are abandoned and decided again."""
+"""The timeout for a batch of shard loads and evictions. After it, the batch is abandoned and the
+master decides again.
+"""
 
 
 @dataclass(slots=True)
@@ -51,8 +53,9 @@ def _without_time(ledger: DatasetLedger | None) -> DatasetLedger | None:
 class Account:
     """The state from which the master decides which of one tenant's shards stay in memory.
 
-    Call `follow`, and then `decide` or `make_room`. If that starts a `batch`, call `checked` once
-    and then `step` until the batch ends.
+    First call `follow` to update the statistics, and then call `decide` or `make_room`. Either may
+    start a batch of loads and evictions. In that case, call `checked` once with the result of the
+    source check, and then call `step` until `batch` is None.
     """
 
     def __init__(self, tenant: TenantId) -> None:
@@ -62,8 +65,8 @@ class Account:
         self._reports: dict[DatasetId, list[HeatReport]] = {}
         self._reasons: dict[DatasetId, dict[ShardId, str]] = {}
         self._source_failures: dict[DatasetId, tuple[str, float, str]] = {}
-        """The datasets whose files could not be verified at the source. Each value has the digest
-        of the load plan that was checked, the time of the failure and its reason.
+        """The datasets whose files could not be verified at the source. Each value is a tuple of
+        the digest of the checked load plan, the time of the failure, and the error message.
         """
         self._turnover = Turnover()
 
@@ -71,9 +74,12 @@ class Account:
         self._reports.setdefault(report.dataset_id, []).append(report)
 
     def follow(self, round_: Round) -> list[DatasetId]:
-        """Update the ledgers from the round's view, its time and the queued heat reports.
+        """Update the shard statistics (ledgers) from the cluster view and the gateways' read
+        reports.
 
-        Return the datasets whose ledgers were removed or changed by more than the passage of time.
+        Return the datasets whose ledgers have changed or were removed. The normal decay of read
+        counts
+        over time does not count as a change.
         """
         view, ledgers = round_.view, {}
         for dataset in view.records(Dataset, self.tenant):
@@ -113,9 +119,11 @@ class Account:
             self._begin(round_, chosen, None)
 
     def make_room(self, round_: Round, dataset: Dataset, needed: Sequence[ShardSummary]) -> None:
-        """Start evicting shards to make room for `needed`, the shards of a publish of `dataset`.
+        """Start evicting shards to make room for a publish of `dataset`.
 
-        Nothing is evicted if `needed` already fits, or would not fit even after evictions.
+        `needed` lists the shards that the publish must load. Nothing is evicted if they already
+        fit, or
+        if they would not fit even after evictions.
         """
         if move := self.evictions(round_.view, dataset, needed):
             self._begin(round_, [move], dataset.dataset_id)
@@ -140,7 +148,10 @@ class Account:
         return None
 
     def checked(self, round_: Round, failures: Mapping[DatasetId, str]) -> None:
-        """Record the outcome of the source check, and abandon the batch if there are `failures`."""
+        """Record the result of checking that the batch's files still exist at their sources.
+
+        `failures` maps datasets to error messages. If it is not empty, the batch is abandoned.
+        """
         assert self.batch is not None
         for name, failure in failures.items():
             digest = self.batch.decided_on[name].epoch.plan_digest
@@ -148,7 +159,10 @@ class Account:
         self.batch = None if failures else replace(self.batch, is_checked=True)
 
     def step(self, round_: Round) -> Commit | None:
-        """Return the batch's next commit, or None if the batch is waiting or has ended."""
+        """Return the next commit of the current batch of shard loads and evictions.
+
+        Return None if the batch has to wait or has ended.
+        """
         view, batch = round_.view, self.batch
         assert batch is not None
         assert batch.is_checked
@@ -170,10 +184,11 @@ class Account:
         return None
 
     def _as_decided(self, round_: Round, batch: Batch) -> dict[DatasetId, Served] | None:
-        """Return the current state of each dataset in `batch`, or None to abandon the batch.
+        """Return the current state of each dataset in a batch of shard loads and evictions.
 
-        The batch is abandoned if it has timed out, or if one of its datasets has changed or been
-        paused since the batch was decided.
+        Return None if the batch must be abandoned. That is the case if it has timed out, or if one
+        of
+        its datasets has changed or been paused since the batch began.
         """
         datasets = {}
         for name, previous in batch.decided_on.items():

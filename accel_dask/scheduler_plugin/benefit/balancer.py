@@ -1,7 +1,8 @@
-"""The part of the master that collects heat, maintains the ledgers and moves shards.
+"""The part of the master that collects read statistics and loads or evicts shards accordingly.
 
 A tenant is evaluated when its shards have been read or its records have changed. A new leader
-continues from the stored ledgers. Apart from `report`, only the control loop may call this module.
+continues from the statistics (ledgers) in the metastore. Any thread may call `Balancer.report`, but
+only the control loop may call the other methods.
 """
 
 from __future__ import annotations
@@ -38,17 +39,21 @@ from accel_dask.scheduler_plugin.status_records import (
 CheckSource = Callable[[StateStore, Served, Collection[ShardId]], None]
 
 _SLICE_SECONDS: Final = 0.02
-"""The time budget per round. Remaining tenants wait for the next round, so as not to delay
-publishes.
+"""The maximum time spent on evaluating tenants in one round of the control loop. The remaining
+tenants wait for the next round, so that publishes are not delayed.
 """
 _MIN_INTERVAL_SECONDS: Final = 1.0
 """The minimum time between two evaluations of one tenant."""
 _IDLE_INTERVALS: Final = 20
-"""A tenant without reads or changes is evaluated once in this many intervals."""
+"""An idle tenant, which has no reads or changes, is evaluated every `residency_seconds` times this
+number.
+"""
 _CHECK_SECONDS: Final = 60.0
 _WRITES_PER_SECOND: Final = 5
 _BYTES_PER_SECOND: Final = 64 * 1024
-"""Limits the rate of ledger writes, because etcd retains every version until it compacts."""
+"""The rate limits for writing shard statistics to etcd. They are needed because etcd keeps every
+version of a key until the next compaction.
+"""
 
 
 class Balancer:
@@ -62,14 +67,17 @@ class Balancer:
         self._accounts: dict[TenantId, Account] = {}
         self._explanations: dict[TenantId, tuple[int, ResidencyReport]] = {}
         self._due: dict[TenantId, float] = {}
-        """The tenants that are waiting for a decision, and since when."""
+        """The tenants that are due for evaluation, each with the time at which it became due."""
         self._evaluated_at: dict[TenantId, float] = {}
         self._moving: set[TenantId] = set()
         self._unwritten: dict[DatasetId, None] = {}
         self._collected_at = self._written_at = float("-inf")
 
     def report(self, now_ns: int) -> ResidencyReport:
-        """Return the residency and recent moves as of each tenant's last evaluation."""
+        """Return a report of which shards are in memory and which were recently loaded or evicted.
+
+        The report reflects the last evaluation of each tenant.
+        """
         reports = [entry for _, entry in sorted(self._explanations.copy().items())]
         return ResidencyReport(
             residency=tuple(row for _, report in reports for row in report.residency),
@@ -131,10 +139,10 @@ class Balancer:
     def could_make_room(
         self, view: ClusterView, dataset: Dataset, shards: tuple[ShardSummary, ...]
     ) -> bool:
-        """Return whether evictions would make room for `shards` in the hypothetical `view`.
+        """Return whether evictions would make room for `shards` in a hypothetical cluster state.
 
-        `view` has more free memory than the actual view. Call this only after `makes_room` has
-        returned False for the actual view.
+        `view` describes that state, which has more free memory than the actual one. Call this only
+        after `makes_room` has returned False for the actual state.
         """
         account = self._accounts.get(dataset.tenant)
         if account is None or dataset.cold is ColdPolicy.ALLOW:
@@ -156,7 +164,7 @@ class Balancer:
                     self._account(tenant, now)
 
     def _account(self, tenant: TenantId, now: float) -> Account:
-        """Return the tenant's account, creating it if necessary, and mark it for evaluation."""
+        """Return the tenant's `Account`, creating it if necessary, and schedule its evaluation."""
         self._due.setdefault(tenant, now)
         if tenant not in self._accounts:
             self._accounts[tenant] = Account(tenant)
@@ -233,7 +241,11 @@ class Balancer:
                 )
 
     def _check_sources(self, batch: Batch) -> dict[DatasetId, str]:
-        """Check the batch's files at their sources and return the failures. Runs in a job."""
+        """Check that the files of the batch's shards still exist at their sources.
+
+        Return an error message for each dataset that fails the check. This runs on a background
+        thread.
+        """
         failures = {}
         for name, now in batch.decided_on.items():
             try:

@@ -27,7 +27,7 @@ GIB: Final = 1024 * MIB
 SHORT_ID: Final = 8
 """The number of characters of a shard ID that are displayed."""
 _RECENT_MOVES: Final = 10
-"""The number of recent moves reported per tenant."""
+"""The number of recent shard loads and evictions that are reported per tenant."""
 
 
 def format_number(value: float) -> str:
@@ -36,7 +36,7 @@ def format_number(value: float) -> str:
 
 
 def reasons_of(move: Move, published: DatasetId | None) -> Iterator[tuple[Shard, str]]:
-    """Yield each shard of `move` with the reason that it moves."""
+    """Yield each shard that `move` loads or evicts, with an explanation for operators."""
     new = move.admitted
     if new is None:
         why = (
@@ -58,7 +58,7 @@ def reasons_of(move: Move, published: DatasetId | None) -> Iterator[tuple[Shard,
 def explain(
     ledgers: Iterable[DatasetLedger], now_ns: int, more_bytes: int = GIB
 ) -> ResidencyReport:
-    """Explain the residency of every dataset and shard in `ledgers`.
+    """Return a report that explains why each shard in `ledgers` is or is not in memory.
 
     The report also predicts the effect of giving each tenant `more_bytes` of additional memory
     across all of its hosts.
@@ -85,9 +85,10 @@ def explain(
 
 
 def _mark_fitting(ranked: Iterable[ShardRow], free_bytes: int) -> Iterator[ShardRow]:
-    """Yield the rows, with `fits_in_more` set on the cold shards that `free_bytes` would hold.
+    """Yield the shard rows, marking the cold shards that would be loaded with more memory.
 
-    The memory is given to pinned or recently read shards in the order of `ranked`.
+    `free_bytes` is the additional memory. It is assigned to pinned or recently read shards in the
+    given order, and `fits_in_more` is set on those shards.
     """
     for row in ranked:
         is_wanted = row.is_pinned or row.reads_per_hour >= policy.MIN_READS_PER_HOUR
@@ -139,10 +140,10 @@ def _shard_rows(ledgers: Sequence[DatasetLedger], now_ns: int) -> list[ShardRow]
 
 
 def _with_guarantee(ledger: DatasetLedger) -> Iterator[tuple[LedgerEntry, Worth, bool]]:
-    """Yield each shard's entry and worth, pinned shards first and then by descending benefit.
+    """Yield a tuple (ledger entry, costs and benefits, is guaranteed) for each shard.
 
-    The third value is True until the hot shards yielded so far fill the memory that is guaranteed
-    to the dataset.
+    Pinned shards come first, followed by the others in descending order of benefit. The third value
+    is True until the hot shards yielded so far have used up the dataset's `guaranteed_bytes`.
     """
     hot_total = 0
     shards = zip(ledger.entries, worths(ledger), strict=True)

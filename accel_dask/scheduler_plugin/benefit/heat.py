@@ -16,23 +16,32 @@ from typing import Final
 from accel_dask.model.heat import Heat
 
 WINDOW_HOURS: Final = (24.0, 4.0, 1.0, 0.25, 0.05)
-"""The time constants of the counts. A read's weight decays to 1/e after this many hours."""
+"""The time constants, in hours, of a shard's exponentially decaying read counts. In each count, the
+weight of a read falls to 1/e after that time.
+"""
 NO_HEAT: Final[Heat] = (0.0,) * (len(WINDOW_HOURS) + 1)
 
 _DEVIATIONS: Final = 3.0
-"""A difference of up to this many standard deviations is treated as noise."""
+"""Two estimates of a read rate are considered equal if they differ by at most this many standard
+deviations.
+"""
 _DEVIATIONS_AFTER_CHANGE: Final = 1.5
-"""The lower noise threshold that applies once one count has shown that the read rate changed. That
-count still includes reads from before the change, so faster counts are likely more accurate.
+"""A lower threshold that replaces `_DEVIATIONS` once a change in the read rate has been detected.
+The time window that revealed the change still includes older reads, so a shorter window is probably
+more accurate and is accepted more readily.
 """
 _DEVIATION: Final = math.sqrt(1 / 8)
-"""The standard deviation of the square root of a decaying count of random arrivals."""
+"""The standard deviation of `sqrt(count)`, where `count` is an exponentially decaying count of
+reads that arrive at random times.
+"""
 _MIN_HOURS: Final = 0.25
-"""The minimum observation time, so that one read in the first minute is not 60 reads per hour."""
+"""The minimum observation period for computing a read rate. Without it, a single read in the first
+minute would count as 60 reads per hour.
+"""
 
 
 def decayed(heats: Sequence[Heat], seconds: float) -> list[Heat]:
-    """Return `heats` decayed by `seconds` without reads."""
+    """Return the read counts in `heats` after `seconds` of exponential decay."""
     factors = [math.exp(-seconds / 3600 / hours) for hours in (*WINDOW_HOURS, WINDOW_HOURS[0])]
     return [tuple(map(float.__mul__, factors, heat)) for heat in heats]
 
@@ -42,7 +51,10 @@ def heated(heat: Heat, reads: int) -> Heat:
 
 
 def reads_per_hour(heats: Sequence[Heat], observed_seconds: float) -> list[float]:
-    """Return the expected read rate for each of `heats`, counted over `observed_seconds`."""
+    """Return the expected reads per hour of each shard, given its read counts in `heats`.
+
+    `observed_seconds` is the time for which reads have been counted.
+    """
     observed = max(_MIN_HOURS, observed_seconds / 3600)
     spans = [-hours * math.expm1(-observed / hours) for hours in WINDOW_HOURS]
     return [_rate(heat, spans) for heat in heats]

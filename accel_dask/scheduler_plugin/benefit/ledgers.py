@@ -1,4 +1,4 @@
-"""Keeps a dataset's ledger consistent with its serving epoch.
+"""Updates a dataset's shard statistics (its ledger) to match its serving epoch.
 
 The functions in this module have no side effects.
 """
@@ -28,7 +28,10 @@ _UNDERESTIMATED: Final = 1.5
 
 
 class Served(NamedTuple):
-    """A served dataset for which the master chooses the shards in memory by their benefit."""
+    """A dataset with its serving epoch and that epoch's placement.
+
+    This is used only for datasets whose shards the master loads and evicts automatically.
+    """
 
     dataset: Dataset
     epoch: Epoch
@@ -36,9 +39,10 @@ class Served(NamedTuple):
 
 
 def served(view: ClusterView, name: DatasetId) -> Served | None:
-    """Return the dataset with its serving epoch and placement, if its shards move by benefit.
+    """Return a dataset with its serving epoch and that epoch's placement.
 
-    Return None if the dataset is not being served, does not allow cold reads, or sets `hot_shards`.
+    Return None unless the master loads and evicts the dataset's shards automatically. That requires
+    a dataset that is being served, allows cold reads and does not set `hot_shards`.
     """
     dataset, epoch = view.dataset(name), view.serving_epoch(name)
     if dataset is None or epoch is None or not is_declared(view, name):
@@ -54,7 +58,10 @@ def served(view: ClusterView, name: DatasetId) -> Served | None:
 def pins_of(
     dataset: Dataset, columns: tuple[Column, ...], shards: tuple[ShardSummary, ...]
 ) -> tuple[frozenset[ShardId], str]:
-    """Return the IDs of the pinned shards, and an error message if `pin_where` is invalid."""
+    """Return the IDs of the shards that `pin_where` keeps in memory, and an error message.
+
+    The message is empty unless `pin_where` is invalid.
+    """
     if not dataset.pin_where:
         return frozenset(), ""
     # Imported late because it loads the SQL parser, which few masters need.
@@ -110,9 +117,10 @@ def followed(
 
 
 def inherited(ledger: DatasetLedger, epoch: Epoch, now_ns: int) -> DatasetLedger:
-    """Return `ledger` with one entry for each shard of `epoch`.
+    """Return a copy of the shard statistics in `ledger` with one entry per shard of `epoch`.
 
-    A new shard inherits the read counts of the most frequently read shard among those it replaces.
+    A new shard may replace several old shards. It inherits the read counts of the one that was read
+    most often.
     """
     positions = {entry.shard_id: index for index, entry in enumerate(ledger.entries)}
     staying = {shard.shard_id for shard in epoch.shards}

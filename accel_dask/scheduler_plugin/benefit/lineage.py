@@ -28,9 +28,10 @@ def bounds_of(shard: ShardSummary, column: Column | None) -> Bounds:
 
 
 def key_column(columns: Iterable[Column], shards: Sequence[ShardSummary]) -> Column | None:
-    """Return the column whose value ranges overlap least between shards, or None if none has any.
+    """Return the column whose value ranges overlap least between shards.
 
-    A column scores one point for each range that begins at or after the end of all earlier ranges.
+    Return None if no column has statistics. Overlap is measured by sorting the shards' ranges and
+    counting the ranges that begin at or after the end of all earlier ones.
     """
     bounds: dict[str, set[Bounds]] = {}
     for shard in shards:
@@ -50,11 +51,12 @@ def key_column(columns: Iterable[Column], shards: Sequence[ShardSummary]) -> Col
 def predecessors(
     column: Column | None, old: Sequence[Bounds], new: Sequence[Bounds]
 ) -> list[Sequence[int]]:
-    """Return, for each of `new`, the indexes of its predecessors in `old`.
+    """Return, for each new shard, the indexes of the old shards that it replaces.
 
-    The predecessors are the shards with the same bounds, else the overlapping shards, else the
-    preceding shard (such as yesterday's for today's). A shard without bounds is matched by
-    position.
+    `old` and `new` contain the shards' bounds in `column`. A new shard replaces the old shards with
+    the same bounds. If there are none, it replaces the shards that overlap it. If there are none of
+    those either, it is matched with the preceding shard, such as the previous day's. A shard
+    without bounds is matched by its position.
     """
     spans = [_span(column, bounds) for bounds in old]
     ordered = sorted((*span, index) for index, span in enumerate(spans) if span)

@@ -58,7 +58,10 @@ def are_released(view: ClusterView, evicted: Iterable[Shard]) -> bool:
 
 
 def admit(round_: Round, current: Served, shards: Sequence[Shard]) -> Commit | None:
-    """Return a commit that admits as many of `shards` as can load concurrently, or None."""
+    """Return a commit that starts loading as many of `shards` as fit in memory at the same time.
+
+    Return None if none of them can be loaded now.
+    """
     view, cold = round_.view, current.placement.cold_shards
     budget, eligible = Ledger(view, current.epoch.tenant), frozenset(eligible_hosts(view, current))
     incoming: dict[ShardId, tuple[WorkerId, ...]] = {}
@@ -89,10 +92,10 @@ def admit(round_: Round, current: Served, shards: Sequence[Shard]) -> Commit | N
 def end_warming(
     round_: Round, complete: Epoch, placement: Versioned[Placement]
 ) -> Iterator[Commit]:
-    """Yield a commit that records the outcome of loading cold shards into memory, once it is known.
+    """Yield a commit that records whether cold shards were successfully loaded into memory.
 
-    Loading has succeeded when executors have attached the shards. A shard that cannot be loaded
-    becomes cold again.
+    Yield nothing while the shards are still loading. Loading has succeeded when executors have
+    attached the shards. A shard that cannot be loaded becomes cold again.
 
     Args:
         complete: The serving epoch, with the row counts that its replicas have reported.

@@ -20,10 +20,12 @@ from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.scheduler_plugin.benefit.worth import Worth
 
 MARGIN: Final = 1.25
-"""The hysteresis: a shard must save this many times as much as the shards that it displaces."""
+"""To replace shards in memory, a shard must save this many times as much query time as they do. The
+margin keeps similar shards from repeatedly replacing each other.
+"""
 PAYBACK_HOURS: Final = 2.0
 MIN_READS_PER_HOUR: Final = 0.01
-"""A shard with a lower read rate counts as unread."""
+"""A shard with fewer reads per hour than this is treated as never read."""
 _MAX_SEARCHES: Final = 50
 """The maximum number of unsuccessful searches for shards to evict in one decision. The number is
 limited because each search may scan all shards.
@@ -38,12 +40,14 @@ class Shard(NamedTuple):
     worth: Worth
     is_hot: bool
     hosts: tuple[WorkerId, ...]
-    """The hosts that store the shard or, for a cold shard, the hosts that could load it. Empty if
-    the shard can be neither loaded nor evicted at present.
+    """For a hot shard, the hosts that store it. For a cold shard, the hosts that could load it. The
+    tuple is empty if the shard may not be loaded or evicted at present.
     """
     replicas: int = 1
     reserved_bytes: int = 0
-    """The free memory that a host needs to start the load, if that exceeds the shard's size."""
+    """The free memory that a host must have to start loading the shard. This value is ignored if it
+    is less than the shard's size.
+    """
     is_pinned: bool = False
 
 
@@ -65,7 +69,7 @@ class Cause(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Shards to evict, and the shard to admit in their place, with its hosts."""
+    """One decision of the policy: the shards to evict and, optionally, a shard to load instead."""
 
     cause: Cause
     evicted: tuple[Shard, ...]
@@ -74,9 +78,9 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class Turnover:
-    """A rate limit (token bucket) on the bytes evicted in favor of more beneficial shards.
+    """The state of a token bucket that limits how many bytes of shards are replaced per hour.
 
-    It prevents any workload from making shards move in and out of memory constantly.
+    The limit keeps shards from being loaded and evicted constantly, whatever the workload.
     """
 
     spent_bytes: float = 0.0
@@ -93,10 +97,12 @@ def decide(
     per_hour: float,
     now: float,
 ) -> tuple[list[Move], Turnover]:
-    """Return the loads and evictions that are worthwhile, and the updated eviction rate limit.
+    """Decide which shards to load and evict.
 
-    `per_hour` is the fraction of the loaded bytes that may be displaced per hour, and also the
-    largest fraction that may be displaced at once.
+    Return the decisions and the updated state of the eviction rate limit.
+
+    `per_hour` sets that limit, as the fraction of the loaded bytes that may be replaced per hour.
+    No more than that fraction is replaced in a single call.
     """
     memory = _Memory(shards, room, guarantees)
     allowed = per_hour * _bytes_of(shard for shard in shards if shard.is_hot)
@@ -124,9 +130,10 @@ def decide(
 def make_room(
     shards: Sequence[Shard], room: Room, guarantees: Mapping[str, int], incoming: Iterable[Shard]
 ) -> Move | None:
-    """Return the evictions that make room for `incoming`, or None if no evictions are enough.
+    """Return the evictions that are needed to make room for the `incoming` shards.
 
-    If the shards already fit, the returned move evicts nothing.
+    If the shards already fit, the returned move evicts nothing. Return None if they would not fit
+    even after all possible evictions.
     """
     memory = _Memory(shards, room, guarantees)
     evicted: list[Shard] = []
@@ -149,7 +156,7 @@ def _is_worthwhile(shard: Shard, victims: Iterable[Shard]) -> bool:
 
 
 class _Memory:
-    """A tenant's memory after the moves decided so far."""
+    """A simulation of a tenant's memory use, updated as loads and evictions are decided."""
 
     def __init__(self, shards: Sequence[Shard], room: Room, guarantees: Mapping[str, int]) -> None:
         self._free = dict(room.by_host)
@@ -168,7 +175,7 @@ class _Memory:
         return total <= self._guarantees.get(cold.dataset, 0)
 
     def shed(self) -> list[Move]:
-        """Evict shards wherever the tenant exceeds its quota, for example after it was lowered."""
+        """Evict shards until the tenant is within its memory quota, which may have been lowered."""
         evicted = []
         for shard in tuple(self._evictable):
             is_above = self._free_in_all < 0 or any(self._free[host] < 0 for host in shard.hosts)
@@ -178,10 +185,12 @@ class _Memory:
         return [Move(Cause.QUOTA, tuple(evicted))] if evicted else []
 
     def victims(self, cold: Shard, cause: Cause, max_bytes: float = 0) -> list[Shard] | None:
-        """Return the least beneficial shards whose eviction makes room for the shard `cold`.
+        """Choose the shards to evict so that the given cold shard fits in memory.
 
-        Return an empty list if `cold` already fits, or None if it should stay out of memory. If
-        `cause` is BENEFIT, the evicted shards may not exceed `max_bytes` in total.
+        The shards with the lowest benefit are chosen. Return an empty list if the cold shard
+        already
+        fits, or None if it should not be loaded. If `cause` is BENEFIT, at most `max_bytes` are
+        evicted.
         """
         if self._fits(cold):
             return []
@@ -228,7 +237,9 @@ class _Memory:
         return needed
 
     def _is_spare(self, hot: Shard) -> bool:
-        """Return whether the shard's dataset would still meet its guarantee without the shard."""
+        """Return whether evicting the shard would still leave its dataset's `guaranteed_bytes`
+        loaded.
+        """
         left = self._hot_bytes[hot.dataset] - hot.worth.size_bytes
         return left >= self._guarantees.get(hot.dataset, 0)
 

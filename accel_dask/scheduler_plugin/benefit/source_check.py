@@ -1,4 +1,7 @@
-"""Checks that a shard's files still exist at the source. If not, memory has the only copy."""
+"""Checks that a shard's files still exist at the source before the shard is loaded or evicted.
+
+If the files are gone, the shard in memory is the only copy of its rows and must not be evicted.
+"""
 
 from __future__ import annotations
 
@@ -34,4 +37,6 @@ def check_source(store: StateStore, current: Served, shards: Collection[ShardId]
     for path in filter(is_remote, versions):
         found = objects().head(path)
         if found is None or versions[path] not in {"", found.version}:
-            raise SnapshotGone(f"{path} is missing or was replaced. Publish the newest snapshot.")
+            raise SnapshotGone(
+                f"The source file {path} is missing or was replaced. Publish the newest snapshot."
+            )

@@ -1,4 +1,4 @@
-"""Builds the residency policy's input from a cluster view.
+"""Builds the input for `policy`, which decides which shards stay in memory, from a cluster view.
 
 The functions in this module have no side effects.
 """
@@ -25,14 +25,17 @@ from accel_dask.scheduler_plugin.placement.hosts import place
 from accel_dask.scheduler_plugin.round import cold_plans_of, is_up
 
 PAUSE_SECONDS: Final = 600.0
-"""How long a dataset's moves are paused after a move failed at its source."""
+"""How long a dataset's shard loads and evictions are paused after its source could not be read."""
 _PROBE: Final = ShardSummary(shard_id=ShardId("probe"), rows=0, source_bytes=0)
 _FILE_OVERHEAD_BYTES: Final = 512 * 1024
 _SAFETY: Final = 1.25
 
 
 def pause_reason(view: ClusterView, current: Served, now_ns: int) -> str:
-    """Return why the dataset's shards may not move at present, or an empty string if they may."""
+    """Return the reason that loads and evictions of the dataset's shards are paused.
+
+    Return an empty string if they are not paused.
+    """
     dataset, epoch, placement = current
     if view.open_epoch(dataset.dataset_id) is not None:
         return "a new epoch is being published"
@@ -49,7 +52,7 @@ def pause_reason(view: ClusterView, current: Served, now_ns: int) -> str:
 
 
 def is_changing(view: ClusterView, tenant: TenantId) -> bool:
-    """Return whether loads or switches are about to change the tenant's free memory."""
+    """Return whether running loads or epoch changes will soon change the tenant's free memory."""
     transient = {EpochState.LOADING, EpochState.VALIDATING, EpochState.RETIRING}
     return any(epoch.state in transient for epoch in view.records(Epoch, tenant)) or any(
         placement.warming for placement in view.records(Placement, tenant)
@@ -62,7 +65,10 @@ def room_of(view: ClusterView, tenant: TenantId) -> Room:
 
 
 def shards_of(view: ClusterView, tenant: TenantId, ledgers: Iterable[DatasetLedger]) -> list[Shard]:
-    """Return the shards of `ledgers`, which must be consistent with `view`."""
+    """Return all shards in the given ledgers, in the form that the eviction policy takes as input.
+
+    The ledgers must already have been updated to match `view`.
+    """
     # Evicting a shard that another epoch also uses would free no memory.
     holders = Counter(
         shard_id
@@ -96,7 +102,7 @@ def shards_of(view: ClusterView, tenant: TenantId, ledgers: Iterable[DatasetLedg
 
 
 def eligible_hosts(view: ClusterView, current: Served) -> tuple[WorkerId, ...]:
-    """Return the hosts on which a shard of the serving epoch may be admitted."""
+    """Return the hosts on which a cold shard of the dataset's serving epoch may be loaded."""
     if current.dataset.spread is Spread.TOGETHER:
         named = {host for _, hosts in current.placement.hosts for host in hosts}
         if named:
@@ -116,10 +122,10 @@ def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
 def incoming_shards(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]
 ) -> Iterator[list[Shard]]:
-    """Yield the list of shards that a publish must add to memory, once for each size estimate.
+    """Yield the shards that a publish must load, as several lists with decreasing size estimates.
 
-    The estimates get smaller. The first includes a safety margin, because a shard file's size is
-    unknown until it is built. The last is the minimum with which the publish can start.
+    A shard file's size is unknown until it is built, so the first list includes a safety margin.
+    The last list has the smallest sizes with which the publish can start.
     """
     loaded = {
         shard_id

@@ -16,15 +16,17 @@ from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.benefit.heat import decayed, heated, reads_per_hour
 
 _GUESSED_COLD_FACTOR: Final = 3.0
-"""The assumed slowdown of cold reads for a dataset that has never been read cold."""
+"""How many times slower a cold read is assumed to be than a read from memory, until one has been
+measured.
+"""
 _GUESSED_COLD_MS_PER_BYTE: Final = 2.0 / MIB
 _GUESSED_LOAD_MS_PER_BYTE: Final = 30.0 / MIB
 _MIN_SAVED_FRACTION: Final = 0.25
-"""Keeping a shard in memory is assumed to save at least this fraction of a cold read's time.
-Measurements can suggest less if the queries that read from memory happened to be heavier.
+"""The minimum fraction of a cold read's time that a read from memory is assumed to save. Measured
+savings can be misleadingly low if the queries that read from memory happened to be more expensive.
 """
 _OLDER_WEIGHT: Final = 0.9
-"""The weight of earlier timings when new ones arrive."""
+"""The factor by which earlier read timings are weighted when new timings are added."""
 
 
 class Worth(NamedTuple):
@@ -43,7 +45,10 @@ class Worth(NamedTuple):
 def with_reports(
     ledger: DatasetLedger, reports: Sequence[HeatReport], now_ns: int
 ) -> DatasetLedger:
-    """Return `ledger` decayed to `now_ns`, with the reads and timings of `reports` added."""
+    """Return `ledger` updated with the reads and timings in the gateways' `reports`.
+
+    The existing read counts are first decayed to the time `now_ns`.
+    """
     seconds = max(0.0, (now_ns - ledger.at_ns) / 1e9)
     reads: Counter[ShardId] = Counter()
     for report in reports:
@@ -64,10 +69,10 @@ def with_reports(
 
 
 def _blended(older: Scanned, newer: Scanned) -> Scanned:
-    """Combine older timings with newer ones, giving the older ones less weight.
+    """Combine older read timings with newer ones, giving the older ones less weight.
 
-    Timings do not decay merely because time passes. A shard in memory is never read cold, so its
-    old cold timings would not be replaced.
+    Timings lose weight only when newer ones arrive, and not with time. While shards are in memory
+    there are no cold reads to measure, so the old timings of cold reads must be preserved.
     """
     if not newer.source_bytes:
         return older

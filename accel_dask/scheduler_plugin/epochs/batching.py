@@ -1,7 +1,7 @@
-"""Lets datasets that a tenant publishes together share executor generations.
+"""Batches a tenant's concurrent publishes, so that one new executor serves all of them.
 
-Each generation attaches all of the tenant's shards on its host, so one generation per dataset would
-take time quadratic in the number of datasets.
+Every new executor attaches all of the tenant's shards on its host. Starting one executor per
+published dataset would therefore take time quadratic in the number of datasets.
 
 The functions in this module have no side effects.
 """
@@ -17,8 +17,8 @@ from accel_dask.model.views.indexes import PLANS_BY_TENANT
 from accel_dask.scheduler_plugin.round import Round, is_loaded
 
 _MIN_BATCH: Final = 4
-"""The number of a tenant's other datasets that must be pending before an epoch waits for them. With
-fewer there is no batching, so that a small refresh does not wait for a single large one.
+"""A loaded epoch waits to be batched only if at least this many other datasets of its tenant are
+being published. The threshold keeps a small refresh from waiting for a single large one.
 """
 _SECONDS_EACH: Final = 1.0
 _MAX_BATCH: Final = 30
@@ -26,11 +26,13 @@ _SHARE_OF_STALENESS: Final = 0.1
 
 
 def waits_for_batch(round_: Round, epoch: Epoch) -> bool:
-    """Return whether the loaded `epoch` should wait for its tenant's other pending datasets.
+    """Return whether the loaded `epoch` should wait for other publishes of the same tenant.
 
-    Waiting lets several datasets share one new executor generation. The wait ends when the age of
-    the tenant's newest generation reaches one second for each pending dataset. It never lasts
-    longer than the dataset's `max_staleness` allows.
+    Waiting lets one new executor serve several new epochs. The tenant's executor is replaced at
+    most
+    once every N seconds, where N is the number of other pending datasets. The wait never exceeds
+    the
+    dataset's `max_staleness`.
     """
     view, tenant = round_.view, epoch.tenant
     dataset = view.dataset(epoch.dataset_id)

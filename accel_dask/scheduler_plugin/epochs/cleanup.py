@@ -1,6 +1,7 @@
-"""Tracks what finished epochs leave outside the records: pinned snapshots and load plan blobs.
+"""Tracks the snapshot pins and stored load plans that must be cleaned up after epochs end.
 
-Both can be derived from a view alone, so a new leader can finish the previous leader's cleanup.
+The pins and plans that are still needed can be derived from the cluster view alone, so a new leader
+can finish the previous leader's cleanup.
 """
 
 from __future__ import annotations
@@ -21,13 +22,15 @@ from accel_dask.model.views.view import Index, derived
 
 _SWEEP_SECONDS: Final = 24 * 3600.0
 _SWEEPS_AT_ONCE: Final = 32
-"""The maximum number of datasets whose pins are renewed and listed (swept) in one round. Thousands
-may be due when a master becomes the leader.
+"""The maximum number of datasets whose snapshot pins are checked and renewed in one round of the
+control loop. Without a limit, a new leader might check thousands at once.
 """
 _NEEDS_SOURCE: Final = frozenset(
     {EpochState.LOADING, EpochState.VALIDATING, EpochState.READY, EpochState.RETAINED}
 )
-"""An epoch in one of these states may have to be reloaded if a host is lost."""
+"""The states in which an epoch still needs its source files, because it must be reloaded if a host
+is lost.
+"""
 
 
 class Pin(NamedTuple):
@@ -38,17 +41,24 @@ class Pin(NamedTuple):
 
 
 def pin_label(cluster_id: str, dataset: DatasetId, snapshot: str) -> str:
-    """Return the label that all epochs of one snapshot of a dataset share."""
+    """Return the label under which a snapshot is pinned at the dataset's source.
+
+    All epochs of the same snapshot share this label.
+    """
     return pin_prefix(cluster_id, dataset) + snapshot
 
 
 def pin_prefix(cluster_id: str, dataset: DatasetId) -> str:
-    """Return the prefix of a dataset's labels. It is unique because names contain no hyphens."""
+    """Return the prefix of all labels under which this cluster pins snapshots of the dataset.
+
+    The parts are separated by hyphens. Tenant and dataset names cannot contain hyphens, so no other
+    dataset has the same prefix.
+    """
     return f"accel-{cluster_id[:8]}-{dataset.tenant}-{dataset.name}-"
 
 
 def needed_labels(view: ClusterView, dataset: DatasetId) -> frozenset[str]:
-    """Return the pin labels of the dataset's snapshots that may have to be read again."""
+    """Return the labels of the snapshot pins that the dataset's epochs still need."""
     if view.meta is None:
         return frozenset()
     return frozenset(
@@ -68,7 +78,7 @@ def needed_digests(view: ClusterView) -> frozenset[str]:
 
 
 def _needs_source(epoch: Epoch) -> bool:
-    """Return whether the epoch may be reloaded or read cold."""
+    """Return whether the epoch's source files may still be needed, for a reload or a cold read."""
     if epoch.state is EpochState.RETIRING:
         return epoch.cold is ColdPolicy.ALLOW
     return epoch.state in _NEEDS_SOURCE
@@ -76,7 +86,7 @@ def _needs_source(epoch: Epoch) -> bool:
 
 @dataclass(slots=True)
 class _PinState:
-    """This master's knowledge of one dataset's pins."""
+    """The snapshot pins of one dataset that this master knows to exist or to have been released."""
 
     dataset: Dataset | None = None
     """The dataset as it was last declared."""
@@ -85,9 +95,9 @@ class _PinState:
 
 
 class Pins:
-    """Tracks which pins should be released.
+    """Tracks which snapshot pins are no longer needed and should be released at their sources.
 
-    A retiring epoch is never reloaded, so it needs a pin only if it may be read cold.
+    A RETIRING epoch is never reloaded, so it needs its pin only if it allows cold reads.
     """
 
     def __init__(self) -> None:
@@ -96,7 +106,9 @@ class Pins:
         self._unsettled: set[DatasetId] = set()
         """The datasets that have changed or have pins to release."""
         self._sweep_at: OrderedDict[DatasetId, float] = OrderedDict()
-        """The time of each dataset's next sweep, earliest first."""
+        """The time at which each dataset's snapshot pins are next checked and renewed, earliest
+        first.
+        """
 
     def _follow(self, view: ClusterView) -> None:
         changes = (
@@ -115,12 +127,14 @@ class Pins:
     def unswept(
         self, view: ClusterView, is_busy: Callable[[DatasetId], bool], now: float
     ) -> Iterator[Dataset]:
-        """Yield the datasets whose pins are due for a sweep at the monotonic time `now`.
+        """Yield the datasets whose snapshot pins are due to be checked at the monotonic time `now`.
 
-        A sweep renews the pins that are needed and lists all pins, so that the others can be
-        released. Pins are swept once a day, because they expire. They are also swept when a master
-        becomes the leader, because an earlier master may have died between pinning a snapshot and
-        opening its epoch. A dataset without epochs has no pins.
+        The check (a sweep) renews the pins that are needed and finds unused pins to release. It
+        runs once
+        a day, because pins expire. It also runs after an election, because the previous leader may
+        have
+        died after pinning a snapshot but before creating its epoch. Datasets without epochs are
+        skipped.
         """
         self._follow(view)
         due = takewhile(lambda key: self._sweep_at[key] <= now, self._sweep_at)
@@ -135,9 +149,10 @@ class Pins:
     def releasable(
         self, view: ClusterView, planning: Iterable[DatasetId]
     ) -> Iterator[tuple[Dataset, Pin]]:
-        """Yield each pin that no epoch needs, with its dataset's last declaration.
+        """Yield each snapshot pin that is no longer needed, with the declaration of its dataset.
 
-        The datasets in `planning` are skipped, because a snapshot of them is being planned.
+        For a deleted dataset, this is its last known declaration. The datasets in `planning` are
+        skipped, because a publish in progress may be about to use one of their pins.
         """
         meta = view.meta
         if meta is None:
@@ -168,7 +183,7 @@ class Pins:
         self._unsettled.add(pin.dataset)
 
     def pinned(self, pin: Pin) -> None:
-        """Record that a snapshot was pinned, possibly for an epoch that was never opened."""
+        """Record a new snapshot pin, so that it is released even if no epoch uses it."""
         self._known[pin.dataset].pinned.add(pin.label)
         self._known[pin.dataset].released.discard(pin.label)
         self._unsettled.add(pin.dataset)

@@ -15,12 +15,13 @@ from accel_dask.model.ids import DatasetId
 def without_failed_hold(
     view: ClusterView, dataset: DatasetId, failed: str | None
 ) -> tuple[Dataset | None, str]:
-    """Return the dataset without its hold on the `failed` snapshot, and a note for operators.
+    """Remove a dataset's hold on a snapshot that could not be loaded.
 
-    The dataset is None if it has no such hold or already serves that snapshot.
+    `failed` is the ID of that snapshot. Return the updated dataset and a note for operators. Return
+    `(None, "")` if the dataset is not held at that snapshot or already serves it.
 
-    The operator who placed the hold may no longer be waiting for it. If the hold remained, the
-    dataset would stop following its source permanently and unnoticed.
+    The hold is removed automatically because the operator may not notice the failure. If the hold
+    remained, the dataset would never be refreshed again.
     """
     declared = view.dataset(dataset)
     serving = view.serving_epoch(dataset)
@@ -35,10 +36,12 @@ def without_failed_hold(
 
 
 def describe_lost_hold(view: ClusterView, dataset: DatasetId, gone: str | None) -> str:
-    """Return advice for operators if a dataset is held at a snapshot that its source has lost.
+    """Return advice for operators if a dataset is held at a snapshot that no longer exists.
 
-    The loss is noticed when changed settings require the snapshot to be reloaded. Return an empty
-    string unless the dataset both serves and is held at the missing snapshot `gone`.
+    `gone` is the ID of the snapshot that is missing from the source. This is detected when a change
+    of settings requires a reload. Return an empty string unless the dataset is held at that
+    snapshot
+    and is serving it.
     """
     declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None

@@ -71,7 +71,7 @@ shards of a dataset.
 """
 
 _MAX_NOTICES: Final = 5
-"""The maximum number of source notices stored in an epoch."""
+"""The maximum number of a connector's notices about a snapshot that are stored in an epoch."""
 _MAX_SERVED_BEFORE: Final = 20
 """The maximum number of previously served snapshots stored in an epoch."""
 _HASHED_FIELDS: Final = (
@@ -81,8 +81,8 @@ _HASHED_FIELDS: Final = (
 _Declaration: Final = make_dataclass(
     "_Declaration", (*_HASHED_FIELDS, "poll_seconds", "fallback", "hold")
 )
-"""The fields from which a dataset's settings are hashed. They are the fields that `Dataset` had
-when the hash was introduced, so that adding a field does not change existing hashes.
+"""The dataset settings that are hashed to detect changes. The list of fields is frozen, so that
+adding a field to `Dataset` does not change existing hashes.
 """
 
 
@@ -100,7 +100,10 @@ class ActiveRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlannedPublish(ActiveRequest):
-    """A request whose snapshot has been planned and sharded, and whose load plan is stored."""
+    """A publish request that is ready to load.
+
+    Its snapshot has been divided into shards, and its load plan has been stored in the metastore.
+    """
 
     snapshot: SourceSnapshot
     plan: LoadPlan
@@ -130,7 +133,11 @@ def next_number(view: ClusterView, dataset: DatasetId) -> EpochNumber:
 
 
 def can_start(view: ClusterView, request: PublishRequest) -> bool:
-    """Return whether the request can start: its dataset has no open epoch and a host is alive."""
+    """Return whether the publish request can start now.
+
+    It can start if the dataset exists, no earlier publish of the dataset or its epoch set is in
+    progress, and at least one host is alive.
+    """
     return (
         is_declared(view, request.dataset_id)
         and view.open_epoch(request.dataset_id) is None
@@ -140,10 +147,12 @@ def can_start(view: ClusterView, request: PublishRequest) -> bool:
 
 
 def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
-    """Resolve a request for the serving snapshot without contacting the source, if possible.
+    """Return a commit that completes a publish request if its snapshot is already being served.
 
     This applies if the request or a hold names the serving snapshot and a reload would change
-    nothing. The source may no longer have that snapshot. Return None if the source must be read.
+    nothing. The source is not contacted, so this works even if it no longer has the snapshot.
+    Return
+    None in all other cases.
     """
     view = round_.view
     dataset, serving = view.dataset(request.dataset_id), view.serving_epoch(request.dataset_id)
@@ -156,10 +165,11 @@ def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
 
 
 def _digest(dataset: Dataset) -> str:
-    """Hash the settings that determine an epoch's contents and placement.
+    """Return a hash of the dataset settings that determine an epoch's contents and placement.
 
-    Adding a setting must not change the hash. Otherwise, after an upgrade, a held dataset would
-    reload a snapshot that its source may no longer have.
+    The hash must stay the same when a new version of accel-dask adds a setting. A changed hash
+    makes
+    a held dataset reload its snapshot, which the source may no longer have.
     """
     return digest(
         _Declaration(*(getattr(dataset, name) for name in _HASHED_FIELDS), 0.0, None, None)
@@ -219,9 +229,10 @@ def load_plan(
 
 
 def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
-    """Return the commit that resolves the request by opening a LOADING epoch and its placement.
+    """Return the commit that completes a publish request by creating a LOADING epoch.
 
-    If the dataset already serves the same snapshot, the commit opens no epoch.
+    The commit also assigns the epoch's shards to hosts. If the dataset already serves the same
+    snapshot, the commit completes the request without creating an epoch.
 
     Raises:
         QuotaExceeded: If the epoch does not fit in the tenant's or the hosts' memory.
@@ -268,14 +279,14 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
 
 
 def _with_reason(epoch: Epoch, more: str) -> Epoch:
-    """Return `epoch` with `more` appended to the reason for its current state."""
+    """Return `epoch` with the string `more` appended to the reason for its current state."""
     line = epoch.story[-1]
     line = replace(line, because=f"{line.because}; {more}")
     return replace(epoch, story=(*epoch.story[:-1], line))
 
 
 def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
-    """Return whether a lack of memory would leave more shards cold than the settings intend."""
+    """Return whether a lack of memory would force the planned publish to leave shards cold."""
     dataset = planned.dataset
     if dataset.cold is ColdPolicy.REFUSE:
         return False
@@ -286,9 +297,9 @@ def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
 
 
 def make_room(round_: Round, planned: PlannedPublish, could_evict: CouldEvict) -> Commit | None:
-    """Return a commit that retires a retained epoch to make room for the snapshot.
+    """Return a commit that drops a retained older epoch to free memory for the planned publish.
 
-    Return None if that would not help, even together with evictions.
+    Return None if the publish would still not fit, even if other shards were evicted as well.
     """
     dataset, shards = planned.dataset, planned.shards
 
@@ -302,7 +313,7 @@ def make_room(round_: Round, planned: PlannedPublish, could_evict: CouldEvict) -
 def refuse(
     round_: Round, request: PublishRequest, error: AccelError, planned: PlannedPublish | None = None
 ) -> Commit:
-    """Return the commit that resolves the request with a FAILED epoch and its reason."""
+    """Return the commit that rejects a publish request by recording a FAILED epoch with `error`."""
     dataset = request.dataset_id
     declared = round_.view.dataset(dataset)
     failed_snapshot = snapshot_to_publish(declared, request) if declared else None
@@ -398,10 +409,10 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
 def _inherited(
     view: ClusterView, dataset: DatasetId, snapshot: SourceSnapshot
 ) -> tuple[Contradiction, ...]:
-    """Return the errors that earlier epochs found in the statistics of this snapshot's table.
+    """Return the errors that earlier epochs of the same table found in the source's statistics.
 
-    The new epoch inherits them, because the rows that revealed them may be cold and not be read
-    again.
+    A new epoch inherits these errors. It might not detect them itself, because the rows that
+    contradict the statistics may be in cold shards, which are not loaded.
     """
     table = snapshot.snapshot_id.table_uuid
     return one_per_column(
@@ -420,7 +431,7 @@ def _noticed_ns(round_: Round, request: PublishRequest) -> int:
 
 
 def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[ServedSnapshot, ...]:
-    """Return the other snapshots of the same table that have been served so far."""
+    """Return the previously served snapshots of the same source table, excluding `snapshot`."""
     if serving is None or serving.snapshot_id is None:
         return ()
     served = ServedSnapshot(snapshot_id=serving.snapshot_id, sequence=serving.sequence)
@@ -455,14 +466,15 @@ def _check_size(epoch: Epoch, *others: Placement) -> None:
     size += ROLLUP_BYTES * len(epoch.rollups) * len(epoch.shards)
     if size > MAX_EPOCH_BYTES:
         raise NotAcceleratable(
-            f"The records of {epoch.dataset_id} need {size:,} bytes for {len(epoch.shards):,} "
-            f"shards and {len(epoch.columns):,} columns, which exceeds the metastore's limit of "
-            f"{MAX_EPOCH_BYTES:,}. Raise shard_target_bytes or load fewer columns."
+            f"{epoch.dataset_id} has too many shards or columns ({len(epoch.shards):,} shards, "
+            f"{len(epoch.columns):,} columns). Its metadata needs {size:,} bytes, and the "
+            f"metastore's limit is {MAX_EPOCH_BYTES:,} bytes. Raise shard_target_bytes or load "
+            "fewer columns."
         )
 
 
 def _is_same(serving: Epoch, epoch: Epoch) -> bool:
-    """Return whether both epochs have the same snapshot, shards and residency settings."""
+    """Return whether two epochs have the same snapshot, columns, shards and memory settings."""
     return (
         serving.snapshot_id == epoch.snapshot_id
         and serving.columns == epoch.columns
@@ -473,9 +485,10 @@ def _is_same(serving: Epoch, epoch: Epoch) -> bool:
 
 
 def _can_stay(view: ClusterView, serving: Epoch, dataset: Dataset) -> bool:
-    """Return whether `serving` can remain, because republishing its snapshot would change nothing.
+    """Return whether the serving epoch can be kept when its snapshot is published again.
 
-    Republishing helps if more shards would fit in memory now, or if a watermark must be measured.
+    A new epoch is needed if more shards would fit in memory now, or if the dataset's watermark has
+    not been measured yet.
     """
     return not _would_load_more(view, serving, dataset) and not lacks_watermark(
         view, dataset, serving
@@ -495,9 +508,10 @@ def _would_load_more(view: ClusterView, serving: Epoch, dataset: Dataset) -> boo
 
 
 def _nothing_new(round_: Round, request: PublishRequest, serving: Epoch) -> Commit:
-    """Return the commit that resolves a request without a new epoch.
+    """Return the commit that completes a publish request without creating a new epoch.
 
-    It stores any changes to `serving`, and marks the dataset's last failure as resolved.
+    The commit also stores any changes to the serving epoch, and marks the dataset's last failed
+    publish as resolved.
     """
     failed = round_.view.last_failure(request.dataset_id)
     changed = [] if failed is None else [replace(failed, is_made_good=True)]
@@ -513,13 +527,16 @@ def _nothing_new(round_: Round, request: PublishRequest, serving: Epoch) -> Comm
 
 
 def complete_request(round_: Round, request: PublishRequest) -> Put | Delete:
-    """Return the change that removes `request`, or replaces it with the one queued behind it."""
+    """Return the metastore change that removes a finished publish request.
+
+    If another request is queued for the same dataset, that request takes its place.
+    """
     stored = round_.view.publish_request(request.dataset_id)
     return Put(stored.next) if stored and stored.next else Delete(request.path)
 
 
 def _request_requirements(request: PublishRequest) -> tuple[tuple[str, ...], ...]:
-    """Return the paths that must be unchanged for any commit that resolves `request`."""
+    """Return the paths of the records that must be unchanged for a publish request to complete."""
     dataset = request.dataset_id
     return (
         publish_path(dataset),

@@ -1,4 +1,4 @@
-"""Releases the pins of a cluster that is being shut down permanently."""
+"""Releases a cluster's snapshot pins at the sources when the cluster is shut down permanently."""
 
 from __future__ import annotations
 

@@ -18,21 +18,23 @@ from accel_dask.model.views.incremental import Incremental
 from accel_dask.scheduler_plugin.round import is_declared
 
 _REPORT_SECONDS: Final = 15.0
-"""The minimum interval between reports. It grows with the size of the report."""
+"""The minimum interval between writes of the polling status report to the metastore. The interval
+is longer if many datasets are polled.
+"""
 _REPORTED_PER_SECOND: Final = 20
 _MAX_REPORTED: Final = 2000
-"""The maximum number of polls per report, failing ones first. A report is a single record that
-every process decodes.
+"""The maximum number of datasets in the polling status report. Datasets whose polls fail have
+priority. The size is limited because every process in the cluster decodes the report.
 """
 _ERROR_LENGTH: Final = 300
 _WAITS_SECONDS: Final = 2.0
-"""The shorter minimum interval between reports, which applies when a pending publish has started
-waiting for something else.
+"""The minimum interval between status reports when the reason that a publish is delayed has
+changed. It is shorter than `_REPORT_SECONDS`, so that operators see the new reason soon.
 """
 _MIN_RETRY_SECONDS: Final = 2.0
 _MAX_RETRY_SECONDS: Final = 60.0
-"""The maximum delay before a failed publish is retried. If ten of the dataset's poll intervals are
-longer than this, they are the maximum instead.
+"""The maximum delay before a failed publish is retried. For a dataset that is polled rarely, the
+maximum is ten poll intervals instead.
 """
 
 
@@ -96,7 +98,7 @@ class Poller:
         return self._seen.setdefault(dataset.dataset_id, _PollState())
 
     def is_new(self, view: ClusterView, dataset: Dataset, version: str, now_ns: int) -> bool:
-        """Record `version`, and return whether it should be published."""
+        """Record the source version that a poll found, and return whether to publish it."""
         seen = self._mutable_state(dataset)
         seen.checked_ns, seen.failures, seen.error = now_ns, 0, ""
         known, seen.version = seen.version or _published(view, dataset), version
@@ -114,12 +116,18 @@ class Poller:
         return abs(now_ns - failed.since_ns) > delay * 1e9
 
     def seen_version(self, dataset: Dataset) -> str:
-        """Return the last recorded version, or an empty string if there is none in this term."""
+        """Return the source version that the dataset's last poll found.
+
+        Return an empty string if this master has not polled the dataset since it became the leader.
+        """
         seen = self._seen.get(dataset.dataset_id)
         return (seen.version if seen else None) or ""
 
     def not_requested(self, dataset: Dataset) -> None:
-        """Forget the last recorded version, because the request to publish it was not written."""
+        """Forget the last polled source version after its publish request could not be written.
+
+        The next poll can then request the publish again.
+        """
         self._mutable_state(dataset).version = None
 
     def record_failure(self, dataset: Dataset, now_ns: int, error: str) -> None:
@@ -130,7 +138,10 @@ class Poller:
         seen.checked_ns, seen.failures, seen.error = now_ns, seen.failures + 1, error
 
     def report(self, now_ns: int, readings: tuple[Reading, ...] = ()) -> Polls | None:
-        """Return a report for operators, or None if nothing has changed or it is too early."""
+        """Return the status of all polls and delayed publishes, for operators.
+
+        Return None if nothing has changed or if the previous report is too recent.
+        """
         last = self._reported or Polls()
         delay = max(_REPORT_SECONDS, min(len(self._seen), _MAX_REPORTED) / _REPORTED_PER_SECOND)
         if _waits(readings) != _waits(last.readings):
@@ -164,11 +175,13 @@ def _waits(readings: tuple[Reading, ...]) -> set[tuple[str, str, str]]:
 
 
 def _published(view: ClusterView, dataset: Dataset) -> str | None:
-    """Return the version that the source had when the dataset's newest epoch was planned, or None.
+    """Return the source version from which the dataset's newest epoch was planned, or None.
 
-    A new leader uses this to avoid publishing that version again, which would overrule an operator
-    who deliberately published an older snapshot. Epochs that a rollback or a hold discarded are
-    ignored, so that their version counts as new once the hold is released.
+    A new leader uses this version to decide whether the source has changed. Without it, the leader
+    would publish the newest snapshot even if an operator had deliberately published an older one.
+    Epochs that were discarded by a rollback or a hold are ignored. Their version therefore counts
+    as
+    new once the hold is released.
     """
     versions = (
         epoch.source_version

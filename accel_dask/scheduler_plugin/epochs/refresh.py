@@ -23,21 +23,24 @@ from accel_dask.scheduler_plugin.epochs.trim import trim
 
 _TINY_BYTES: Final = MIB // 2
 _TINY_FILES: Final = 16
-"""A shard with fewer bytes and files than these two limits is tiny: reloading it takes less time
-than starting a loader.
+"""A shard is considered tiny if it is below both this size and this number of files. Reloading a
+tiny shard takes less time than starting a loader process.
 """
 MAX_SMALL_SHARDS: Final = 32
-"""More small shards than this mean that merging is not keeping up, for lack of CPU or memory."""
+"""If a dataset has more small shards than this, background merges are not keeping up. A refresh
+then reloads the small shards together with the new files.
+"""
 
 
 def cut_refresh(
     dataset: Dataset, snapshot: SourceSnapshot, served: LoadPlan, merged: LoadTask | None = None
 ) -> tuple[LoadTask, ...]:
-    """Return the load tasks of `snapshot`, reusing as many shards of `served` as possible.
+    """Divide `snapshot` into load tasks, reusing as many of the served shards as possible.
 
-    Every file is in exactly one task. `merged` is the result of a finished merge. It replaces the
-    shards that it was built from, provided that they are all reused and the snapshot's files have
-    changed.
+    `served` is the load plan of the serving epoch. Every file belongs to exactly one task.
+
+    `merged` is the shard that a finished merge has produced, if any. It replaces the shards that it
+    was built from if all of them could be reused. It is not used if no file has changed.
 
     Raises:
         SchemaUnsupported: In the same cases as `cut_shards`.
@@ -69,16 +72,20 @@ def cut_refresh(
 
 
 def merged_task(served: LoadPlan, parts: Sequence[ShardId]) -> LoadTask:
-    """Return the load task that merges the shards `parts` of `served` into one shard.
+    """Return the load task that merges several shards of the served load plan into one.
 
-    The shard has the same ID as if it had been loaded from the same files at the source.
+    `parts` contains the IDs of the shards to merge. The new shard gets the same ID as a shard that
+    is loaded directly from the same source files.
     """
     files = (file for shard in served.tasks if shard.shard_id in parts for file in shard.files)
     return replace(with_files(served.tasks[0], files), made_of=tuple(parts), age=1)
 
 
 def with_merged(shards: Sequence[LoadTask], merged: LoadTask) -> tuple[LoadTask, ...]:
-    """Return `shards` with `merged` in place of its parts, or unchanged if a part is missing."""
+    """Return `shards` with the merged shard in place of the shards that it was built from.
+
+    Return `shards` unchanged if one of those shards is missing or has changed.
+    """
     others = [shard for shard in shards if shard.shard_id not in merged.made_of]
     parts = [shard for shard in shards if shard.shard_id in merged.made_of]
     # Matching shard IDs are not enough: they do not cover metadata about files and columns, which
@@ -97,10 +104,13 @@ def _remaining(snapshot: SourceSnapshot, shards: Iterable[LoadTask]) -> tuple[Da
 def _apart_from_new_files(
     shards: Sequence[LoadTask], snapshot: SourceSnapshot, target_bytes: int
 ) -> list[LoadTask]:
-    """Return the shards whose range of partitions contains no new file.
+    """Return the shards that can be reused because no new file falls within their partitions.
 
-    Distributed queries are cheaper if each partition is on a single host. Large partitions are
-    ignored, because they span several shards anyway.
+    The other shards are rebuilt together with the new files, which keeps each partition in one
+    shard
+    and so on one host. That makes distributed queries cheaper. Large partitions are ignored,
+    because
+    they span several shards anyway.
     """
     sizes: Counter[str] = Counter()
     for file in snapshot.files:

@@ -81,9 +81,13 @@ _SWEEP: Final = "sweep"
 _TIMEOUT_SECONDS: Final = {_POLL: 60.0, _UNPIN: 60.0, _SWEEP: 60.0}
 """A job that exceeds its timeout is abandoned, and its thread is left running."""
 _MAX_ABANDONED: Final = 3
-"""The maximum number of abandoned planning threads per dataset."""
+"""The maximum number of planning threads per dataset that may still be running after their jobs
+were abandoned.
+"""
 _REPORT_AFTER_SECONDS: Final = 2.0
-"""The reason that a request is waiting is reported after this delay."""
+"""A publish request must have been pending for this long before the reason for the delay is
+reported.
+"""
 
 
 class Publishing:
@@ -111,7 +115,9 @@ class Publishing:
         self._view: ClusterView | None = None
         self._rows_read: dict[DatasetId, int] = {}
         self._taken_at: dict[DatasetId, float] = {}
-        """The monotonic start times of the requests that were started within the last tick."""
+        """For each dataset whose publish request started within the last `tick_seconds`, the
+        monotonic time of that start.
+        """
 
     def begin_term(self) -> None:
         self._stored.clear()
@@ -124,7 +130,7 @@ class Publishing:
             job.is_wanted = False
 
     def commits(self, round_: Round) -> Iterator[Commit]:
-        """Start planning the requests that are ready, and yield commits for planned requests."""
+        """Start planning new publish requests, and yield a commit for each finished plan."""
         view = self._view = round_.view
         self._abandon_overdue(round_)
         cutoff = round_.ages.now - self._settings.tick_seconds
@@ -146,7 +152,10 @@ class Publishing:
                     yield commit
 
     def _abandon_overdue(self, round_: Round) -> None:
-        """Abandon overdue jobs, so that a hung source cannot block its dataset or all threads."""
+        """Abandon the background jobs that have timed out.
+
+        Otherwise a source that hangs would block its dataset, and could occupy all job threads.
+        """
         limits = _TIMEOUT_SECONDS | {_PLAN: round_.settings.plan_seconds}
         for key, job in self._jobs.items():
             seconds = limits.get(job.kind)
@@ -164,11 +173,13 @@ class Publishing:
                 )
 
     def _preempt(self, view: ClusterView, key: DatasetId) -> None:
-        """Abandon the dataset's running job, so that a publish can start immediately.
+        """Abandon the dataset's running background job, so that a publish can start immediately.
 
-        A poll or pin job is repeated later, and could otherwise delay the publish by a minute. An
-        outdated planning job is abandoned too, for example if it hangs on an address that has since
-        been corrected.
+        A job that polls the source or maintains snapshot pins could delay the publish by a minute,
+        and
+        can simply be repeated later. A planning job is abandoned only if it is outdated. For
+        example, it
+        may be waiting for a source address that has since been corrected.
         """
         job, dataset = self._jobs.get(key), view.dataset(key)
         if job is None or job.is_done or dataset is None:
@@ -223,9 +234,11 @@ class Publishing:
         abandoned: tuple[Job, ...],
         source: SnapshotSource,
     ) -> PlannedPublish:
-        """Plan the snapshot, shard it, pin it and store its load plan. Runs in a job.
+        """Prepare a publish on a background thread.
 
-        `abandoned` contains the dataset's abandoned jobs that are still running.
+        Read the snapshot's metadata, divide the snapshot into shards, pin it at the source and
+        store the
+        load plan. `abandoned` contains the dataset's abandoned jobs that are still running.
         """
         dataset = taken.dataset
         source.set_monitor(
@@ -235,7 +248,10 @@ class Publishing:
         snapshot = plan_source(self._view, source, dataset, taken.request)
         # If the request was withdrawn meanwhile, stop now, before a pin is created.
         if not _extracts(dataset) and not self._is_wanted(taken):
-            raise LoadError(f"The plan of {dataset.dataset_id} is no longer needed.")
+            raise LoadError(
+                f"Planning of {dataset.dataset_id} was canceled because its load plan is no "
+                "longer needed."
+            )
         cut = partial(cut_reusing_served, self._store, self._view, dataset, snapshot)
         is_wanted = partial(self._is_wanted, taken)
         tasks = retry_during_outage(cut, is_wanted)
@@ -348,7 +364,7 @@ class Publishing:
     def _readings(self, round_: Round) -> Iterator[Reading]:
         """Yield the progress of each delayed publish request, with the reason for the delay.
 
-        These reasons are known only inside this master, and cannot be derived from the records.
+        Only this master knows these reasons. Other processes cannot derive them from the metastore.
         """
         for request in round_.view.records(PublishRequest):
             key, job = request.dataset_id, self._jobs.get(request.dataset_id)
@@ -371,7 +387,12 @@ class Publishing:
         return bool(self._jobs.get(key) or self._jobs.abandoned(key))
 
     def _uses_pins(self, dataset: Dataset) -> bool:
-        """Return whether the dataset's snapshots are pinned. Database extracts always are."""
+        """Return whether the dataset's snapshots are pinned at the source to prevent their
+        deletion.
+
+        This depends on the `pin_snapshots` setting, except that database extracts are always
+        pinned.
+        """
         return self._settings.pin_snapshots or _extracts(dataset)
 
     def _start(
@@ -422,7 +443,10 @@ class Publishing:
         self._forget(key)
 
     def _record_leftovers(self, round_: Round, planned: PlannedPublish) -> None:
-        """Record the pin and load plan that planning created, in case the epoch is never opened."""
+        """Remember the snapshot pin and the load plan that were created for a publish.
+
+        They must be cleaned up later if the publish never creates an epoch.
+        """
         key = planned.dataset.dataset_id
         assert round_.view.meta is not None
         label = pin_label(round_.view.meta.cluster_id, key, planned.snapshot.snapshot_id.snapshot)
@@ -430,10 +454,10 @@ class Publishing:
         self._stored[planned.plan_digest] = (key, planned.plan.epoch)
 
     def unused_plans(self, view: ClusterView) -> frozenset[str]:
-        """Return the digests of load plans that this master stored but that no epoch will use.
+        """Return the digests of the load plans that this master stored but that no epoch will use.
 
-        A plan can no longer gain an epoch once its epoch number has been taken or its dataset has
-        been deleted.
+        A plan is made for a specific epoch number. It can no longer be used once another epoch has
+        taken that number, or once its dataset has been deleted.
         """
         needed = needed_digests(view)
         passed = set()
@@ -470,7 +494,11 @@ class Publishing:
 def plan_source(
     view: ClusterView, source: SnapshotSource, dataset: Dataset, request: PublishRequest
 ) -> SourceSnapshot:
-    """Plan the requested snapshot, distrusting source statistics that were wrong before."""
+    """Read the metadata of the requested snapshot from `source`.
+
+    If an earlier epoch found errors in the source's statistics, the connector is told not to rely
+    on them.
+    """
     epochs = (view.serving_epoch(dataset.dataset_id), view.last_failure(dataset.dataset_id))
     if any(epoch and epoch.contradictions for epoch in epochs):
         source.distrust_statistics()

@@ -1,4 +1,6 @@
-"""Chooses the initially hot shards of a new epoch; `benefit` moves them later.
+"""Chooses which shards of a new epoch are loaded into memory at first.
+
+The `benefit` package later loads and evicts shards according to how they are used.
 
 The functions in this module have no side effects.
 """
@@ -29,7 +31,7 @@ class Residency:
     hosts: Hosts
     cold_because: str = ""
     is_short: bool = False
-    """Whether fewer shards fit in memory than the settings request."""
+    """Whether a lack of memory leaves more shards cold than the dataset's settings require."""
 
     @property
     def hot_count(self) -> int:
@@ -77,11 +79,11 @@ def residency(
 def _best_last(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary], columns: tuple[Column, ...]
 ) -> Sequence[ShardSummary]:
-    """Sort the shards so that those that most deserve to be in memory come last.
+    """Sort the shards by their priority for being in memory, with the highest priority last.
 
-    Shards that are already in memory rank highest, then pinned shards, then shards that replace a
-    shard in memory, then the last shards in sort order. A refresh thus keeps frequently read data
-    in memory.
+    Shards that are already in memory have the highest priority. They are followed by pinned shards,
+    and then by shards that replace a shard in memory. Ties keep their original order. As a result,
+    frequently read data stays in memory across a refresh.
     """
     if dataset.hot_shards is not None:
         return shards
@@ -105,9 +107,9 @@ def _best_last(
 def _place_most_that_fit(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary], too_many: int
 ) -> Hosts:
-    """Place as many shards as fit in memory, taken from the end of `shards`.
+    """Assign hosts to as many shards as fit in memory, starting from the end of `shards`.
 
-    The number is found by binary search below `too_many`, a count that is known not to fit.
+    The number is found by binary search. `too_many` is a number of shards that is known not to fit.
     """
     best = _place_last(view, dataset, shards, 0)
     fits = 0
@@ -125,7 +127,7 @@ def _place_most_that_fit(
 def _place_last(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary], count: int
 ) -> Hosts:
-    """Place the last `count` of `shards`, and leave the others cold."""
+    """Assign hosts to the last `count` shards, and leave the other shards cold."""
     hot = _place_all(view, dataset, shards[len(shards) - count :]) if count else ()
     return (*((shard.shard_id, ()) for shard in shards[: len(shards) - count]), *hot)
 
@@ -140,10 +142,10 @@ def _check_cold_host(view: ClusterView, dataset: Dataset, because: str) -> None:
     if ledger.cold_hosts:
         return
     raise QuotaExceeded(
-        f"No host has {mib(ledger.quota.cold_memory_bytes)} free for a cold executor of tenant "
-        f"{dataset.tenant} (cold_memory_bytes). Add a host or memory, or lower "
-        f"cold_memory_bytes. Shards of {dataset.dataset_id} would be cold because "
-        f"{because.rstrip('.')}."
+        f"Cannot serve the cold shards of {dataset.dataset_id}. No host has "
+        f"{mib(ledger.quota.cold_memory_bytes)} free for a cold executor of tenant "
+        f"{dataset.tenant}. Add a host or memory, or lower cold_memory_bytes. The shards would "
+        f"be cold because {because.rstrip('.')}."
     )
 
 
@@ -161,7 +163,7 @@ def place_again(view: ClusterView, dataset: Dataset, epoch: Epoch, placement: Pl
 
 
 def left_cold(placement: Placement, shards: Iterable[ShardId], because: str) -> Placement:
-    """Return `placement` with `shards` made cold."""
+    """Return `placement` with the given shards removed from their hosts, so that they are cold."""
     gone = set(shards)
     hosts = tuple((shard, () if shard in gone else workers) for shard, workers in placement.hosts)
     return replace(placement, hosts=hosts, cold_because=placement.cold_because or because)

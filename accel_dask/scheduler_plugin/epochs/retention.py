@@ -32,11 +32,17 @@ _MAX_PLAN_BYTES: Final = 1_000_000
 which must fit in a transaction of 1,500,000 bytes.
 """
 _ATTACHMENT_BYTES: Final = 16
-"""The size of one attachment, excluding the names of its dataset and shard."""
+"""The encoded size of one shard's entry in an executor plan, excluding the dataset name and the
+shard ID.
+"""
 
 
 def replaced(round_: Round, old: Epoch, new: Epoch) -> Epoch:
-    """Return the serving epoch `old` as RETAINED or RETIRING, now that `new` replaces it."""
+    """Return the previously serving epoch `old` in its next state, now that `new` replaces it.
+
+    The state is RETAINED if the dataset's settings keep the epoch in memory, and otherwise
+    RETIRING.
+    """
     because = f"epoch {new.number} serves now"
     if all(other.number != old.number for other in retained_behind(round_.view, new)):
         return advance(old, EpochState.RETIRING, because=because, at_ns=round_.now_ns)
@@ -71,11 +77,11 @@ def retained_of(view: ClusterView, tenant: TenantId) -> list[Epoch]:
 def retire_for_memory(
     round_: Round, tenant: TenantId, beneficiary: str, place: Callable[[ClusterView], object]
 ) -> Commit | None:
-    """Return a commit that retires the tenant's oldest RETAINED epoch to free memory, or None.
+    """Return a commit that retires the tenant's oldest RETAINED epoch to free memory.
 
-    `place` tries to place some shards in a given view, and currently raises `QuotaExceeded`. An
-    epoch is retired only if that is both necessary and useful: waiting for the RETIRING epochs to
-    go would not free enough memory, but dropping the RETAINED epochs as well would.
+    `place` is a function that tries to assign some shards to hosts in a given cluster view, and
+    raises `QuotaExceeded` if they do not fit. Return None if they will fit anyway once the RETIRING
+    epochs are gone. Also return None if they would not fit even without any RETAINED epochs.
     """
     view = round_.view
     retained = retained_of(view, tenant)
@@ -129,7 +135,10 @@ def _attachment_bytes(view: ClusterView, epoch: Epoch) -> dict[WorkerId, int]:
 
 
 def _without(view: ClusterView, tenant: TenantId, states: Container[EpochState]) -> ClusterView:
-    """Return `view` without the tenant's epochs in `states` and without unneeded shard files."""
+    """Return a hypothetical view in which the tenant's epochs in `states` use no memory.
+
+    The placements of those epochs are removed, and so are the shard files that are then unused.
+    """
     epochs = (epoch for epoch in view.records(Epoch, tenant) if epoch.state in states)
     hosts = {host for placement in view.records(Placement, tenant) for host in placement.by_host}
     view = _deleted(view, (placement_path(epoch.dataset_id, epoch.number) for epoch in epochs))

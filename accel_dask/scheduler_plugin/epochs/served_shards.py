@@ -26,8 +26,8 @@ logger = logging.getLogger(__name__)
 
 _SHARDS_IN_MEMORY: Final = 8
 _MAX_SHARDS: Final = 256
-"""The shard size is not reduced so far that a dataset gets more than about this many shards,
-because each shard adds to a query's cost.
+"""When the shard size is reduced automatically, a dataset gets at most about this many shards. The
+number is limited because every shard adds overhead to a query.
 """
 
 
@@ -73,7 +73,11 @@ def with_shards_that_fit(view: ClusterView, dataset: Dataset, snapshot: SourceSn
 
 
 def is_blocked_by_merge(view: ClusterView, dataset: Dataset, tasks: Sequence[LoadTask]) -> bool:
-    """Return whether `tasks` include a merged shard that is not ready or would not fit."""
+    """Return whether `tasks` include a newly merged shard that cannot be used yet.
+
+    A merged shard cannot be used until its hosts have built it, or if the epoch would not fit in
+    memory.
+    """
     serving = view.serving_epoch(dataset.dataset_id)
     merged = {task.shard_id for task in tasks if len(task.made_of) > 1}
     merged -= {shard.shard_id for shard in serving.shards} if serving else set()

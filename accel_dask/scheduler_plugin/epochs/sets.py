@@ -69,7 +69,13 @@ def _begin(round_: Round, first: PublishRequest, members: tuple[Dataset, ...]) -
 
 
 def has_turn(view: ClusterView, dataset: DatasetId) -> bool:
-    """Return whether the dataset's epoch set, if any, allows its request to be resolved now."""
+    """Return whether the dataset's publish request may proceed, as far as its epoch set is
+    concerned.
+
+    A member of an epoch set may proceed only once during each publish of the whole set. The result
+    is
+    always True for a dataset that is not in a set.
+    """
     switch, declared = switch_of(view, dataset), view.dataset(dataset)
     if switch is not None:
         return dataset.name in switch.unanswered
@@ -77,10 +83,10 @@ def has_turn(view: ClusterView, dataset: DatasetId) -> bool:
 
 
 def placed_before(view: ClusterView, dataset: Dataset) -> list[str]:
-    """Return the members of the set that must finish loading before `dataset` is placed.
+    """Return the datasets in the same epoch set that must be loaded before `dataset` gets memory.
 
-    A dataset that allows cold shards takes all available memory and evicts nothing while its epoch
-    is open. It therefore waits for the members that must fit in memory entirely.
+    A dataset that allows cold reads takes all free memory, and none of its shards can be evicted
+    until its publish ends. It therefore waits for the datasets that must fit in memory entirely.
     """
     switch = switch_of(view, dataset.dataset_id)
     if switch is None or dataset.cold is ColdPolicy.REFUSE:
@@ -97,10 +103,10 @@ def placed_before(view: ClusterView, dataset: Dataset) -> list[str]:
 def record_in_set(
     view: ClusterView, dataset: DatasetId, made: Epoch | None, commit: Commit
 ) -> Commit:
-    """Return `commit` extended to record in the `SetSwitch` that the dataset's request is resolved.
+    """Extend `commit` to record that one member of an epoch set has completed its publish request.
 
-    `made` is the epoch that the request created, if any. If the dataset's epoch set is not being
-    published, `commit` is returned unchanged.
+    The progress is stored in the set's `SetSwitch` record. `made` is the epoch that the request
+    created, if any. If the dataset's epoch set is not being published, return `commit` unchanged.
     """
     switch = switch_of(view, dataset)
     if switch is None:
@@ -118,13 +124,16 @@ def record_in_set(
 
 
 def switching_with(view: ClusterView, epoch: Epoch) -> tuple[Epoch, ...]:
-    """Return the epochs that switch in the same commit as the open `epoch`, including itself."""
+    """Return the epochs that must begin serving together with `epoch`, including `epoch` itself."""
     switch = _switch_with(view, epoch)
     return _epochs(view, switch) if switch else (epoch,)
 
 
 def set_waits_for(view: ClusterView, epoch: Epoch) -> str:
-    """Describe which other members the open `epoch` is waiting for, or return an empty string."""
+    """Describe which other datasets in its epoch set `epoch` is waiting for.
+
+    Return an empty string if it is not waiting for any.
+    """
     switch = _switch_with(view, epoch)
     if switch is None:
         return ""
@@ -134,7 +143,10 @@ def set_waits_for(view: ClusterView, epoch: Epoch) -> str:
 
 
 def why_set_fails(view: ClusterView, epoch: Epoch) -> str:
-    """Return why the open `epoch` can never switch with its set, or an empty string."""
+    """Return the reason that `epoch` must fail because its epoch set cannot be published.
+
+    Return an empty string if there is no such reason.
+    """
     switch = _switch_with(view, epoch)
     if switch is None:
         return ""

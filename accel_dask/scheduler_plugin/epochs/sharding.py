@@ -31,7 +31,10 @@ from accel_dask.query_planner.enum_order import filter_with_enum_order
 
 @dataclass(frozen=True, slots=True)
 class _Unit:
-    """Files that are never separated: a whole partition, or one file of a large partition."""
+    """A group of files that always go into the same shard.
+
+    This is normally a whole partition. In a large partition, each file forms its own group.
+    """
 
     label: str
     files: tuple[DataFile, ...]
@@ -39,16 +42,19 @@ class _Unit:
 
     @property
     def cut_rank(self) -> bytes:
-        """The hash of the label. A run of units is split before the unit with the lowest hash."""
+        """The hash of the label, which determines where a list of units is split.
+
+        A list is split just before the unit with the lowest hash.
+        """
         return hashlib.sha256(self.label.encode()).digest()
 
 
 @dataclass(frozen=True, slots=True)
 class _LoadedColumn:
-    """The properties of a column that affect loading, and so are hashed into shard IDs.
+    """The properties of a column that affect loading and are therefore hashed into shard IDs.
 
-    These are the fields that `Column` originally had, in the same order, so that adding a field to
-    `Column` does not change existing IDs.
+    The fields and their order are frozen, so that adding a field to `Column` does not change
+    existing shard IDs.
     """
 
     name: str
@@ -63,8 +69,8 @@ class _LoadedColumn:
 class _PositionDeletes:
     """The properties of a position delete file that are hashed into shard IDs.
 
-    These are the fields that `DeleteFile` originally had, so that newer fields do not change
-    existing IDs.
+    The fields are frozen, so that adding a field to `DeleteFile` does not change existing shard
+    IDs.
     """
 
     path: str
@@ -73,9 +79,10 @@ class _PositionDeletes:
 
 
 def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ...]:
-    """Return the load tasks of `snapshot` in partition order, with every file in exactly one.
+    """Divide `snapshot` into shards, and return one load task per shard in partition order.
 
-    A snapshot without files produces one empty shard, so that its dataset can be queried.
+    Every file belongs to exactly one task. A snapshot without files produces one empty shard, so
+    that its dataset can be queried.
 
     Raises:
         SchemaUnsupported: If a sort or rollup column is missing or has an unsuitable type.
@@ -174,7 +181,7 @@ def _deletes(file: DataFile) -> tuple[object, ...]:
 
 
 def with_files(like: LoadTask, files: Iterable[DataFile]) -> LoadTask:
-    """Return a task that loads `files` with the same settings as `like`."""
+    """Return a load task for `files`, copying all other settings from the task `like`."""
     included = tuple(sorted(files, key=_file_order(like.columns, like.sort_by)))
     # Any delete makes the totals inexact, even if the number of deleted rows is known, because the
     # files' NULL counts still include those rows.
@@ -199,7 +206,10 @@ def with_files(like: LoadTask, files: Iterable[DataFile]) -> LoadTask:
 
 
 def in_order(tasks: Sequence[LoadTask]) -> tuple[LoadTask, ...]:
-    """Sort the tasks of one epoch by their first files. Every task must have files."""
+    """Sort the load tasks of one epoch by the sort position of each task's first file.
+
+    Every task must have at least one file.
+    """
     if not tasks:
         return ()
     order = _file_order(tasks[0].columns, tasks[0].sort_by)
@@ -207,9 +217,10 @@ def in_order(tasks: Sequence[LoadTask]) -> tuple[LoadTask, ...]:
 
 
 def cut_digest(dataset: Dataset, task: LoadTask) -> str:
-    """Return a hash of the settings with which shards like `task` are split and loaded.
+    """Return a hash of the settings that determine how the dataset is sharded and loaded.
 
-    It covers everything that determines the shards' contents, except for the files.
+    `task` is any load task of the dataset. Its settings are included in the hash, but its files are
+    not.
     """
     sizes = (dataset.shard_target_bytes, dataset.merged_shard_bytes)
     return digest((with_files(task, ()), sizes, dataset.spread, dataset.cold))
@@ -272,12 +283,16 @@ def _file_order(
 
 
 def _cut(units: Sequence[_Unit], target_bytes: int) -> list[list[_Unit]]:
-    """Split `units` into pieces, each of which is at most twice the target size or a single unit.
+    """Split a sorted list of file groups into consecutive pieces, one per shard.
 
-    The possible splits form a binary tree that depends only on the units' labels. Sizes only
-    determine how far down the tree the splitting goes. A piece below a quarter of the target is
-    then joined to the adjacent piece on its sibling's side, so that changes elsewhere in the tree
-    do not affect the result. A unit above twice the target is never joined to another piece.
+    The list is split recursively until each piece is a single group or at most twice the target
+    size. The split points depend only on the groups' labels. Sizes determine only when the
+    splitting
+    stops.
+
+    A piece smaller than a quarter of the target is then joined to the neighbor from which it was
+    last split, so that changes elsewhere in the list do not affect the result. A group larger than
+    twice the target is never joined to another piece.
     """
     if not units:
         return []
@@ -296,7 +311,10 @@ def _cut(units: Sequence[_Unit], target_bytes: int) -> list[list[_Unit]]:
 
 
 def _leaves(units: Sequence[_Unit], target_bytes: int) -> list[tuple[Sequence[_Unit], bool]]:
-    """Return the tree's leaves in order, each with whether its sibling is to its right."""
+    """Split `units` recursively, and return the resulting pieces in order.
+
+    Each piece comes with a flag that is True if it was the left half of its last split.
+    """
     leaves: list[tuple[Sequence[_Unit], bool]] = []
     pending: list[tuple[Sequence[_Unit], bool]] = [(units, False)]
     while pending:
@@ -315,7 +333,7 @@ def _size(units: Iterable[_Unit]) -> int:
 
 
 def _row_filter(dataset: Dataset, snapshot: SourceSnapshot) -> str | None:
-    """Return the dataset's row filter as loaders evaluate it."""
+    """Return the dataset's row filter, rewritten to compare ENUM values in their declared order."""
     if dataset.row_filter is None:
         return None
     try:

@@ -34,13 +34,16 @@ from accel_dask.scheduler_plugin.shard_stats import with_measurements
 
 _MAX_BYTES: Final = 1_400_000
 _MAX_REQUIREMENTS: Final = 500
-"""The limits on the size and the requirements of a commit that switches epochs. Both are slightly
-below the metastore's limits for one transaction.
+"""The maximum size and the maximum number of preconditions of a commit that switches queries to new
+epochs. Both are slightly below the metastore's limits for one transaction.
 """
 
 
 def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:
-    """Return the commit that makes all of `epochs` serve, or None if one is not ready yet."""
+    """Return the commit that switches queries to all of `epochs` at once.
+
+    Return None if any of the epochs is not ready yet.
+    """
     view = round_.view
     changes: list[Put] = []
     requires: list[Requirement | Path] = [tenant_path(epochs[0].tenant)]
@@ -83,7 +86,10 @@ def _changes(round_: Round, epoch: Epoch, placement: Placement, because: str) ->
 
 
 def why_too_large(commit: Commit) -> str:
-    """Return why a set's switch does not fit in one transaction, or an empty string if it fits."""
+    """Return an error message if the commit that switches an epoch set is too large for etcd.
+
+    Return an empty string if the commit fits in one transaction.
+    """
     size = sum(len(encode(change.record)) for change in commit.changes if isinstance(change, Put))
     count = len(commit.requirements)
     if size <= _MAX_BYTES and count <= _MAX_REQUIREMENTS:

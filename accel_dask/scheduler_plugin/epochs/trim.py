@@ -22,14 +22,18 @@ from accel_dask.scheduler_plugin.epochs.sharding import with_files
 
 _MAX_RANGES: Final = 64
 _MIN_LIVE_SHARE: Final = 0.75
-"""A shard is trimmed only if at least this fraction of its data remains, and is otherwise reloaded,
-because deleted rows still occupy space in the file.
+"""The minimum fraction of a shard's data that must remain for the shard to be updated by deleting
+rows. Deleted rows still occupy space in the shard file, so a shard with less remaining data is
+reloaded instead.
 """
 
 
 @dataclass(slots=True)
 class _Overlapping:
-    """A group of files whose ranges in one column overlap each other but no other file."""
+    """A group of files whose value ranges in one column overlap.
+
+    The ranges do not overlap the range of any file outside the group.
+    """
 
     values: ValueRange
     upper_key: Any
@@ -37,11 +41,14 @@ class _Overlapping:
 
 
 def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
-    """Return a task that copies `shard` and deletes the rows of files that are not in `unchanged`.
+    """Return a task that copies `shard` and deletes the rows of its removed or changed files.
 
-    Rows are deleted by value range, so an unchanged file whose range overlaps a removed file is
-    dropped too. Return None if no column separates the files, if too little would remain, or if the
-    shard's row count is unknown, so that the result could not be verified.
+    `unchanged` contains the paths of the files that have not changed. Rows are deleted by value
+    range, so an unchanged file is dropped too if its range overlaps that of a removed file.
+
+    Return None if no column separates the files or if too little data would remain. Also return
+    None
+    if the shard's row count is unknown, because the result could then not be verified.
     """
     if shard.rows is None:
         return None
@@ -69,8 +76,8 @@ def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
 def _overlapping(column: Column, files: Sequence[DataFile]) -> list[_Overlapping]:
     """Group together the files whose value ranges in `column` overlap.
 
-    Return an empty list if a file's bounds are unknown or may not cover all its rows, as with
-    NULLs.
+    Return an empty list if the range of any file is unknown or may not cover all of its rows. For
+    example, a range does not cover NULL values.
     """
     if column.type in FLOATS:  # Bounds do not cover NaN.
         return []

@@ -22,7 +22,10 @@ from accel_dask.scheduler_plugin.round import executors_of, inspection_results, 
 
 
 def watermark_of(view: ClusterView, epoch: Epoch, name: str) -> Watermark | None:
-    """Return the greatest value of the column `name`, or None if not all shards are measured."""
+    """Return the epoch's watermark, which is the maximum value of the column `name`.
+
+    Return None if the maximum has not been measured for every shard.
+    """
     recorded = epoch.watermark
     # Reuse the recorded watermark, unless it records a problem, which may have been temporary.
     if recorded and recorded.column == name and not recorded.problem:
@@ -58,18 +61,22 @@ def watermark_of(view: ClusterView, epoch: Epoch, name: str) -> Watermark | None
 
 
 def lacks_watermark(view: ClusterView, dataset: Dataset, serving: Epoch) -> bool:
-    """Return whether the served snapshot needs a new epoch to have its watermark measured."""
+    """Return whether the served snapshot must be published again to measure its watermark.
+
+    The watermark is the maximum value of the dataset's `watermark` column.
+    """
     is_needed = bool(dataset.epoch_set) and _column(serving, dataset.watermark) is not None
     return is_needed and watermark_of(view, serving, dataset.watermark) is None
 
 
 def why_watermarks_differ(view: ClusterView, members: Sequence[tuple[str, Epoch]]) -> str:
-    """Return why the watermarks of these epochs prevent them from switching together.
+    """Return an error message if the epochs of an epoch set do not all have the same watermark.
 
-    Return an empty string if all watermarks measured so far are equal.
+    A watermark is the maximum value of a chosen column. Return an empty string if all watermarks
+    measured so far are equal.
 
     Args:
-        members: Pairs of a watermark column's name and the epoch that has the column.
+        members: For each dataset, the name of its watermark column and its epoch.
     """
     found: list[tuple[Epoch, Column, str]] = []
     for name, epoch in members:
@@ -92,7 +99,7 @@ def why_watermarks_differ(view: ClusterView, members: Sequence[tuple[str, Epoch]
 
 
 def _is_being_measured(view: ClusterView, epoch: Epoch) -> bool:
-    """Return whether the epoch still waits for loads or executors, and so cannot switch yet."""
+    """Return whether the epoch is still loading shards or waiting for its executors to start."""
     is_complete = is_loaded(view, epoch) and executors_of(view, epoch) is not None
     return epoch.state in OPEN_STATES and not is_complete
 
@@ -102,7 +109,10 @@ def _column(epoch: Epoch, name: str) -> Column | None:
 
 
 def _comparable(column: Column, value: str) -> BoundKey | None:
-    """Return a comparison key. Equal numbers or times have equal keys, whatever their type."""
+    """Return a key for comparing watermark values across columns of different types.
+
+    Equal numbers have equal keys, and a date has the same key as midnight on that date.
+    """
     key = Decimal(value) if column.type in FLOATS else bound_key(column.type, value)
     is_timestamp = column.type.startswith("TIMESTAMP")
     return str(key).removesuffix(" 00:00:00") if is_timestamp else key

@@ -1,4 +1,8 @@
-"""Runs the merge steps that need a load plan, storing one plan at a time in the background."""
+"""Starts shard merges and publishes their results.
+
+Both steps need a load plan in the metastore. The plans are stored on a background thread, one at a
+time.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,10 @@ class _Attempt:
 
 
 class Merging:
-    """The part of the master that starts merges, and opens merged epochs for idle datasets."""
+    """The part of the master that starts shard merges.
+
+    If no refresh picks up a merged shard, this class also creates an epoch to serve it.
+    """
 
     def __init__(self, store: StateStore, jobs: Jobs) -> None:
         self._store = store
@@ -65,11 +72,18 @@ class Merging:
 
     @property
     def is_storing(self) -> bool:
-        """Whether a load plan is being stored that no record refers to yet."""
+        """Whether a background job is storing the load plan for a merge. No record refers to that
+        plan yet.
+        """
         return self._jobs.get(_JOB) is not None
 
     def commits(self, round_: Round) -> Iterator[Commit]:
-        """Yield the commit for a load plan that has been stored, or start storing the next one."""
+        """Advance the background merging of shards by one step.
+
+        If a background job has finished storing the load plan for a merge, yield the commit that
+        uses
+        that plan. If no job is running, start one for the next merge that is due.
+        """
         job = self._jobs.get(_JOB)
         if job is not None:
             if not job.is_done:
@@ -124,7 +138,7 @@ class Merging:
         self._tried[key] = _Attempt(step, count, now + pause * 2**count)
 
     def _store_plan(self, step: Step, token: FencingToken) -> _Stored | None:
-        """Store the step's load plan. Runs in a job.
+        """Build the load plan for a merge step and store it. This runs on a background thread.
 
         Return None if the dataset's settings have changed since its last publish.
         """

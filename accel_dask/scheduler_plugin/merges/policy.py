@@ -18,19 +18,27 @@ from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.tenant import MIB, Quota
 
 _MAX_PARTS: Final = 128
-"""The maximum number of shards per merge. A loader opens all of them at once."""
+"""The maximum number of shards in one merge. It is limited because the loader opens all of them at
+once.
+"""
 _LARGEST_SHARE: Final = 0.8
 _CHEAP_BYTES: Final = 8 * MIB
-"""A merge up to this size is done regardless of the relative sizes of its parts."""
+"""Shards with a combined size up to this limit are merged even if one is much larger than the
+others.
+"""
 _SHARDS_PER_LIMIT: Final = 8
-"""A merged shard may be at most the tenant's memory and scan limits divided by this number. Shards
-must stay well below those limits, because a refresh needs memory for a second copy of each changed
-shard, and scan limits count whole shards.
+"""The maximum size of a merged shard is the tenant's memory or scan limit divided by this number.
+Shards must stay well below the memory limit, because a refresh needs a second copy of each changed
+shard. They must stay well below the scan limits, because a query is charged for whole shards.
 """
 _SHARDS_PER_HOST: Final = 4
-"""The number of shards per host that keeps a spread dataset balanced."""
+"""Merging leaves a spread dataset about this many shards per host, so that its data can be
+distributed evenly.
+"""
 _RELOADED_BYTES: Final = 32 * MIB
-"""The size limit for shards that cannot be trimmed, and so are fully reloaded on any change."""
+"""The size limit for merged shards that cannot be updated by deleting rows. Such a shard is
+reloaded completely whenever one of its files changes.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,7 +52,10 @@ class MergeLimits:
 def merge_limits(
     dataset: Dataset, quota: Quota, shards: Sequence[ShardSummary], hosts: int
 ) -> MergeLimits:
-    """Return the limits for a dataset with `shards` in a cluster of `hosts` hosts."""
+    """Return the maximum size and row count of a merged shard of `dataset`.
+
+    `shards` are the dataset's current shards, and `hosts` is the number of hosts that share them.
+    """
     budget = min(quota.shard_bytes_per_host, quota.max_scan_bytes)
     max_bytes = min(dataset.merged_shard_bytes, budget // _SHARDS_PER_LIMIT)
     target = dataset.shard_target_bytes
@@ -59,10 +70,10 @@ def merge_limits(
 def choose_parts(
     shards: Sequence[ShardSummary], limits: MergeLimits, *, is_at_rest: bool
 ) -> Sequence[ShardSummary]:
-    """Return the longest run of `shards` that is worth merging, which may be empty.
+    """Return the longest sequence of adjacent shards that is worth merging. It may be empty.
 
-    Unless the dataset is idle, the shards of its last refresh are excluded, because the next
-    refresh may replace them.
+    Shards from the latest refresh are excluded, because the next refresh may replace them. They are
+    included if `is_at_rest` is True, which means that the dataset is idle.
     """
     best: Sequence[ShardSummary] = ()
     for first in range(len(shards)):

@@ -37,14 +37,14 @@ from accel_dask.scheduler_plugin.round import (
 
 _UNNAMED: Final = ShardId("merged")
 _MARGIN: Final = 2
-"""A merge requires free memory of this many times its own size, which leaves room for other loads
-that exceed their size estimates.
+"""A merge starts only if the free memory is at least this multiple of the merged shard's size. The
+surplus leaves room for other loads that exceed their size estimates.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """The step that starts merging these shards of the serving load plan."""
+    """The step that starts a merge. `parts` contains the IDs of the served shards to merge."""
 
     dataset: Dataset
     served_digest: str
@@ -53,7 +53,10 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Switch:
-    """The step that opens an epoch for a merged shard that no refresh has picked up."""
+    """The step that creates a new epoch to serve a merged shard.
+
+    It is needed only if no refresh has included the merged shard in its own epoch.
+    """
 
     dataset: Dataset
     served_digest: str
@@ -65,7 +68,10 @@ Step = Begin | Switch
 
 
 def next_step(round_: Round, key: DatasetId) -> Step | None:
-    """Return the dataset's next merge step that needs a load plan, or None."""
+    """Return the next step in merging the dataset's shards, or None if there is nothing to do.
+
+    The step either starts a merge or creates an epoch for a finished one.
+    """
     view = round_.view
     dataset, serving, tenant = view.dataset(key), view.serving_epoch(key), view.tenant(key.tenant)
     if not (dataset and serving and tenant and dataset.merges_shards) or len(serving.shards) < 2:
@@ -108,9 +114,11 @@ def _is_fully_replicated(view: ClusterView, epoch: Epoch) -> bool:
 
 
 def propose(view: ClusterView, step: Begin) -> Merge | None:
-    """Return the `Merge` record for `step`, or None if the merge cannot run now or would not fit.
+    """Return the `Merge` record for a merge that is about to start.
 
-    The record's shard ID and load plan digest are placeholders that the caller must fill in.
+    Return None if the merge cannot run now or would not fit in memory. The record's shard ID and
+    load
+    plan digest are placeholders that the caller must fill in.
     """
     dataset = step.dataset
     serving = view.serving_epoch(dataset.dataset_id)
@@ -150,7 +158,10 @@ def _unnamed(size_bytes: int) -> ShardSummary:
 
 
 def _has_room(view: ClusterView, merge: Merge, more_bytes: int = 0) -> bool:
-    """Return whether the tenant and hosts have memory for all their merges plus `more_bytes`."""
+    """Return whether there is enough memory for `merge` and all other running merges.
+
+    Each host must also have `more_bytes` to spare.
+    """
 
     def needed(worker: WorkerId, among: Iterable[Merge]) -> int:
         return more_bytes + _MARGIN * sum(m.max_file_bytes for m in among if worker in m.workers)
@@ -174,7 +185,10 @@ def _has_room(view: ClusterView, merge: Merge, more_bytes: int = 0) -> bool:
 
 
 def commit_step(round_: Round, step: Step, plan: LoadPlan, digest: str) -> Commit | None:
-    """Return the commit of `step`, whose load plan has `digest`, or None if it is outdated."""
+    """Return the commit that carries out a merge step, or None if the step no longer applies.
+
+    `plan` is the step's load plan, and `digest` identifies that plan in the metastore.
+    """
     view, key = round_.view, step.dataset.dataset_id
     if next_step(round_, key) != step:
         return None
@@ -230,7 +244,10 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
 
 
 def why_merged_epoch_fails(view: ClusterView, epoch: Epoch) -> str:
-    """Return why an epoch opened for a merge must be abandoned, or an empty string."""
+    """Return the reason to abandon an epoch that was created only to serve a merged shard.
+
+    Return an empty string if the epoch may continue, or if it was not created for a merge.
+    """
     if epoch.same_rows_as is None or epoch.state not in OPEN_STATES:
         return ""
     if _is_requested(view, epoch.dataset_id):

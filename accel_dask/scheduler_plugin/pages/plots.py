@@ -32,7 +32,7 @@ TITLES: Final = {
 def tenant_colors(samples: Sequence[Sample], among: Collection[str] | None) -> dict[str, str]:
     """Return a color for each of the ten busiest tenants.
 
-    If `among` is not None, only the tenants in it are considered.
+    The argument `among` restricts the choice to the given tenants. None means all tenants.
     """
     totals: Counter[str] = Counter()
     for _, statistics in samples:

@@ -75,7 +75,7 @@ _CLASSES: Final = {tables.WARNING: "wait", tables.ERROR: "ill"}
 
 
 def render_overview(state: Summary) -> str:
-    """Render the health headline and the tiles below it."""
+    """Render the top of the status page: a one-line health summary and a row of key numbers."""
     master = state.master or MasterStatus()
     executors = state.executors
     running = sum(row.state == "READY" for row in executors)
@@ -137,7 +137,10 @@ def _section(table: StatusTable[Any], state: Summary, search: str) -> str:
 
 
 def _urgency(row: DatasetRow) -> tuple[bool, bool, float]:
-    """Return a sort key that puts unhealthy datasets first, then late ones, then the oldest."""
+    """Return a sort key that lists datasets with problems first.
+
+    Within each group, datasets that exceed `max_staleness` come first, then those with older data.
+    """
     needs_attention = row.failure or row.failed_polls or row.missing_replicas or row.coming
     is_healthy = row.state in {"served", "declared"} and not needs_attention
     return is_healthy, not row.is_late, -(row.data_seconds or 0)
@@ -150,7 +153,10 @@ def _role(state: Summary) -> str:
 
 
 def _epochs(epochs: Sequence[EpochRow], datasets: Sequence[DatasetRow]) -> str:
-    """Render the epochs, omitting FAILED ones unless they are a dataset's current failure."""
+    """Render the table of epochs.
+
+    A FAILED epoch is shown only if it belongs to the most recent publish of its dataset.
+    """
     failures = {(row.tenant, row.dataset, row.failure.epoch) for row in datasets if row.failure}
     shown = [
         row

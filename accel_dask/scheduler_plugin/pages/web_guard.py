@@ -69,7 +69,10 @@ class _ForbiddenHandler(_RedactingHandler):
 
 
 class _LoginHandler(_RedactingHandler):
-    """Exchanges the token for a cookie, which keeps it out of the address bar, links and logs."""
+    """Exchanges the token in the URL for a cookie, and redirects to the URL without the token.
+
+    This keeps the token out of the address bar, links and logs.
+    """
 
     def get(self, *_: str) -> None:
         application = self.application
@@ -87,7 +90,9 @@ class _LoginHandler(_RedactingHandler):
 
 
 def guard_pages(web: WebSettings, open_handlers: Iterable[type]) -> None:
-    """Require authentication for all pages except those of `open_handlers`.
+    """Require authentication for all of the scheduler's web pages.
+
+    The request handler classes in `open_handlers` are exempt.
 
     Raises:
         ConfigError: If the configured token file is unreadable or empty.
@@ -106,8 +111,8 @@ def check_guarded(scheduler: Any) -> None:
     """
     if not isinstance(scheduler.http_application, GuardedApplication):
         raise ConfigError(
-            "The web pages of this version of Dask cannot be protected. Install the version of "
-            "Dask that accel-dask was released with."
+            "Cannot add authentication to the web pages of this version of Dask. Install the "
+            "version of Dask that accel-dask was released with."
         )
 
 
@@ -124,7 +129,12 @@ def web_request(request: Any) -> WebRequest:
 
 
 def _cookie_name(request: Any) -> str:
-    """Return a name that includes the port, because browsers share cookies between ports."""
+    """Return the name of the login cookie.
+
+    The name includes the port. Browsers share cookies between all ports of a host, so two
+    schedulers
+    on one host would otherwise overwrite each other's cookie.
+    """
     return f"accel-dask-{urlsplit(f'//{request.host}').port or 80}"
 
 

@@ -49,7 +49,7 @@ def mib(size_bytes: int) -> str:
 
 
 def memory_remedies(dataset: Dataset) -> str:
-    """Return the remedies that end the message of an out-of-memory error."""
+    """Return the advice that is appended to an error about insufficient memory for `dataset`."""
     less = "load fewer columns or rows"
     if dataset.cold is ColdPolicy.ALLOW:
         return f"or {less}."
@@ -61,7 +61,7 @@ def memory_remedies(dataset: Dataset) -> str:
 
 @dataclass(frozen=True, slots=True)
 class _TenantUsage:
-    """The shards that the placements of one tenant's epochs assign to each host."""
+    """One tenant's memory use: the shards that are assigned to each host, and their sizes."""
 
     shards: Mapping[WorkerId, frozenset[ShardId]]
     bytes_on: Mapping[WorkerId, int]
@@ -85,10 +85,12 @@ def _tenant_usage(view: ClusterView, tenant: TenantId, /) -> _TenantUsage:
 
 
 class Ledger:
-    """Tracks the memory of live hosts against their own limits and one tenant's quota.
+    """Tracks how much memory one tenant may still use on each live host.
 
-    `add` records tentative placements. Hosts are read lazily, so a decision depends only on the
-    hosts that it considers.
+    Both the hosts' capacity and the tenant's quota are taken into account. `add` records a
+    tentative
+    assignment of shards to a host. A host's records are read only when needed, so changes on other
+    hosts do not invalidate a cached decision.
     """
 
     def __init__(
@@ -114,7 +116,9 @@ class Ledger:
         self.sizes: Mapping[ShardId, int] = used.sizes | {
             shard.shard_id: expected_bytes(view, shard) for shard in shards
         }
-        """The sizes of the tenant's existing shards and of `shards`."""
+        """The size in bytes of each of the tenant's shards, including the new shards that are about
+        to be placed.
+        """
         self.of_tenant = {worker: set(shards) for worker, shards in used.shards.items()}
         self._tenant_bytes = Counter(used.bytes_on)
         self._total_bytes = self._tenant_bytes.total()
@@ -147,9 +151,10 @@ class Ledger:
             )
 
     def _reserve_cold(self, view: ClusterView, tenant: TenantId) -> None:
-        """Choose the hosts of a tenant's cold executors.
+        """Choose the hosts for a tenant's cold executors, and reserve memory on them.
 
-        Hosts with a planned cold executor come first, then any host with room, in `ranked` order.
+        Hosts that already have a cold executor planned are preferred. Other hosts with enough free
+        memory follow, in the order given by `ranked`.
         """
         declared = view.tenant(tenant)
         quota = declared.quota if declared else Quota()
@@ -203,9 +208,11 @@ class Ledger:
         return self.quota.memory_bytes_on_all_hosts - self._total_bytes
 
     def shortage(self, host: WorkerId, shards: Iterable[ShardId]) -> str:
-        """Return why `shards` do not fit on `host`, or an empty string if they fit.
+        """Return the reason that `shards` do not fit on `host`, or an empty string if they fit.
 
-        Shards that are already on the host always fit, so lowering a budget moves nothing.
+        Shards that are already on the host always count as fitting. Lowering a quota therefore
+        never
+        moves shards to another host.
         """
         wanted = set(shards)
         added = wanted - self.of_tenant.get(host, set())

@@ -50,9 +50,9 @@ def cold_attachments(view: ClusterView, tenant: TenantId) -> ShardsByEpoch:
 def is_spare_cold(
     view: ClusterView, plan: ExecutorPlan, attachment: Attachment, *, is_replaced: bool
 ) -> bool:
-    """Return whether queries no longer need this attachment of a cold executor.
+    """Return whether a cold executor no longer needs to serve the shard in `attachment`.
 
-    `is_replaced` means that cold executors on other hosts take over from this one.
+    `is_replaced` is True if cold executors on other hosts are taking over from this executor.
     """
     epoch = view.epoch(DatasetId(plan.tenant, attachment.dataset), attachment.epoch)
     if epoch is None or epoch.cold is ColdPolicy.REFUSE:

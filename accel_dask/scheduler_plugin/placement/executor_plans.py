@@ -55,9 +55,9 @@ _EXECUTOR_LIMITS: Final = ("max_result_rows", "max_result_bytes", "max_cpu_ms", 
 that it was started with.
 """
 _MAX_INDIVIDUAL_EPOCHS: Final = 32
-"""The maximum number of epochs for which a commit checks each record individually. With more, it
-checks that all of the tenant's records are unchanged, because a transaction allows only a limited
-number of comparisons.
+"""The maximum number of epochs for which a commit has one precondition per record. A transaction
+allows only a limited number of preconditions. With more epochs, the commit instead requires that
+all of the tenant's records are unchanged.
 """
 
 
@@ -80,7 +80,9 @@ def executor_commit(round_: Round, worker: WorkerId, tenant: TenantId) -> Commit
 
 
 def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
-    """Yield commits for the tenant's cold executors on hosts where it has no plans or shards."""
+    """Yield commits that start the tenant's cold executors on hosts that the tenant does not use
+    yet.
+    """
     view = round_.view
     for worker in cold_hosts(view, tenant):
         if view.names(ExecutorPlan, worker, tenant) or view.names(
@@ -174,9 +176,11 @@ def _on_live_host(
 def _matching_plan(
     view: ClusterView, plans: tuple[ExecutorPlan, ...], desired: ShardsByEpoch, quota: Quota
 ) -> ExecutorPlan | None:
-    """Return a plan that attaches exactly the `desired` shards and suits `quota`, or None.
+    """Return an existing executor plan that has exactly the `desired` shards, or None.
 
-    If there are several, a running one is preferred, and then the newest.
+    The plan's limits must also be compatible with `quota`. If several plans match, return the
+    newest
+    one whose executor is running, or else the newest one.
     """
     matching = [
         plan
@@ -192,17 +196,18 @@ def _matching_plan(
 
 
 def _fixed_limits(quota: Quota, kind: ExecutorKind) -> tuple[int, ...]:
-    """Return the limits that are fixed when an executor starts."""
+    """Return the quota values that cannot be changed without restarting the executor."""
     if kind is ExecutorKind.COLD:
         quota = quota.for_cold()
     return (quota.executor_memory_bytes, quota.threads, quota.concurrency)
 
 
 def _has_outdated_limits(plan: ExecutorPlan, quota: Quota) -> bool:
-    """Return whether `quota` has raised a limit above the value that the executor enforces.
+    """Return whether a limit in `quota` is now higher than when the executor was planned.
 
-    The executor must then be replaced. A lowered limit needs no new executor, because gateways
-    enforce it.
+    The executor would keep enforcing the old limit, so it must be replaced. A lowered limit needs
+    no
+    new executor, because the gateways enforce it.
     """
     if plan.kind is ExecutorKind.COLD and quota.deadline_ms > plan.quota.deadline_ms:
         return True  # The deadline is also the executor's timeout for object stores.
@@ -210,10 +215,10 @@ def _has_outdated_limits(plan: ExecutorPlan, quota: Quota) -> bool:
 
 
 def _should_finish_starting(round_: Round, plan: ExecutorPlan, desired: set[Attachment]) -> bool:
-    """Return whether to let the outdated `plan` finish starting before it is replaced.
+    """Return whether an outdated executor should finish starting before it is replaced.
 
-    Otherwise, datasets that are published in succession would keep replacing each other's
-    generations before any of them starts. The wait is limited to a quarter of `validate_seconds`.
+    Without this wait, a rapid series of publishes would replace each new executor before it could
+    start. The wait is limited to a quarter of `validate_seconds`.
     """
     view = round_.view
     executor = executor_of(view, plan)
@@ -266,7 +271,10 @@ def _next_plan(
 def _removable(
     view: ClusterView, plans: tuple[ExecutorPlan, ...], target: ExecutorPlan | None
 ) -> list[ExecutorPlan]:
-    """Return the plans other than `target` that no epoch in use needs, oldest first."""
+    """Return the executor plans that can be deleted because queries no longer need them.
+
+    The plans are returned oldest first. `target` is the plan to keep, and is never returned.
+    """
     retained = list(plans)
     removable = []
     for plan in plans:
@@ -286,7 +294,7 @@ def _is_spare(
     others: Iterable[ExecutorPlan],
     target: ExecutorPlan | None,
 ) -> bool:
-    """Return whether queries no longer need this attachment of `plan`."""
+    """Return whether the executor of `plan` no longer needs to serve the shard in `attachment`."""
     dataset = DatasetId(plan.tenant, attachment.dataset)
     epoch = view.epoch(dataset, attachment.epoch)
     if epoch is None or epoch.state not in (
@@ -315,10 +323,11 @@ def _requirements(
     desired: set[Attachment],
     kind: ExecutorKind,
 ) -> Iterator[Requirement | Path]:
-    """Yield the records that must be unchanged for a commit that changes these executor plans.
+    """Yield the preconditions of a commit that changes a tenant's executor plans on one host.
 
-    These are the epochs and serving pointers of all affected datasets, the executors on this host,
-    and the replicas to attach.
+    The commit requires that these records are unchanged: the affected datasets and their epochs,
+    the
+    tenant's executors on the host, and the replicas that the new executor will open.
     """
     attached = {(a.dataset, a.epoch) for plan in plans for a in plan.attachments}
     attached |= {(a.dataset, a.epoch) for a in desired}
@@ -364,10 +373,10 @@ def _describe(
 def _on_lost_host(
     round_: Round, worker: WorkerId, tenant: TenantId, kind: ExecutorKind
 ) -> Commit | None:
-    """Return the commit that deletes the obsolete plans of a lost host, or None.
+    """Return a commit that deletes the obsolete executor plans of a lost host, or None.
 
-    A plan is kept for the host's return while shards are still placed there, or while its executor
-    still responds and no other executor has taken over.
+    A plan is kept while its shards are still assigned to the host, in case the host returns. A plan
+    is also kept while its executor still responds and no other executor has taken over.
     """
     view = round_.view
     removed = []

@@ -27,9 +27,10 @@ Hosts = tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
 """The hosts of each shard, as in `Placement.hosts`."""
 
 SAMPLE_HOSTS: Final = 64
-"""The number of hosts whose free memory is compared at a time."""
+"""Hosts are considered in groups of this size when looking for the host with the most free memory.
+"""
 _MAX_LISTED_HOSTS: Final = 8
-"""The maximum number of hosts whose shortage an error message lists."""
+"""The maximum number of hosts that are listed in an error about insufficient memory."""
 
 
 def place(
@@ -66,7 +67,11 @@ def _together(
     shards: Sequence[ShardSummary],
     before: dict[ShardId, tuple[WorkerId, ...]],
 ) -> dict[ShardId, tuple[WorkerId, ...]]:
-    """Place all shards on the same hosts as the tenant's other TOGETHER datasets."""
+    """Choose hosts for a dataset with `spread=together`.
+
+    Each chosen host gets all shards. The tenant's other datasets with this setting use the same
+    hosts.
+    """
     shard_ids = [shard.shard_id for shard in shards]
     named = tuple(
         worker
@@ -96,12 +101,15 @@ def _together(
 def _together_candidates(
     view: ClusterView, ledger: Ledger, dataset: Dataset
 ) -> Iterator[tuple[WorkerId, bool]]:
-    """Yield the live hosts in order of preference for a TOGETHER dataset.
+    """Yield the live hosts in order of preference for a dataset with `spread=together`.
 
-    Each host comes with a flag that is True if another of the tenant's TOGETHER datasets is already
-    on it. The order is the same for all of those datasets, so that they end up on the same hosts:
-    first the hosts with the most such datasets, then those with the most bytes of them, then the
-    emptiest hosts of each sample (see `_samples`).
+    Each host comes with a flag that is True if it already stores another such dataset of the
+    tenant.
+
+    All such datasets of a tenant use the same order, so they end up on the same hosts. The hosts
+    that
+    store the most of these datasets come first, with ties broken by their size in bytes. The other
+    hosts follow in groups (see `_samples`), ordered by free memory within each group.
     """
     datasets: dict[WorkerId, set[DatasetId]] = {}
     members: dict[WorkerId, set[ShardId]] = {}
@@ -136,18 +144,23 @@ def _together_candidates(
 
 
 def _samples(ledger: Ledger) -> list[list[WorkerId]]:
-    """Divide the live hosts into samples, in an order that is specific to the tenant.
+    """Divide the live hosts into groups, in a pseudo-random order that is specific to the tenant.
 
-    The emptiest of a few dozen hosts is nearly as empty as the emptiest of a thousand, and a
-    decision that reads fewer hosts is invalidated less often. Later samples are used only if the
-    first has no room.
+    Placement looks for the emptiest host in the first group, and uses later groups only if the
+    first
+    has no room. The result is nearly as good as comparing all hosts. The cached decision also
+    depends
+    on fewer hosts, so it is recomputed less often.
     """
     hosts = ranked(ledger.tenant, ledger.hosts)
     return [hosts[first : first + SAMPLE_HOSTS] for first in range(0, len(hosts), SAMPLE_HOSTS)]
 
 
 def _group(view: ClusterView, tenant: TenantId) -> Iterable[Placement]:
-    """Yield the placements of the tenant's TOGETHER datasets, except for replaced epochs."""
+    """Yield the placements of the tenant's datasets that have `spread=together`.
+
+    Epochs that have been replaced by a newer epoch are skipped.
+    """
     for placement in view.records(Placement, tenant):
         dataset = view.dataset(placement.dataset_id)
         epoch = view.epoch(placement.dataset_id, placement.epoch)
@@ -199,7 +212,10 @@ def _add_replicas(
     wanted: int,
     placed_bytes: dict[WorkerId, int],
 ) -> None:
-    """Add hosts to each shard's list in `chosen` until the list has `wanted` hosts."""
+    """Assign more hosts to each shard until it has `wanted` replicas.
+
+    `chosen` maps each shard to its hosts, and is updated in place.
+    """
     sample_of = {w: number for number, sample in enumerate(_samples(ledger)) for w in sample}
 
     def rank(worker: WorkerId) -> tuple[int, int, float, WorkerId]:
@@ -232,10 +248,10 @@ def _existing_hosts(
     wanted: int,
     placed_bytes: dict[WorkerId, int],
 ) -> list[WorkerId]:
-    """Return the live hosts that should keep the shard.
+    """Return the live hosts that already have the shard and should keep it.
 
-    These are the hosts of its current placement or, if there are none, up to `wanted` hosts that
-    already have it for this tenant.
+    These are the live hosts in the shard's current placement. If there are none, return up to
+    `wanted` hosts that store the same shard for another epoch of the tenant.
     """
     stay = [worker for worker in before.get(shard_id, ()) if worker in view.workers]
     if stay:
@@ -251,10 +267,11 @@ def _existing_hosts(
 def _with_absent(
     chosen: Sequence[WorkerId], named: Sequence[WorkerId], replicas: int
 ) -> tuple[WorkerId, ...]:
-    """Return `chosen`, filled up to `replicas` hosts with hosts from the previous placement.
+    """Return the `chosen` hosts, followed by lost hosts until there are `replicas` hosts in total.
 
-    `named` lists the shard's previous hosts. Those that were not chosen again have been lost, and
-    stay in the placement in case they return.
+    `named` lists the shard's previous hosts. A previous host that was not chosen again has been
+    lost.
+    It stays in the placement in case it returns.
     """
     absent = [worker for worker in named if worker not in chosen]
     return (*chosen, *absent[: max(0, replicas - len(chosen))])

@@ -16,8 +16,8 @@ from accel_dask.model.serving.shard_ref import ShardRef
 
 _MAX_DEPTH: Final = 8
 _MAX_ITEMS: Final = 1000
-"""The maximum number of items of each list or dict in a task that are searched for a `ShardRef`. A
-task that reads a shard has the reference among its first arguments.
+"""When a Dask task is searched for a `ShardRef`, only this many items of each list or dict are
+examined. That is enough, because the reference is always among the task's first arguments.
 """
 
 
@@ -29,7 +29,10 @@ class ShardPlaces:
         self._hosts: Mapping[ShardRef, tuple[WorkerId, ...]] = {}
 
     def prefer(self, scheduler: Any, tasks: Iterable[Any], view: ClusterView) -> int:
-        """Give each task that reads a shard a preference for its hosts. Return how many got one."""
+        """Make each Dask task that reads a shard prefer the hosts that have the shard in memory.
+
+        Return the number of tasks that were given a preference.
+        """
         preferred = 0
         for key in tasks:
             state = scheduler.tasks.get(key)
@@ -67,7 +70,10 @@ def shard_hosts(view: ClusterView) -> Mapping[ShardRef, tuple[WorkerId, ...]]:
 
 
 def shard_of(task: Any, depth: int = 0) -> ShardRef | None:
-    """Return the shard that a possibly fused Dask task reads, or None."""
+    """Return the shard that a Dask task reads, or None if it reads no shard.
+
+    Nested tasks, which result from Dask's task fusion, are searched too.
+    """
     if isinstance(task, ShardRef):
         return task
     if depth >= _MAX_DEPTH:

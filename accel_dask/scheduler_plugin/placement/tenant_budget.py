@@ -54,17 +54,16 @@ def admit(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -
     if used_bytes + new_bytes <= budget or not new_bytes:
         return
     raise QuotaExceeded(
-        f"{dataset.dataset_id} needs {mib(used_bytes + new_bytes)} for shards {scope}: "
-        f"{mib(new_bytes)} new and {mib(used_bytes)} that tenant {dataset.tenant} already uses, "
-        f"including the serving epoch until the new one is READY. The budget is {mib(budget)} "
-        f"(on each host, memory_bytes_per_host {mib(tenant.quota.memory_bytes_per_host)} minus "
-        f"executor_memory_bytes {mib(tenant.quota.executor_memory_bytes)}). Raise "
-        f"memory_bytes_per_host, {memory_remedies(dataset)}"
+        f"{dataset.dataset_id} needs {mib(used_bytes + new_bytes)} for shards {scope}, but the "
+        f"tenant's quota allows {mib(budget)}. The new shards take {mib(new_bytes)}. Tenant "
+        f"{dataset.tenant} already uses {mib(used_bytes)}, including any data that this publish "
+        "will replace. On each host, the quota for shards is memory_bytes_per_host minus "
+        f"executor_memory_bytes. Raise memory_bytes_per_host, {memory_remedies(dataset)}"
     )
 
 
 def is_memory_being_freed(view: ClusterView, dataset: Dataset) -> bool:
-    """Return whether a retiring epoch or the removal of unused files will soon free memory."""
+    """Return whether memory will soon be freed by deleting a RETIRING epoch or unused shards."""
     if any(epoch.state is EpochState.RETIRING for epoch in view.records(Epoch, dataset.tenant)):
         return True
     return any(_has_unwanted_files(view, worker) for worker in view.workers)
@@ -77,7 +76,7 @@ def _has_unwanted_files(view: ClusterView, worker: WorkerId, /) -> bool:
 
 
 def _colocated_shards(view: ClusterView, dataset: Dataset) -> set[ShardId]:
-    """Return the hot shards of the tenant's TOGETHER datasets, which share the same hosts."""
+    """Return the in-memory shards of all of the tenant's datasets that have `spread=together`."""
     used: set[ShardId] = set()
     for placement in view.records(Placement, dataset.tenant):
         other = view.dataset(placement.dataset_id)

@@ -1,4 +1,7 @@
-"""Derives the loads to run: every placed shard that is not READY on a live host.
+"""Determines which shards must be loaded.
+
+A shard must be loaded on every live host that it is assigned to and that has no READY replica of
+it.
 
 The functions in this module have no side effects.
 """
@@ -33,7 +36,7 @@ class WantedLoad:
     """The shard's zero-based position in the epoch."""
     plan_digest: str
     max_file_bytes: int
-    """The largest file that fits in the tenant's remaining budget."""
+    """The maximum size of the shard file, given the tenant's remaining memory budget."""
     is_loading: bool = False
     """Whether the host reports that it is loading the shard."""
 
@@ -44,17 +47,18 @@ class WantedLoad:
 
 
 def wanted_loads(view: ClusterView) -> tuple[WantedLoad, ...]:
-    """Return all loads that `view` requires, one per host and shard.
+    """Return all shard loads that should be running, one per host and shard.
 
-    Tenants are interleaved, so that none waits behind another tenant's many loads. A shard that
-    several tenants share gets the largest of their size limits, so that one tenant's small budget
-    cannot fail the others' epochs.
+    The loads of different tenants are interleaved, so that a tenant with many loads does not delay
+    the
+    others. If several tenants need the same shard, its load gets the largest of their size limits.
+    Otherwise one tenant's small budget could make the load fail for all of them.
     """
     return WantedLoads().of(view)
 
 
 class WantedLoads:
-    """An incremental `wanted_loads`, whose cost is proportional to the changes between views."""
+    """Computes the same result as `wanted_loads`, but reevaluates only changed datasets."""
 
     def __init__(self) -> None:
         self._datasets = Incremental[list[WantedLoad]]((Epoch,), depth=2)

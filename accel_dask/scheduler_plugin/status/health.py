@@ -48,7 +48,7 @@ from accel_dask.scheduler_plugin.status_records import (
 )
 
 _SLOW_REQUEST_NS: Final = 60 * 10**9
-"""A publish request that has waited longer than this is reported."""
+"""A publish request that has been pending for longer than this is reported as a problem."""
 _REMEDIES: Final = {
     **dict.fromkeys(
         (ExecutorUnavailable.code, NotResident.code, StaleEpoch.code),
@@ -60,7 +60,7 @@ _REMEDIES: Final = {
     EngineDisagrees.code: "change the column types of the fallback engine's table to match the "
     "dataset",
 }
-"""Advice by the error code of failing queries."""
+"""The advice that is shown for failing queries, by error code."""
 
 
 def problems(view: ClusterView, now_ns: int) -> tuple[Problem, ...]:
@@ -79,7 +79,7 @@ def problems(view: ClusterView, now_ns: int) -> tuple[Problem, ...]:
 
 
 def missing_replicas(view: ClusterView, epoch: Epoch) -> int:
-    """Return the number of replicas that `epoch` should have on live hosts but does not.
+    """Return how many replicas of the epoch's shards are missing.
 
     The replicas of a lost host count as missing until it returns or another host loads them.
     """
@@ -273,7 +273,7 @@ def _check_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
 
 
 def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
-    """Yield one problem for each served dataset whose files an executor cannot read."""
+    """Yield a problem for each served dataset whose source files cannot be read by an executor."""
     failures: dict[DatasetId, tuple[Epoch, set[str], str]] = {}
     for executor in view.records(Executor):
         for subject, because in executor.unread:
@@ -294,7 +294,7 @@ def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
 
 
 def _check_failed_queries(view: ClusterView) -> Iterator[Problem]:
-    """Yield a warning for each dataset whose queries fail because of the cluster."""
+    """Yield a warning for each dataset whose queries fail because of a cluster problem."""
     failures: dict[tuple[str, str], list[tuple[Gateway, DatasetFailure]]] = {}
     for gateway in view.records(Gateway):
         for failure in gateway.activity.dataset_failures:

@@ -25,7 +25,11 @@ class AccelCollector(Collector):
         self._summary = summary
 
     def describe(self) -> list[Metric]:
-        """Return no metrics, so that registering does not request a summary before one exists."""
+        """Return an empty list of metric descriptions.
+
+        Without this method, Prometheus would call `collect` at registration, before a summary
+        exists.
+        """
         return []
 
     def collect(self) -> Iterator[Metric]:

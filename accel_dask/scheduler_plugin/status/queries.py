@@ -39,9 +39,9 @@ def failure_rows(gateways: Iterable[Gateway], now_ns: int) -> tuple[FailureRow, 
 
 
 def tenant_statistics(gateways: Iterable[Gateway]) -> dict[str, dict[str, float]]:
-    """Return `queries_per_second`, `p50_ms` and `p99_ms`, each as a mapping by tenant.
+    """Return `queries_per_second`, `p50_ms` and `p99_ms`, each as a mapping from tenant to value.
 
-    Percentiles cannot be combined, so each is the highest that any gateway reports.
+    Percentiles from several gateways cannot be combined exactly, so the highest value is used.
     """
     rates: dict[str, float] = {}
     p50: dict[str, float] = {}

@@ -56,8 +56,9 @@ def summarize(
 ) -> Summary:
     """Return the state of the cluster for operators.
 
-    The view contains neither the residency ledgers nor a master's own state, so callers that have
-    them pass them as `residency` and `master`.
+    `residency` is the report on which shards are in memory, and `master` is the calling master's
+    own
+    status. Both are optional, and are passed separately because `view` does not contain them.
     """
     leader = view.leader
     findings = problems(view, now_ns)
@@ -156,7 +157,8 @@ def _dataset(
 def _data_seconds(epoch: Epoch, now_ns: int) -> float | None:
     """Return the age of the epoch's data in seconds, or None if it is unknown.
 
-    The age counts from when the source committed the snapshot or, failing that, from its publish.
+    The age is measured from the time at which the source committed the snapshot. If that time is
+    unknown, the time of the publish is used.
     """
     since_ns = epoch.committed_ns or (epoch.story[0].at_ns if epoch.story else 0)
     return _age(since_ns, now_ns) if since_ns else None
@@ -301,7 +303,10 @@ def _gateway(gateway: Gateway, now_ns: int) -> GatewayRow:
 
 
 def _shares(view: ClusterView, gateway: Gateway) -> Iterator[SlotShareRow]:
-    """Yield the gateway's share of slots for each tenant that has sent it a query."""
+    """Yield the gateway's share of each tenant's concurrent query slots.
+
+    Only tenants that have sent a query to this gateway are included.
+    """
     for load in gateway.admission:
         yield SlotShareRow(
             tenant=load.tenant,

@@ -37,18 +37,21 @@ _MIB: Final = 1024 * 1024
 _SNAPSHOT_LENGTH: Final = 20
 _EPOCHS_SHOWN: Final = 8
 _LATE_SECONDS: Final = 60.0
-"""A poll is overdue after this delay. Polls are reported every 15 s, or less often if there are
-hundreds of datasets."""
+"""A poll is shown as overdue if it is this many seconds late. The margin is needed because the
+master reports polls only every 15 s, or less often if there are hundreds of datasets.
+"""
 
 # Cell tones.
 WARNING: Final = "warning"
 ERROR: Final = "error"
 STATE: Final = "state"
-"""A state name, which the page shows as a colored badge."""
+"""The style of a cell that contains a state name. The web page shows such a cell as a colored
+badge.
+"""
 
 # Column kinds, which are also the page's CSS classes.
 NAME: Final = "s"
-"""A name that users may copy, and that is therefore never wrapped."""
+"""The column kind for names. Users may want to copy a name, so it is never wrapped."""
 NUMBER: Final = "n"
 LONG: Final = "why"
 CODE: Final = "code"
@@ -58,7 +61,9 @@ class Cell(NamedTuple):
     text: str
     tone: str = ""
     shares: tuple[float, ...] = ()
-    """The segments of a bar drawn before the text, as fractions. Only the page draws bars."""
+    """The segments of a bar chart that is drawn before the text, as fractions of its width. Only
+    the web page draws the bar.
+    """
 
 
 class Column(NamedTuple, Generic[R_contra]):
@@ -130,7 +135,7 @@ def gain(row: ResidencyRow) -> str:
 
 
 def residency_note(row: ResidencyRow) -> Cell:
-    """Describe a dataset's pins and guarantee, and anything that blocks its shard moves."""
+    """Return a note about a dataset's pinned shards, guaranteed memory and paused shard loads."""
     warnings = (
         row.pinned_cold and f"no memory for {counted(row.pinned_cold, 'pinned shard')}",
         row.is_below_guarantee and "not enough memory for the guarantee",
@@ -168,7 +173,10 @@ def _residency_reason(row: ShardRow) -> str:
 
 
 def _shard_budget(row: ExecutorRow) -> Cell | str:
-    """Return the executor's budget bar, or nothing for a cold executor, which has no shards."""
+    """Return a cell that shows how much of the tenant's shard memory budget the executor uses.
+
+    The cell is empty for a cold executor, which keeps no shards in memory.
+    """
     return _bar(row.shard_bytes, whole=row.shard_budget_bytes) if row.shard_bytes else ""
 
 
@@ -181,7 +189,10 @@ def _epoch(row: DatasetRow) -> Cell:
 
 
 def _snapshot(row: DatasetRow) -> str:
-    """Return an Iceberg snapshot ID in full, but abbreviate the hash of a directory listing."""
+    """Return the dataset's snapshot ID for display.
+
+    Short IDs, such as Iceberg's, are shown in full. Long hashes are abbreviated.
+    """
     return row.snapshot if len(row.snapshot) <= _SNAPSHOT_LENGTH else f"{row.snapshot[:12]}..."
 
 
@@ -405,8 +416,8 @@ RESIDENCY: Final = StatusTable(
 )
 MOVES: Final = StatusTable("Recent shard moves", lambda s: s.moves, _MOVES, is_detail=True)
 SHARDS: Final = StatusTable("Shards", lambda _: (), _SHARDS)
-"""The table of individual shards. Only `accel-dask residency` prints it, and supplies the rows
-itself, because the summary has no shard rows.
+"""The table of individual shards, which only `accel-dask residency` prints. That command supplies
+the rows itself, because the status summary does not include shards.
 """
 TABLES: Final[tuple[StatusTable[Any], ...]] = (
     StatusTable("Running queries", lambda s: s.running, _RUNNING, "None.", is_detail=True),
