@@ -1,7 +1,7 @@
 """A lazy, pandas-like client in which each frame compiles to one SQL query with a row limit.
 
-The examples in the client's docstrings use two small datasets. Both are sorted here, because rows
-have no order by default.
+The examples in the client's docstrings use the two small datasets below. Both are sorted here,
+because rows have no order by default.
 
 Examples:
     >>> import accel_dask.client.pandas as pd

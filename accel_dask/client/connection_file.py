@@ -22,7 +22,7 @@ class Current:
     pid: int
     """The PID of the process that supervises the cluster."""
     start_ticks: int
-    """The start time of the supervisor, which detects reuse of its PID."""
+    """The start time of the supervisor process, used to detect that its PID has been reused."""
     directory: str
     config_file: str
     gateways: tuple[str, ...]
@@ -37,16 +37,16 @@ class Current:
 
     @property
     def default_user(self) -> str | None:
-        """The user to log in as when the caller names none.
+        """The user to log in as if the caller does not specify one.
 
-        Users of one tenant see the same data, so the first user is the default. The value is None
-        if there are no users or if they belong to several tenants.
+        If all users belong to one tenant, they see the same data, and the first user is the
+        default. Otherwise, or if there are no users, the value is None.
         """
         tenants = {self.tenants.get(user, user) for user in self.tokens}
         return next(iter(self.tokens)) if len(tenants) == 1 else None
 
     def has_gateway(self, url: str) -> bool:
-        """Return whether `url` belongs to this cluster, and may therefore receive its tokens."""
+        """Return whether `url` is a gateway of this cluster, and so may receive its tokens."""
         return url.rstrip("/").replace("//localhost:", "//127.0.0.1:") in self.gateways
 
 
@@ -61,7 +61,10 @@ def connection_path() -> Path:
 
 
 def find_current() -> Current | None:
-    """Return the running local cluster, or None if the file is missing, invalid or stale."""
+    """Return the local cluster that the connection file describes.
+
+    Return None if the file is missing or invalid, or if the cluster is no longer running.
+    """
     try:
         current = msgspec.json.decode(connection_path().read_bytes(), type=Current)
     except (OSError, msgspec.MsgspecError):

@@ -28,7 +28,7 @@ class Text(str):
 
 
 def preview_html(frame: Lazy) -> str:
-    """Run one query and return the first rows of `frame` as HTML, with their provenance."""
+    """Return the first rows of `frame` as HTML, with a footer that shows where the query ran."""
     count = frame._session.options.preview_rows
     if not count:
         return f"<pre>{html.escape(repr(frame))}</pre>"

@@ -28,7 +28,7 @@ class Options:
     fallback: Fallback = Fallback.WARN
     """The policy for queries that would run on a fallback engine."""
     preview_rows: int = 20
-    """The number of rows in a notebook preview. 0 disables the preview and its query."""
+    """The number of rows in a notebook preview. With 0, no preview is shown and no query runs."""
     progress_ms: int = 300
     """How long a query runs before a progress line appears."""
     cache_bytes: int = 64 * 1024 * 1024

@@ -46,7 +46,7 @@ _DEFAULT: dict[str, Session] = {}
 
 
 def __getattr__(name: str) -> Any:
-    """Forward the pandas types and helpers that are used together with frames."""
+    """Return pandas' own types and helpers, such as `Timestamp`, as attributes of this module."""
     if name in _OF_PANDAS:
         import pandas as pd
 
@@ -59,7 +59,10 @@ def __getattr__(name: str) -> Any:
 
 
 def _file_reader(name: str) -> Callable[..., NoReturn]:
-    """Return a replacement for the pandas reader `name` that suggests the matching dataset."""
+    """Return a stand-in for the pandas file reader `name`, such as `read_csv`.
+
+    The stand-in raises an error that suggests reading a dataset instead.
+    """
 
     def refused(path: object = None, *_: object, **__: object) -> NoReturn:
         raise refuse(
@@ -90,10 +93,11 @@ def use_session(session: Session) -> None:
 
 
 def _session(con: Any = None) -> Session:
-    """Return the session for `con`, which is a session or a gateway URL.
+    """Return the session to use for the `con` argument of `read_sql`.
 
-    Otherwise use the session from `use_session`, the newest open session or a new session, in that
-    order. Any other kind of connection is ignored with a notice.
+    If `con` is a session or a gateway URL, it determines the session. Otherwise the choice is, in
+    order: the session set by `use_session`, the newest open session, or a new session. Any other
+    kind of connection is ignored, and the user is notified.
     """
     if isinstance(con, Session):
         return con
@@ -183,7 +187,8 @@ def concat(objs: Sequence[Any], *, ignore_index: bool = False, axis: Any = 0) ->
 
     if isinstance(objs, Mapping):
         raise refuse(
-            "concat with a dict", "Assign the key to a column of each frame, and pass a list."
+            "Calling concat() with a dict",
+            "Assign the key to a column of each frame, and pass a list.",
         )
 
     if axis in {1, "columns"}:
@@ -317,8 +322,9 @@ def to_datetime(arg: Any, *, format: str | None = None, utc: bool = False) -> An
     if kind is Kind.STRING and format not in {None, "ISO8601", "mixed"}:
         if "%z" in str(format):
             raise refuse(
-                "to_datetime with %z in its format",
-                "Omit the format and pass utc=True, which reads UTC offsets.",
+                "Calling to_datetime() with %z in its format",
+                "Omit the format argument and pass utc=True. UTC offsets in the strings are "
+                "then recognized.",
             )
         written = literal(format)
         made = call("function", dtypes.TIMESTAMP, column._expr, written, options=("strptime",))
@@ -330,7 +336,9 @@ def to_datetime(arg: Any, *, format: str | None = None, utc: bool = False) -> An
     elif kind is Kind.TIMESTAMP:
         result = column
     else:
-        raise refuse(f"to_datetime on {described(column._expr)}", "Pass a string or date column.")
+        raise refuse(
+            f"Calling to_datetime() on {described(column._expr)}", "Pass a string or date column."
+        )
     return result.dt.tz_localize("UTC") if utc else result
 
 

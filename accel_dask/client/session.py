@@ -75,7 +75,9 @@ def connect(url: str | None = None, *, user: str | None = None, token: str | Non
         ['cities', 'orders']
     """
     for name in options.keys() - set(_OPTIONS):
-        raise ConfigError(f"connect({name}=...) is not a valid option. Use {', '.join(_OPTIONS)}.")
+        raise ConfigError(
+            f"connect() has no option {name!r}. The valid options are {', '.join(_OPTIONS)}."
+        )
     url = url or os.environ.get(_URL)
     user = user or os.environ.get(_USER)
     token = token or os.environ.get(_TOKEN)
@@ -90,7 +92,10 @@ def connect(url: str | None = None, *, user: str | None = None, token: str | Non
 
 
 def newest_session(url: str = "") -> Session | None:
-    """Return the most recently opened session that is still open, optionally only for `url`."""
+    """Return the newest session that is still open, or None if there is none.
+
+    If `url` is given, only sessions with that gateway are considered.
+    """
     _opened[:] = [
         reference
         for reference in _opened
@@ -104,10 +109,10 @@ def newest_session(url: str = "") -> Session | None:
 
 
 def known_token(url: str, user: str) -> str:
-    """Return the token for an unpickled frame.
+    """Find a token for `user` at `url`. An unpickled frame needs one, as tokens are not pickled.
 
-    The token comes from an open session of `user` at `url`, from ACCEL_TOKEN or from the local
-    cluster, in that order.
+    The sources are, in order: an open session of that user, the variable ACCEL_TOKEN, and the local
+    cluster's connection file.
 
     Raises:
         ConfigError: If this process has no token for the user.
@@ -122,10 +127,10 @@ def known_token(url: str, user: str) -> str:
         return _local(url, user, None)[2]
     except ConfigError as error:
         raise ConfigError(
-            f"A pickled frame contains no token, and this process has none for user {user} at "
-            f"{url}. Call connect({url!r}, user={user!r}, token=...) first, or set {_TOKEN}. To "
-            "run a frame on Dask workers, use dask.compute(frame) or "
-            "dask.delayed(function)(frame)."
+            f"Cannot run the unpickled frame, because this process has no token for user {user} "
+            f"at {url}. Tokens are not pickled. Call connect({url!r}, user={user!r}, token=...) "
+            f"first, or set {_TOKEN}. To run a frame on Dask workers, use dask.compute(frame) "
+            "or dask.delayed(function)(frame)."
         ) from error
 
 
@@ -133,33 +138,35 @@ def _local(url: str | None, user: str | None, token: str | None) -> tuple[str, s
     current = find_current()
     if current is None:
         raise ConfigError(
-            "The gateway or token was not specified, and no local cluster is running. Call "
-            f"connect(url, user=..., token=...), set {_URL}, {_USER} and {_TOKEN}, or run "
-            "accel-dask up."
+            "The gateway URL or the token was not specified, and no local cluster is running. "
+            f"Call connect(url, user=..., token=...), or set {_URL}, {_USER} and {_TOKEN}. To "
+            "start a local cluster, run accel-dask up."
         )
     if url and not token and not current.has_gateway(url):
         raise ConfigError(
-            f"No token was specified, and {url} does not belong to the local cluster, so its "
-            f"tokens cannot be used. Call connect(url, user=..., token=...), or set {_USER} and "
-            f"{_TOKEN}."
+            f"No token was specified for {url}. The local cluster's stored tokens cannot be "
+            "used, because that URL is not one of its gateways. Call connect(url, user=..., "
+            f"token=...), or set {_USER} and {_TOKEN}."
         )
     if not current.tokens and not token:
         raise ConfigError(
-            "The local cluster has no stored token. Run accel-dask tenant create NAME, call "
+            "The local cluster has no stored token. To create a tenant and a token, run "
+            "accel-dask tenant create NAME. If you already have a token, call "
             f"connect(user=..., token=...), or set {_USER} and {_TOKEN}."
         )
     users = sorted(current.tokens)
     user = user or current.default_user
     if not user:
         raise ConfigError(
-            "No user was specified, and the local cluster has users of several tenants: "
-            f"{', '.join(users)}. Call connect(user={users[0]!r}), or set {_USER}={users[0]}."
+            "No user was specified, and there is no default because the local cluster's users "
+            f"belong to different tenants. The users are {', '.join(users)}. Call "
+            f"connect(user={users[0]!r}), or set {_USER}={users[0]}."
         )
     known = token or current.tokens.get(user)
     if not known:
         raise ConfigError(
-            f"No token is stored for user {user}, only for {', '.join(users)}. Call "
-            f"connect(user={user!r}, token=...), or set {_TOKEN}."
+            f"No token is stored for user {user}. Tokens are stored only for "
+            f"{', '.join(users)}. Call connect(user={user!r}, token=...), or set {_TOKEN}."
         )
     return url or current.gateways[0], user, known
 
@@ -187,7 +194,7 @@ class Session:
         """The number of results that came from a fallback engine."""
         self._scans: dict[str, Scan] = {}
         self._seen: dict[tuple[bool, str], tuple[object, tuple[Field, ...]]] = {}
-        """The epochs and columns that each source had when it was last checked.
+        """For each dataset or SQL query, the epochs and columns that it had when last checked.
 
         The key is `(True, name)` for a dataset and `(False, sql)` for a query.
         """
@@ -198,12 +205,13 @@ class Session:
         """Reject an option that is set directly on the session, where it would have no effect."""
         if name in _OPTIONS:
             raise ConfigError(
-                f"{name} is an option. Write session.options.{name} = {value!r} instead."
+                f"The option {name} cannot be set directly on the session. Write "
+                f"session.options.{name} = {value!r} instead."
             )
         super().__setattr__(name, value)
 
     def __repr__(self) -> str:
-        """Describe the connection, the last query and the next steps, without running a query."""
+        """Describe the connection and the last query, with a usage hint. No query is run."""
         url, user, *_ = self._transport.where
         last = f" Last query: {self.last_query.line()}." if self.last_query is not None else ""
         return (
@@ -339,9 +347,10 @@ class Session:
         self._record(compiled, provenance)
 
     def _pins_of(self, compiled: Compiled) -> Pins | None:
-        """Return the epochs that the query must read.
+        """Return the epochs that the query must read, or None if it may read the current ones.
 
-        Both an open snapshot and bins that were computed from the data, as by `qcut`, pin epochs.
+        An open snapshot requires specific epochs. So do bins that were computed from the data, as
+        with `qcut`.
 
         Raises:
             EpochRetired: If the snapshot and the bins require different epochs.
@@ -350,8 +359,9 @@ class Session:
         for dataset, epoch in compiled.pins:
             if pins is not None and pins.get(dataset, epoch) != epoch:
                 raise EpochRetired(
-                    f"The bins were computed at epoch {epoch} of {dataset}, but the snapshot "
-                    f"reads epoch {pins[dataset]}. Create the bins inside the snapshot."
+                    f"The frame's bins were computed from epoch {epoch} of dataset {dataset}, "
+                    f"but the open snapshot reads epoch {pins[dataset]}. Create the bins inside "
+                    "the `with session.snapshot():` block."
                 )
         return {**(pins or {}), **dict(compiled.pins)} if compiled.pins else pins
 
@@ -369,7 +379,9 @@ class Session:
         )
 
     def receipts(self, last: int = 10) -> list[dict[str, Any]]:
-        """Return up to `last` receipts for the tenant's most recent queries, newest first.
+        """Return the receipts of the tenant's most recent queries, newest first.
+
+        `last` is the maximum number of receipts to return.
 
         Examples:
             >>> len(orders)
@@ -410,10 +422,11 @@ class Session:
                 pass
 
     def _check_columns(self, compiled: Compiled, provenance: Provenance) -> None:
-        """Check that the sources still have the columns that the frame was compiled for.
+        """Check that the datasets and queries that a frame reads still have the expected columns.
 
-        The SQL depends on the column types, which a new epoch may change. The schema is therefore
-        fetched again whenever a result comes from a different epoch. Added columns are ignored.
+        The frame's SQL depends on the column types, which a new epoch may change. The schema is
+        therefore fetched again whenever a result comes from a different epoch. Added columns are
+        ignored.
 
         Raises:
             SchemaChanged: If a column was removed or changed.
@@ -432,17 +445,19 @@ class Session:
 
     @contextmanager
     def _explain_errors(self, compiled: Compiled) -> Iterator[None]:
-        """Add the likely cause to errors about changed columns or an overlong statement.
+        """Improve the errors that the block raises if a statement is too long or a schema has
+        changed.
 
         Raises:
-            SchemaChanged: If the query was rejected and a source's columns have changed.
+            SchemaChanged: If the query was rejected and the columns that it reads from have
+                changed.
         """
         try:
             yield
         except TextLimit as error:
             raise TextLimit(
-                f"{str(error).rstrip('.')}. Load long lists, dicts and local frames as a "
-                "dataset, and merge with it."
+                f"{str(error).rstrip('.')}. Lists, dicts and local frames are sent as part of "
+                "the SQL. Load large ones as a dataset, and merge with that dataset instead."
             ) from error
         except InvalidQuery as error:
             for source in compiled.sources:
@@ -457,7 +472,10 @@ class Session:
             raise
 
     def _fields_now(self, source: Scan | Text, compiled: Compiled) -> tuple[Field, ...]:
-        """Return the source's columns at the epochs that `compiled` reads, which may be old."""
+        """Fetch the columns of `source` from the gateway.
+
+        If the query `compiled` is pinned to an epoch, return the columns of that epoch.
+        """
         pins = self._pins_of(compiled)
         if isinstance(source, Text):
             return _fields(self._transport.describe(source.sql, pins))
@@ -468,12 +486,12 @@ class Session:
 
     @contextmanager
     def snapshot(self) -> Iterator[Mapping[str, int]]:
-        """Pin all queries inside the block to the current epochs.
+        """Make all queries inside the block read the epochs that are current when the block begins.
 
         The context manager yields a mapping from dataset names to epoch numbers.
 
-        If a pinned epoch is no longer available, the query fails instead of reading another. The
-        snapshot also applies to other threads, unless they have opened their own.
+        If one of these epochs is no longer available, the query fails instead of reading another
+        epoch. The snapshot also applies to other threads, unless they have opened their own.
 
         Examples:
             >>> with session.snapshot() as epochs:
@@ -555,10 +573,10 @@ def _is_same(one: Scan, other: Scan) -> bool:
 
 
 def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:
-    """Check that the SQL compiled for `source` is still valid for the current columns, `now`.
+    """Check that the SQL compiled for `source` is still valid for its current columns, `now`.
 
-    Even columns that the SQL does not read are checked, because a column's type may be the reason
-    why a condition on it was left out of the SQL.
+    Columns that the SQL does not mention are checked too. The compiler may have omitted a condition
+    on such a column because of its type, for example a NULL check on a column that is never NULL.
 
     Raises:
         SchemaChanged: If a column was removed, changed its type or became nullable.
@@ -597,7 +615,7 @@ def _type_name(field: Field) -> str:
 def _check_rows(rows: int, cap: int) -> None:
     if rows > cap:
         raise ResultTooLarge(
-            f"The result exceeds max_rows={cap:,}. Aggregate (groupby, agg), filter, or take "
-            "some rows (.head(n), .nlargest(n, column)). To raise the limit, set "
-            "session.options.max_rows = n."
+            f"The result has more rows than max_rows={cap:,} allows. Reduce it by aggregating "
+            "(groupby, agg), by filtering, or with .head(n) or .nlargest(n, column). To raise "
+            "the limit, set session.options.max_rows = n."
         )

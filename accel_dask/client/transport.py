@@ -146,7 +146,7 @@ class FlightTransport:
         return self._retried(lambda: self._client.get_schema(descriptor, self._pinned(pins)).schema)
 
     def names(self) -> list[str]:
-        """Return the sorted names of all datasets that have an epoch."""
+        """Return the sorted names of the datasets that can be queried."""
         ticket = flight.Ticket(_wrapped("CommandGetTables", b""))
         table = self._retried(
             lambda: self._client.do_get(ticket, self._options({}, _CONNECT_SECONDS)).read_all()
@@ -154,7 +154,7 @@ class FlightTransport:
         return sorted(table["table_name"].to_pylist())
 
     def tables(self, pattern: str = "", pins: Pins | None = None) -> dict[str, pa.Schema]:
-        """Return the schemas of the datasets that have an epoch and match the LIKE `pattern`."""
+        """Return the schema of each queryable dataset whose name matches the LIKE `pattern`."""
         message = b"\x28\x01"  # include_schema
         if pattern:
             text = pattern.encode()
@@ -181,8 +181,8 @@ class FlightTransport:
         url, user, token, _, is_temporary = self.where
         if is_temporary:
             raise Unauthenticated(
-                f"The temporary token of user {user} in this Dask task has expired or was "
-                "revoked. Compute the collection again."
+                f"The temporary token that this Dask task uses for user {user} has expired or "
+                "was revoked. Compute the Dask collection again to get a new token."
             )
         if not token:
             from accel_dask.client.session import known_token
@@ -223,7 +223,7 @@ class FlightTransport:
         raise AssertionError("unreachable")
 
     def _renew(self, rejected: str) -> None:
-        """Log in again, unless another thread has already replaced the token `rejected`."""
+        """Log in again to replace the token `rejected`, unless another thread has done so."""
         with self._renewing:
             if self._headers.bearer == rejected:
                 self._authenticate()

@@ -135,7 +135,10 @@ def pandas_owner(owner: str) -> Any:
 
 
 def unsupported_attribute(name: str, *owners: str) -> UnsupportedAttribute | None:
-    """Return the error for the pandas attribute `name`, or None if none of `owners` has it."""
+    """Return the error to raise for `name`, a pandas attribute that the client lacks.
+
+    `owners` names the pandas classes to search. Return None if pandas has no such attribute either.
+    """
     owner = next((owner for owner in owners if hasattr(pandas_owner(owner), name)), None)
     if owner is None and name not in _REMOVED_FROM_PANDAS:
         return None
@@ -161,8 +164,8 @@ def _alternative(owner: str, name: str) -> str:
         return "Import it from pandas, and pass it the result of .compute() if it needs data."
     if owner == "str" and hasattr(str, name):
         return (
-            "If the column has few distinct strings, map them: "
-            f"s.map({{one: one.{name}(...) for one in s.dropna().unique()}})."
+            "If the column has few distinct strings, map them with a dict: "
+            f"s.map({{value: value.{name}(...) for value in s.dropna().unique()}})."
         )
     if owner in {"DataFrame", "Series"} and name in _NEEDS_VALUES:
         arguments = "(...)" if callable(getattr(pandas_owner(owner), name)) else ""
@@ -179,7 +182,7 @@ def no_inplace(inplace: bool) -> None:
 
 
 def refuse(what: str, advice: str) -> UnsupportedOperation:
-    """Return the error for the operation `what`, followed by the full sentences in `advice`."""
+    """Return an error that says that `what` is not supported, followed by the text `advice`."""
     return UnsupportedOperation(f"{what} is not supported. {advice}")
 
 
@@ -198,8 +201,8 @@ def is_whole_slice(key: Any) -> bool:
 def refuse_assignment(owner: str, name: str) -> UnsupportedAttribute:
     """Return the error for an assignment to an attribute that would have no effect."""
     return UnsupportedAttribute(
-        f"Assigning to {owner}.{name} is not supported. Build a new object with that value, or "
-        "call .compute() and assign to the result."
+        f"Assigning to {owner}.{name} is not supported. Create a new object instead, or call "
+        ".compute() and assign to the attribute of the result."
     )
 
 
@@ -213,7 +216,10 @@ class ReadOnlyAttributes:
 
 
 def name_columns(error: UnsupportedOperation, *labels: Hashable) -> None:
-    """Prefix the message of `error` with `labels`, unless it already names one of them."""
+    """Add the column names `labels` to the start of the message of `error`.
+
+    The message is left unchanged if it already mentions one of the columns.
+    """
     message = str(error)
     names = [repr(label) for label in dict.fromkeys(labels) if label is not None]
     if names and not any(name in message for name in names):
@@ -223,7 +229,7 @@ def name_columns(error: UnsupportedOperation, *labels: Hashable) -> None:
 
 @contextmanager
 def naming(*labels: Hashable) -> Iterator[None]:
-    """Apply `name_columns` to any `UnsupportedOperation` that the block raises."""
+    """Add the column names `labels` to any `UnsupportedOperation` that the block raises."""
     try:
         yield
     except UnsupportedOperation as error:

@@ -24,10 +24,11 @@ class UserLine:
     module: str
 
     def run(self, step: Callable[[Any], Any], value: Any) -> Any:
-        """Call `step(value)` from a stack frame that appears to be this line.
+        """Call `step(value)` so that any pandas warning is attributed to this line of user code.
 
-        pandas attributes a warning to the first frame outside pandas. For a recorded step, that
-        frame would otherwise be inside the client.
+        pandas attributes a warning to the first stack frame outside pandas, which would normally be
+        in the client. The call is therefore made from a function with this line's file name and
+        number.
         """
         module = sys.modules.get(self.module)
         names = vars(module) if module else {"__name__": self.module}
@@ -60,11 +61,11 @@ def warn(text: str, category: type[Warning] = UserWarning) -> None:
 
 
 def warn_if_chained(references: int) -> None:
-    """Warn about a chained assignment, as pandas does.
+    """Warn about a chained assignment such as `df[name][mask] = value`, as pandas does.
 
-    `references` counts the user's references to the object being assigned to. If there are none,
-    the object is a temporary. Python 3.14 does not count references from local variables, so no
-    warning is issued there.
+    `references` is the number of references that user code holds to the object being modified. If
+    there are none, the object is a temporary and the assignment is lost. On Python 3.14 and later,
+    reference counts omit local variables, so no warning is issued.
     """
     if references <= 0 and sys.version_info < (3, 14):
         from pandas.errors import ChainedAssignmentError

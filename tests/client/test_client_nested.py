@@ -105,7 +105,7 @@ def test_list_index_can_be_negative_or_out_of_range(
         (lambda df: df.drop_duplicates(), r"\.struct\.field\("),
         (lambda df: df.groupby("m").id.sum(), "VARCHAR"),
         (lambda df: df.l.str.len(), r"\.list\.len\(\)"),
-        (lambda df: df.l.struct, "list column"),
+        (lambda df: df.l.struct, r"\.struct.* list"),
         (lambda df: df.explode(["l", "items"]), "several columns"),
         (lambda df: df.m.explode(), "map_entries"),
         (lambda df: df.m["color"], r"session\.sql"),

@@ -44,7 +44,7 @@ class DateTimes(ReadOnlyAttributes):
         dtype = series._expr.dtype
         if not dtype.is_time and dtype.kind is not Kind.DURATION:
             raise refuse(
-                f".dt on a {dtype.kind} column",
+                f"Using .dt on a column of type {dtype.kind}",
                 "Convert the column with accel_dask.client.pandas.to_datetime.",
             )
         self._series = series
@@ -57,7 +57,10 @@ class DateTimes(ReadOnlyAttributes):
             raise AttributeError(name)
         if self._expr.dtype.is_time and (error := unsupported_attribute(name, "dt")) is not None:
             raise error
-        raise refuse(f".dt.{name} on a {self._expr.dtype.kind} column", "Call .compute() first.")
+        raise refuse(
+            f"Using .dt.{name} on a column of type {self._expr.dtype.kind}",
+            "Call .compute() first.",
+        )
 
     def __dir__(self) -> list[str]:
         return [*super().__dir__(), *_PARTS]
@@ -338,13 +341,14 @@ class DateTimes(ReadOnlyAttributes):
             return self._with(self._clock(self._expr.dtype.zone))
         if kind is Kind.TIMESTAMPTZ:
             raise refuse(
-                "tz_localize on timestamps that already have a time zone", "Use dt.tz_convert."
+                "Calling tz_localize() on timestamps that already have a time zone",
+                "Use dt.tz_convert.",
             )
         if str(tz) != "UTC":
             raise refuse(
                 f"tz_localize({tz!r})",
-                "Local times can be ambiguous or nonexistent outside UTC. Localize to UTC and "
-                "then use dt.tz_convert.",
+                "Outside UTC, a local time can be ambiguous or nonexistent. Call "
+                "dt.tz_localize('UTC') and then dt.tz_convert.",
             )
         dtype = self._zoned(str(tz))
         return self._with(call("timezone", dtype, self._as_timestamp(), options=(str(tz),)))
@@ -360,7 +364,8 @@ class DateTimes(ReadOnlyAttributes):
         """
         if self._expr.dtype.kind is not Kind.TIMESTAMPTZ:
             raise refuse(
-                "tz_convert on timestamps without a time zone", "Use dt.tz_localize('UTC') first."
+                "Calling tz_convert() on timestamps without a time zone",
+                "Use dt.tz_localize('UTC') first.",
             )
         if tz is None:
             return self._with(self._clock("UTC"))
@@ -424,7 +429,7 @@ class DateTimes(ReadOnlyAttributes):
 
     @property
     def _scale(self) -> int:
-        """The number of the column's duration units in one microsecond."""
+        """The number of the column's units per microsecond: 1000 for nanoseconds, otherwise 1."""
         return 1000 if self._expr.dtype.unit == "ns" else 1
 
     def _as_int(self) -> Expr:
@@ -432,12 +437,15 @@ class DateTimes(ReadOnlyAttributes):
 
     def _only_times(self, what: str) -> None:
         if not self._expr.dtype.is_time:
-            raise refuse(f".dt.{what} on a duration column", "Use days, seconds or total_seconds.")
+            raise refuse(
+                f"Using .dt.{what} on a duration column",
+                "Use .dt.days, .dt.seconds or .dt.total_seconds().",
+            )
 
     def _only_durations(self, what: str) -> None:
         if self._expr.dtype.kind is not Kind.DURATION:
             raise refuse(
-                f".dt.{what} on a date or timestamp column",
+                f"Using .dt.{what} on a date or timestamp column",
                 "Subtract two timestamps to get a duration.",
             )
 
@@ -447,7 +455,8 @@ def local(expr: Expr, zone: str = "") -> Expr:
     if expr.dtype.kind is Kind.TIMESTAMPTZ:
         clock = dtypes.TIMESTAMP_NS if expr.dtype.unit == "ns" else dtypes.TIMESTAMP
         expr = call("timezone", clock, expr, options=(zone or expr.dtype.zone,))
-    # DuckDB's functions round nanoseconds up, possibly into the next second or year.
+    # Truncate to microseconds first. DuckDB's functions would round the nanoseconds, which could
+    # move a timestamp into the next second or even the next year.
     return call("to_us", dtypes.TIMESTAMP, expr) if expr.dtype.unit == "ns" else expr
 
 

@@ -19,22 +19,22 @@ if TYPE_CHECKING:
 
 
 VALUE_OF_MAP: Final = (
-    "Extract map values in SQL: session.sql(\"SELECT tags['color'] AS color FROM t\")."
+    "To extract a value from a map, use SQL: session.sql(\"SELECT tags['color'] AS color FROM t\")."
 )
 
 
 class _Parts(ReadOnlyAttributes):
-    """The base class of accessors for one kind of nested column."""
+    """The base class of the `struct` and `list` accessors, which checks the column's type."""
 
     _kind: Kind
 
     def __init__(self, series: Series) -> None:
         found = series._expr.dtype.kind
         if found is Kind.MAP:
-            raise refuse(f".{self._kind} on a map column", VALUE_OF_MAP)
+            raise refuse(f"Using .{self._kind} on a map column", VALUE_OF_MAP)
         if found is not self._kind:
             advice = "Check the column's type with df.dtypes and .head()."
-            raise refuse(f".{self._kind} on a {found} column", advice)
+            raise refuse(f"Using .{self._kind} on a column of type {found}", advice)
         self._series = series
 
     def __getattr__(self, name: str) -> NoReturn:
@@ -87,7 +87,8 @@ class Structs(_Parts):
         for one in wanted:
             if result.dtype.kind is not Kind.STRUCT:
                 raise refuse(
-                    f"Selecting a field of a {result.dtype.kind} value", "Only structs have fields."
+                    f"Selecting a field from a value of type {result.dtype.kind}",
+                    "Only structs have fields.",
                 )
             result, label = _field(result, one)
         return self._series._with(result, label)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _FLOAT_UFUNCS: Final = {
     "log": "log", "log2": "log", "log10": "log", "log1p": "log", "sqrt": "sqrt", "exp": "exp",
 }  # fmt: skip
-"""The operation that implements each ufunc that returns floats."""
+"""For each NumPy ufunc that returns floats, the expression operation that implements it."""
 _INTEGER_UFUNCS: Final = frozenset(["floor", "ceil", "sign"])
 """The ufuncs that return integers for integer input."""
 _METHODS: Final = {"absolute": "abs", "negative": "__neg__", "invert": "__invert__",
@@ -28,7 +28,7 @@ _ADVICE: Final = {
 
 
 def is_supported(name: str) -> bool:
-    """Return whether `numeric` implements the ufunc `name`."""
+    """Return whether the NumPy ufunc `name` can be applied to a lazy column."""
     return name in _FLOAT_UFUNCS or name in _INTEGER_UFUNCS or name in _METHODS
 
 
@@ -41,16 +41,16 @@ def numeric(column: Series, name: str) -> Series:
     if not is_supported(name):
         supported = ", ".join(sorted({"abs", *_FLOAT_UFUNCS, *_INTEGER_UFUNCS}))
         others = (
-            f"The supported NumPy functions are {supported}. Use arithmetic for others, or call "
-            ".compute() first."
+            f"The supported NumPy functions are {supported}. For other functions, use "
+            "arithmetic operators or call .compute() first."
         )
-        raise refuse(f"np.{name} on a lazy column", _ADVICE.get(name, others))
+        raise refuse(f"Calling np.{name}() on a lazy column", _ADVICE.get(name, others))
     if name in _METHODS:
         result: Series = getattr(column, _METHODS[name])()
         return result
     expr = column._expr
     if expr.dtype.kind not in {Kind.INT, Kind.FLOAT, Kind.DECIMAL}:
-        raise refuse(f"np.{name} on {described(expr)}", "Convert it with .astype(float).")
+        raise refuse(f"Calling np.{name}() on {described(expr)}", "Convert it with .astype(float).")
     if name in _FLOAT_UFUNCS:
         return column._with(call(_FLOAT_UFUNCS[name], dtypes.FLOAT, expr, options=(name,)))
     if expr.dtype.kind is not Kind.INT:

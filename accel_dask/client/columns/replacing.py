@@ -20,22 +20,26 @@ from accel_dask.errors import UnsupportedOperation
 
 
 def chosen(series: Series, cond: Any, other: Any, *, keep: bool, is_strict: bool = False) -> Series:
-    """Keep the values of `series` where `cond` is true, and use `other` elsewhere.
+    """Implement `Series.where` and `Series.mask`, which replace some values with `other`.
 
-    If `keep` is false, use `other` where `cond` is true instead. If `is_strict` is true, `pd.NA`
-    in `cond` counts as false.
+    Args:
+        keep: If true, replace the values where `cond` is false, as `where` does. Otherwise replace
+            the values where `cond` is true, as `mask` does.
+        is_strict: Whether `pd.NA` in `cond` counts as false.
     """
     cond = cond(series) if callable(cond) and not isinstance(cond, Lazy) else cond
     if not isinstance(cond, Series):
         if isinstance(cond, Lazy):
             cond._sql_view("where/mask")
         raise refuse(
-            "where/mask with a function or array as the condition", "Pass a comparison of columns."
+            "Calling where() or mask() with a condition that is not a lazy series",
+            "Pass a comparison of columns, such as df.a > 0.",
         )
     condition, rows = series._operand(cond, "where/mask")
     if condition.dtype.kind is not Kind.BOOL:
         raise refuse(
-            f"where/mask with {described(condition)} as the condition", "Pass a comparison."
+            f"Calling where() or mask() with {described(condition)} as the condition",
+            "Pass a boolean condition, such as df.a > 0.",
         )
     otherwise, other_rows = series._operand(other, "where/mask")
     if other_rows is not series._view.rows:
@@ -55,7 +59,7 @@ def chosen(series: Series, cond: Any, other: Any, *, keep: bool, is_strict: bool
 
 
 def replaced(series: Series, to_replace: Any, value: Any) -> Series:
-    """Replace values according to a dict, or replace `to_replace` with `value`."""
+    """Implement `Series.replace`. `to_replace` is a value, a list or a dict of replacements."""
     pairs = _pairs(to_replace, value)
     result = series
     for old, new in reversed(pairs):
@@ -65,9 +69,9 @@ def replaced(series: Series, to_replace: Any, value: Any) -> Series:
 
 
 def mapped(series: Series, arg: Any) -> Any:
-    """Look up each value in `arg`, which is a dict or a pandas Series indexed by the values."""
+    """Implement `Series.map`: replace each value with its entry in the dict or Series `arg`."""
     if isinstance(arg, Lazy):
-        raise refuse("map with a lazy series", _instead_of_map(series, arg))
+        raise refuse("Calling map() with a lazy series", _instead_of_map(series, arg))
     default = _default_value(arg)
     if hasattr(arg, "iloc") and hasattr(arg, "items"):
         if not arg.index.is_unique:
@@ -81,10 +85,10 @@ def mapped(series: Series, arg: Any) -> Any:
             return result.map(arg)
     if not isinstance(arg, Mapping):
         raise refuse(
-            "map with a function",
-            "If the column has few distinct values, map a dict such as {one: function(one) for "
-            "one in column.dropna().unique()}. Otherwise use where, mask, case_when, .str or "
-            ".dt.",
+            "Calling map() with a function",
+            "If the column has few distinct values, pass a dict such as {value: "
+            "function(value) for value in column.dropna().unique()}. Otherwise use where(), "
+            "mask(), case_when(), .str or .dt.",
         )
     if not arg and default.value is None:
         return series._with(Literal(dtypes.NULL, None))
@@ -105,10 +109,13 @@ def mapped(series: Series, arg: Any) -> Any:
 
 
 def _instead_of_map(series: Series, other: Lazy) -> str:
-    """Return advice on how to join `other` to `series` instead of mapping it."""
-    fetch_first = "If the series has few labels, fetch it first: map(other.compute())."
+    """Return the advice for the error that `series.map(other)` raises if `other` is lazy."""
+    fetch_first = "If the mapping is small, you can fetch it first instead: map(other.compute())."
     if len(other._view.index) != 1:
-        return f"Merge with the frame that has both columns. {fetch_first}"
+        return (
+            "Use merge() with a frame that has the keys and the new values as columns. "
+            f"{fetch_first}"
+        )
     level = other._view.index[0].label
     keys = (
         f"on={level!r}" if series.name == level else f"left_on={series.name!r}, right_on={level!r}"
@@ -127,7 +134,7 @@ def filled(expr: Expr, value: Expr) -> Expr:
 
 
 def _like(value: Expr, column: Expr) -> Expr:
-    """Convert the literal `value` to the type of `column`, so that it can be stored there."""
+    """If `value` is a literal, convert it to the type of `column` where that is possible."""
     if not isinstance(value, Literal) or value.value is None:
         return value
     if column.dtype.kind is Kind.CATEGORY:
@@ -147,10 +154,11 @@ def _like(value: Expr, column: Expr) -> Expr:
 
 
 def _default_value(mapping: Any) -> Literal:
-    """Return the result for values that are not in `mapping`.
+    """Return the value that `Series.map` uses for keys that are not in `mapping`.
 
     Raises:
-        UnsupportedOperation: If the mapping computes that result from the value.
+        UnsupportedOperation: If `mapping` has a custom `__missing__` method, whose result could
+            depend on the key.
     """
     if isinstance(mapping, Counter):
         return literal(0)
@@ -158,8 +166,8 @@ def _default_value(mapping: Any) -> Literal:
         return literal(mapping.default_factory())
     if hasattr(mapping, "__missing__") and not isinstance(mapping, defaultdict):
         raise refuse(
-            "map with a dict that defines __missing__",
-            "List all values in a plain dict: map(dict(...)).",
+            "Calling map() with a dict that defines __missing__",
+            "Pass a plain dict that contains every key: map(dict(...)).",
         )
     return Literal(dtypes.NULL, None)
 
@@ -167,13 +175,15 @@ def _default_value(mapping: Any) -> Literal:
 def _pairs(to_replace: Any, value: Any) -> list[tuple[Any, Any]]:
     if isinstance(to_replace, Mapping):
         if value is not None:
-            raise refuse("replace with both a dict and a value", "Put the new values in the dict.")
+            raise refuse(
+                "Calling replace() with both a dict and a value", "Put the new values in the dict."
+            )
         return list(to_replace.items())
     if isinstance(to_replace, list | tuple):
         new = value if isinstance(value, list | tuple) else [value] * len(to_replace)
         if len(new) != len(to_replace):
             raise UnsupportedOperation(
-                "The to_replace and value lists of replace must have the same length."
+                "In replace(), the lists to_replace and value must have the same length."
             )
         return list(zip(to_replace, new, strict=True))
     return [(to_replace, value)]

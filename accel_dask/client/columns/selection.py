@@ -57,10 +57,17 @@ def sliced(view: View, key: slice) -> View:
     """
     start, stop = int(key.start or 0), None if key.stop is None else int(key.stop)
     if key.step not in {None, 1}:
-        raise refuse("Slicing rows with a step", "Use sort_values, or filter by a comparison.")
+        raise refuse(
+            "Slicing rows with a step",
+            "Omit the step. To reverse the order, use sort_values(). To skip rows, filter by a "
+            "condition.",
+        )
     if start < 0:
         if stop is not None:
-            raise refuse("A slice with a negative start and a stop", "Use tail(n).head(m).")
+            raise refuse(
+                "Slicing rows with both a negative start and a stop, as in df[-5:-2],",
+                "Use tail(n).head(m).",
+            )
         return last_rows(view, -start)
     if stop is None:
         return last_rows(view, -start) if start else view
@@ -72,7 +79,10 @@ def sliced(view: View, key: slice) -> View:
 
 
 def present(view: View, how: str, subset: Any) -> View:
-    """Drop the rows in which any (or all) of the columns in `subset` are missing."""
+    """Implement `dropna`: drop the rows that have missing values in the columns `subset`.
+
+    If `how` is `"any"`, one missing value is enough. Otherwise all of the values must be missing.
+    """
     tests = [call("notna", dtypes.BOOL, item.expr) for item in subset_of(view, subset)]
     if not tests:
         return view
@@ -108,7 +118,7 @@ def distinct(view: View, subset: Any, keep: Any) -> View:
 
 
 def duplicated(session: Session, view: View, exprs: list[Expr], keep: Any) -> Series:
-    """Return whether each row repeats the values that `exprs` have in another row.
+    """Return a boolean series that marks duplicate rows, comparing rows by the values of `exprs`.
 
     Raises:
         OrderRequired: If the result depends on row order and the rows are unordered.
@@ -117,7 +127,7 @@ def duplicated(session: Session, view: View, exprs: list[Expr], keep: Any) -> Se
     if keep is False:
         number: Expr = over.window("size", dtypes.INT)
     else:
-        order = over.order("duplicated (unless keep=False)")
+        order = over.order("duplicated() with keep='first' or keep='last'")
         order = order if keep == "first" else reversed_keys(order)
         number = over.window("row_number", dtypes.INT, order=order)
     result = call("gt", dtypes.BOOL, number, literal(1))
@@ -126,7 +136,7 @@ def duplicated(session: Session, view: View, exprs: list[Expr], keep: Any) -> Se
 
 def row_count(n: Any, what: str) -> int:
     if n < 0:
-        raise refuse(f"{what}({n}) with a negative count", "Pass a count >= 0.")
+        raise refuse(f"Calling {what}({n}) with a negative row count", "Pass a count of 0 or more.")
     return int(n)
 
 
@@ -169,7 +179,11 @@ def subset_of(view: View, subset: Any) -> list[Item]:
 
 
 def columns_under(view: View, key: Any) -> list[Item]:
-    """Return the columns whose tuple labels start with `key`, with that level removed."""
+    """Return the columns that `df[key]` selects if the column labels are tuples.
+
+    These are the columns whose label has `key` as its first element. That element is removed from
+    the returned labels.
+    """
     if isinstance(key, tuple) or view.find(key) is not None:
         return []
     columns = [
@@ -191,7 +205,10 @@ def labels_in(key: Any) -> Any:
         UnsupportedOperation: If `key` is a local boolean mask.
     """
     if is_mask(key):
-        raise refuse("Filtering by a local boolean mask", "Filter by a comparison of columns.")
+        raise refuse(
+            "Filtering by a local list or array of booleans",
+            "Filter by a condition on the frame's columns, such as df[df.a > 0].",
+        )
     is_array = hasattr(key, "__array__") and getattr(key, "ndim", 0) > 0
     return list(key) if is_array or isinstance(key, range | Iterator | KeysView) else key
 

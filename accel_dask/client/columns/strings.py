@@ -55,7 +55,7 @@ class Strings(ReadOnlyAttributes):
                 Kind.STRUCT: 'Use .struct.field("name").',
                 Kind.LIST: "Use .list.len() and .list[0].",
             }.get(kind, "Use .astype(str) first.")
-            raise refuse(f".str on a {kind} column", advice)
+            raise refuse(f"Using .str on a column of type {kind}", advice)
         self._series = series
         self._expr = series._expr
 
@@ -73,12 +73,16 @@ class Strings(ReadOnlyAttributes):
         return self._series._with(_function(name, dtype, self._expr, *map(literal, more)))
 
     def _test(self, name: str, wanted: str, na: Any = None, *, edges_of: str = "") -> Series:
-        """Apply the SQL predicate `name` to each string.
+        """Apply the SQL predicate `name` to each string, with `wanted` as its second argument.
 
         With `na=False`, a missing string gives False even if the dtype is nullable.
         """
         if na is not False and dtypes.plain(na) is not None:
-            raise refuse("na=True", "Combine the result with | s.isna().")
+            raise refuse(
+                "na=True",
+                "To treat missing strings as matches, combine the result with isna(): result | "
+                "s.isna().",
+            )
         text = _without_other_letters(self._expr, edges_of)
         found = call("matches", dtypes.BOOL, text, literal(wanted), options=(name,))
         result = self._series._with(found)
@@ -323,12 +327,14 @@ class Strings(ReadOnlyAttributes):
         """
         if n not in {-1, 0, 1} or not isinstance(repl, str):
             raise refuse(
-                "str.replace with a function or with n other than -1, 0 or 1",
-                "Pass a string as repl and omit n.",
+                "Calling str.replace() with a function, or with n other than -1, 0 or 1,",
+                "Pass a string as the repl argument, and omit the n argument.",
             )
         if not regex and case and n != 1:
             if not pat:
-                raise refuse("str.replace with an empty pattern", "Pass a nonempty pattern.")
+                raise refuse(
+                    "Calling str.replace() with an empty pattern", "Pass a nonempty pattern."
+                )
             return self._function("replace", pat, repl)
         pat = pat if regex else re.escape(pat)
         repl = repl if regex else repl.replace("\\", "\\\\")
@@ -353,7 +359,7 @@ class Strings(ReadOnlyAttributes):
             Name: code, dtype: str
         """
         if step not in {None, 1}:
-            raise refuse("str.slice with a step", "Omit the step.")
+            raise refuse("Calling str.slice() with a step", "Omit the step.")
         if (start or 0) < 0 or (stop or 0) < 0:
             return self._series._with(self._slice_from_end(start or 0, stop))
         start = start or 0
@@ -420,14 +426,15 @@ class Strings(ReadOnlyAttributes):
         """
         if expand or pat == "":
             raise refuse(
-                "str.split with expand=True or an empty separator",
+                "Calling str.split() with expand=True or an empty separator",
                 "Use .str.split(text).str.get(i).",
             )
         is_regex = len(pat or "") > 1 if regex is None else regex
         if is_regex and _REGEX_SYNTAX.intersection(pat or ""):
             raise refuse(
-                f"str.split by the regular expression {pat!r}",
-                "Pass regex=False for a literal separator, or insert one with .str.replace.",
+                f"Calling str.split() with the regular expression {pat!r}",
+                "If the separator is a literal string, pass regex=False. Otherwise, first "
+                "replace each match with a literal separator using .str.replace().",
             )
         function, wanted = ("string_split", pat) if pat else ("regexp_extract_all", as_re2(r"\S+"))
         return self._series._with(_function(function, _PARTS, self._expr, literal(wanted)))
@@ -476,7 +483,8 @@ class Strings(ReadOnlyAttributes):
         compiled = re.compile(pat)
         if not compiled.groups or (compiled.groups > 1 and not expand):
             raise refuse(
-                "str.extract without a group, or with several groups and expand=False,",
+                "Calling str.extract() without a capture group, or with several groups and "
+                "expand=False,",
                 "Use at least one capture group, and omit expand if there are several.",
             )
         names = {number: name for name, number in compiled.groupindex.items()}
@@ -489,7 +497,7 @@ class Strings(ReadOnlyAttributes):
         return DataFrame(self._series._session, self._series._view.with_columns(items))
 
     def _group(self, pat: str, number: int) -> Expr:
-        """Return the group `number` of the first match of `pat`."""
+        """Return the text that capture group `number` captures in the first match of `pat`."""
 
         def group(text: Expr) -> Expr:
             given = (text, literal(as_re2(pat)))
@@ -505,29 +513,34 @@ class Strings(ReadOnlyAttributes):
         return self._checked(pat, group)
 
     def _checked(self, pat: str, make: Callable[[Expr], Expr]) -> Expr:
-        """Apply `make` to the column.
+        """Return `make(column)` with a run-time check for the regular expression `pat`.
 
-        The query fails on any string that `pat` would match differently in DuckDB and in Python.
+        DuckDB and Python match some patterns differently. The check fails the query if the column
+        contains a string for which the two would give different results.
         """
         result = make(self._expr)
         if WORD_EDGE.search(pat):
             known = make(_without_other_letters(self._expr, pat))
             sides = (_without_other_letters(one, pat) for one in (result, known))
             message = (
-                f"The pattern {pat!r} uses \\b next to non-ASCII letters, which is not "
-                f"supported. {EDGE_ADVICE}"
+                f"The pattern {pat!r} uses the word boundary \\b, which is not supported next "
+                f"to non-ASCII letters. {EDGE_ADVICE}"
             )
             result = call("checked", result.dtype, result, *sides, options=(message,))
         return self._at_end(pat, result)
 
     def _at_end(self, pat: str, expr: Expr) -> Expr:
-        """Return `expr`, and fail the query if `$` in `pat` matches before a trailing newline."""
+        """Return `expr` with a run-time check for patterns that use `$`.
+
+        The check fails the query if `pat` would match just before a string's trailing newline.
+        Python allows that match, but DuckDB does not.
+        """
         in_range = before_last_line_end(pat)
         if in_range is None:
             return expr
         message = (
-            f"The pattern {pat!r} matches $ before a trailing newline, which is not supported. "
-            "Use \\Z, or strip the strings."
+            f"In the pattern {pat!r}, $ would match just before the trailing newline of a "
+            "string, which is not supported. Use \\Z instead of $, or strip the strings first."
         )
         return operations.fail_if_matches(expr, self._expr, in_range, message)
 
@@ -546,8 +559,8 @@ class Strings(ReadOnlyAttributes):
         """
         if others is None or isinstance(others, list):
             raise refuse(
-                "str.cat without others or with a list of columns",
-                "Concatenate one column at a time.",
+                "Calling str.cat() with a list of columns, or without a second column,",
+                "Pass exactly one other column in each call.",
             )
         mine, other = self._series, others
         if na_rep is not None:
@@ -574,11 +587,11 @@ class Split(ReadOnlyAttributes):
         raise refuse("Iterating over .str", "Select parts with .str[i].")
 
     def get(self, i: int) -> Series:
-        """Return part `i`, or a missing value if there are fewer parts."""
+        """Return the element at position `i` of each list, or a missing value if there is none."""
         return Lists(self._series)[i]
 
     def len(self) -> Series:
-        """Return the number of parts."""
+        """Return the number of elements in each list."""
         return Lists(self._series).len()
 
     def __getitem__(self, key: int | slice) -> Series:
@@ -590,9 +603,10 @@ def _function(name: str, dtype: DType, *operands: Expr) -> Expr:
 
 
 def _without_other_letters(text: Expr, pat: str) -> Expr:
-    """Substitute non-ASCII letters in `text` so that DuckDB finds word boundaries as Python does.
+    """Replace the non-ASCII letters in `text` with an ASCII word character.
 
-    If `pat` has no word boundary, return `text` unchanged.
+    DuckDB treats only ASCII letters as part of a word. After the replacement, it finds the same
+    word boundaries as Python. If `pat` does not use word boundaries, `text` is returned unchanged.
     """
     if not WORD_EDGE.search(pat):
         return text

@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class QueryTask:
-    """The task that computes a frame. It is opaque, so Dask does not traverse the frame."""
+    """A Dask task that runs the query of a lazy frame.
+
+    Wrapping the frame in this object prevents Dask from treating it as a nested collection.
+    """
 
     def __init__(self, frame: Any, key: str) -> None:
         self._frame = copy(frame)  # Later assignments to the frame must not change the task.
@@ -43,13 +46,18 @@ class DaskCollection:
     def to_dask_dataframe(self, *, dtype_backend: str = "numpy") -> Any:
         """Return a Dask DataFrame or Series with one partition per shard.
 
-        The result is pinned to the current epoch. A task reads its shard locally if its host has a
-        replica. The dtypes are the same as with `compute()`, except that an integer or boolean
-        column is widened if it may contain missing values in any shard. Divisions are known if the
-        index is a column whose ranges do not overlap between shards.
+        The result always reads the epoch that is current at the time of the call. A task reads its
+        shard locally if its host has a replica.
+
+        The dtypes are the same as with `compute()`, with one exception. If an integer or boolean
+        column may have missing values in any shard, it becomes float or object in every partition.
+
+        Dask's divisions are known if the index is a column whose ranges do not overlap between
+        shards.
 
         Raises:
-            UnsupportedOperation: If the frame is not a row-wise selection from a single dataset.
+            UnsupportedOperation: If the frame does more than filter the rows and compute the
+                columns of a single dataset.
 
         Examples:
             >>> partitions = session.table("orders").to_dask_dataframe()
@@ -62,7 +70,7 @@ class DaskCollection:
 
     @property
     def _dask_key(self) -> str:
-        """The key of the frame's task, which changes with every assignment to the frame."""
+        """The Dask key of this frame's task. Modifying the frame changes the key."""
         own = vars(self)
         if "_key" not in own or own["_key"][0] is not own["_view"]:
             own["_key"] = own["_view"], f"accel-query-{uuid.uuid4().hex}"

@@ -1,6 +1,7 @@
 """`to_dask_dataframe()`, which builds a Dask DataFrame with one partition per shard of an epoch.
 
-The frame's filters and columns become the SQL of each partition, which the module `reads` runs.
+The frame's filters and columns are compiled to the SQL that each partition runs. The module `reads`
+runs that SQL.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ if TYPE_CHECKING:
     from accel_dask.client.frames.lazy import Lazy
 
 _ADVICE: Final = (
-    "Only filter and select columns before the call, and do the rest in Dask. Alternatively, "
-    "compute the whole result in one task with dask.delayed(frame)."
+    "Before the call, only filter rows and select columns. Do the remaining steps in Dask. "
+    "Alternatively, compute the whole result in one task with dask.delayed(frame)."
 )
 
 
@@ -114,7 +115,7 @@ def _check_row_by_row(view: View) -> None:
                 node = node.input
             case _:
                 what = _NODE_DESCRIPTIONS.get(type(node), "these rows")
-                raise refuse(f"to_dask_dataframe on {what}", _ADVICE)
+                raise refuse(f"Calling to_dask_dataframe() on {what}", _ADVICE)
     for item in view.items:
         _check_expr(item.expr)
 
@@ -125,7 +126,7 @@ def _check_expr(expr: Expr) -> None:
             what = (
                 "windows or aggregates" if isinstance(node, Window | Aggregation) else "isin(rows)"
             )
-            raise refuse(f"to_dask_dataframe with {what}", _ADVICE)
+            raise refuse(f"Calling to_dask_dataframe() with {what}", _ADVICE)
 
 
 def _scan_of(node: Node) -> Scan:
@@ -139,9 +140,8 @@ def _check_pin(pins: Mapping[str, int], listing: Mapping[str, Any]) -> None:
     pinned = pins.get(listing["dataset"])
     if pinned not in {None, published_epoch(listing)}:
         raise EpochRetired(
-            f"Dataset {listing['dataset']} now serves epoch {listing['epoch']}, but "
-            "the snapshot or "
-            f"the frame is pinned to epoch {pinned}. Create the frame again."
+            f"The frame or the open snapshot is pinned to epoch {pinned}, but dataset "
+            f"{listing['dataset']} now serves epoch {listing['epoch']}. Create the frame again."
         )
 
 
@@ -160,10 +160,11 @@ def _missing_in(scan: Scan, shards: Sequence[Mapping[str, Any]]) -> frozenset[st
 def _divided(
     view: View, shards: Sequence[Mapping[str, Any]]
 ) -> tuple[View, Sequence[Mapping[str, Any]], tuple[Any, ...] | None]:
-    """Return the view, the shards in order, and Dask's divisions or None.
+    """Compute Dask's divisions, which are the index values at the partition boundaries.
 
-    Divisions are known if the index is a column in which no two shards overlap, such as the
-    dataset's sort key.
+    Return a tuple of the view, the shards and the divisions. Divisions are known only if the index
+    is a column whose ranges do not overlap between shards. The view and the shards are then sorted
+    by that column. Otherwise they are returned unchanged, and the divisions are None.
     """
     column = view.index[0].expr if len(view.index) == 1 else None
     if not isinstance(column, Column) or not isinstance(column.source, Scan) or not shards:

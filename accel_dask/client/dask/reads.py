@@ -1,9 +1,9 @@
 """Reading of a single shard in a Dask task, on the shard's host if possible.
 
 The task requests a ticket from the gateway on behalf of the user. It sends the ticket to the
-tenant's executor on the same host, so the rows never leave the host and the executor's budget
-limits the read. If the host has no such executor, the task sends the same SQL to the gateway,
-restricted to the same shard and epoch.
+tenant's executor on the same host. The rows therefore never leave the host, and the executor's
+resource limits apply to the read. If the host has no such executor, the task sends the same SQL to
+the gateway, restricted to the same shard and epoch.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _SPARE_SECONDS: Final = 5.0
 def read_shard(
     ref: ShardRef, reading: ShardReader, columns: Sequence[Hashable] | None = None
 ) -> Any:
-    """Return the rows of one shard. Dask passes the `columns` that it needs."""
+    """Return the rows of one shard. If Dask passes `columns`, read only those columns."""
     return reading.of_columns(columns).read(ref)
 
 
@@ -66,7 +66,7 @@ class ShardReader:
     missing: frozenset[str]
     """The dataset's columns that have missing values in at least one shard."""
     types: tuple[pa.DataType, ...]
-    """The Arrow type of each item of `view`."""
+    """The Arrow type of each index level and column of `view`."""
 
     def __repr__(self) -> str:
         return f"Reading({sql_of(self.view)})"
@@ -85,7 +85,7 @@ class ShardReader:
         return replace(self, view=view, types=tuple(types[item] for item in view.items))
 
     def empty(self) -> Any:
-        """Return an empty pandas object with the dtypes of every partition."""
+        """Return an empty pandas object that has the same dtypes as the partitions."""
         fields = [pa.field(f"c{i}", kind) for i, kind in enumerate(self.types)]
         return self._as_pandas(pa.schema(fields).empty_table())
 
@@ -147,7 +147,7 @@ class ShardReader:
         return _with_dtypes(result, wanted, len(self.view.index))
 
     def _dtype(self, expr: Expr, kind: pa.DataType) -> Any:
-        """Return a dtype that fits the column in every partition."""
+        """Return the pandas dtype that the column `expr` has in all partitions."""
         is_numpy = self.dtype_backend == "numpy" and not expr.dtype.has_na
         if is_numpy and expr.dtype.kind in _WITH_MISSING and _may_miss(expr, self.missing):
             return _WITH_MISSING[expr.dtype.kind]
@@ -197,21 +197,23 @@ def _check_exact(column: pa.ChunkedArray, dtype: Any, item: Item) -> None:
     is_float = str(dtype).lower() == "float64"
     if is_float and item.expr.dtype.is_exact and not is_exact_as_float(column):
         raise UnsupportedOperation(
-            f"to_dask_dataframe cannot convert {item.label!r} to float, because it has decimals "
-            f"with more than {DIGITS} digits. Pass dtype_backend='pyarrow'."
+            f"to_dask_dataframe() cannot convert column {item.label!r} to float exactly, "
+            f"because it has decimals with more than {DIGITS} digits. Pass "
+            "dtype_backend='pyarrow'."
         )
     if not is_float or item.expr.dtype.kind is not Kind.INT:
         return
     bounds = pc.min_max(column).as_py()
     if max(abs(bounds["min"] or 0), abs(bounds["max"] or 0)) > EXACT:
         raise UnsupportedOperation(
-            f"to_dask_dataframe cannot convert {item.label!r} to float, because it has missing "
-            "values and integers that exceed 2**53. Pass dtype_backend='numpy_nullable'."
+            f"to_dask_dataframe() would have to convert the integer column {item.label!r} to "
+            "float to represent missing values. Its values above 2**53 would lose precision. "
+            "Pass dtype_backend='numpy_nullable'."
         )
 
 
 def _with_dtypes(found: Any, wanted: Sequence[Any], index: int) -> Any:
-    """Convert `found` to the dtypes that all partitions share."""
+    """Convert the pandas object `found` to the dtypes `wanted`, which all partitions share."""
     if index == 1 and found.index.dtype != wanted[0]:
         found.index = found.index.astype(wanted[0])
     if found.ndim == 1:

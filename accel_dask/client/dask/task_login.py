@@ -11,7 +11,7 @@ from typing import Any, Final
 from accel_dask.client.transport import FlightTransport, GatewayLogin
 
 _REUSE_SECONDS: Final = 3600
-"""How long one temporary token is used for new task graphs.
+"""How long, in seconds, new task graphs reuse the same temporary token.
 
 Reusing the token lets workers keep their connections.
 """
@@ -24,10 +24,11 @@ class TaskLogin:
     where: GatewayLogin
 
     def __reduce__(self) -> tuple[Callable[..., TaskLogin], tuple[Any, ...]]:
-        """Pickle the login with a temporary token.
+        """Pickle the login with a temporary token instead of the user's own token.
 
-        If the token is already temporary, it is reused, so that Dask's scheduler never waits for a
-        gateway.
+        Obtaining a temporary token requires a call to the gateway. A token that is already
+        temporary is reused, so the Dask scheduler does not block on that call when it forwards a
+        task.
         """
         where = self.where
         period = int(time.time() // _REUSE_SECONDS)
@@ -46,5 +47,5 @@ def _temporary_token(where: GatewayLogin, _period: int) -> str:
 
 @lru_cache(maxsize=8)
 def connected(where: GatewayLogin) -> FlightTransport:
-    """Return the process's connection for `where`, which is opened when it is first used."""
+    """Return this process's shared connection for the login `where`. It connects on first use."""
     return FlightTransport.later(*where)

@@ -40,7 +40,10 @@ class Double(types.Float):  # type: ignore[type-arg]
 
 
 class Interval(types.Interval):
-    """A native interval. SQLAlchemy's default implementation sends intervals as timestamps."""
+    """An interval type whose values are passed through unchanged.
+
+    SQLAlchemy's default implementation would convert intervals to timestamps.
+    """
 
     cache_ok = True
 
@@ -67,7 +70,7 @@ _PLAIN: Final[dict[str, type[types.TypeEngine[Any]]]] = {
 
 
 def type_of(field: pa.Field) -> types.TypeEngine[Any]:
-    """Return the SQLAlchemy type of a column that GetTables describes."""
+    """Return the SQLAlchemy type of a column in the result of Flight SQL's GetTables command."""
     name, kind = field.metadata[_TYPE_NAME].decode(), field.type
     if name in _PLAIN:
         return _PLAIN[name]()
@@ -81,7 +84,7 @@ def type_of(field: pa.Field) -> types.TypeEngine[Any]:
 
 
 class TypeCompiler(GenericTypeCompiler):
-    """Renders type names, as in CAST."""
+    """Renders the SQL names of types, for example in a CAST expression."""
 
     def visit_named(self, type_: OtherInteger | OtherType, **kw: Any) -> str:
         return type_.name

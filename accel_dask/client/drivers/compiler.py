@@ -14,7 +14,8 @@ from accel_dask.client.drivers.parameters import literal
 class IdentifierPreparer(compiler.IdentifierPreparer):
     """Quotes every identifier.
 
-    Quoting never changes the meaning in DuckDB, and DuckDB adds keywords in every release.
+    This is safe, because quoting never changes the meaning of an identifier in DuckDB. It also
+    avoids maintaining a list of keywords, which grows with every DuckDB release.
     """
 
     def _requires_quotes(self, value: str) -> bool:

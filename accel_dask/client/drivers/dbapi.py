@@ -145,7 +145,7 @@ class Connection:
             transport.close()
 
     def read(self, sql: str, request: str) -> pa.Table:
-        """Run `sql` under the request name `request` and return the whole result."""
+        """Run `sql` and return the whole result. `request` is a name that `cancel` can refer to."""
         if not (self.autocommit or self._in_transaction):
             self._execute("BEGIN")
         return self._execute(sql, request)
@@ -174,8 +174,8 @@ class Connection:
                 sql, timeout_ms=self._timeout_ms, headers=self._headers, name=request
             )
             table = pa.Table.from_batches(result.batches(), result.schema)
-        # Track the user's own BEGIN too, so that a pool never reuses a connection that is pinned to
-        # old epochs.
+        # Also track transactions that the user starts with an explicit BEGIN. Otherwise `rollback`
+        # would not end them, and a pool could reuse a connection that still reads old epochs.
         first = next((text.lower() for kind, text in tokens(sql) if kind != "space"), "")
         if first in {"begin", "start"}:
             self._in_transaction = True
@@ -198,17 +198,16 @@ class Connection:
 
 
 class Cursor:
-    """A cursor whose `execute` reads the whole result.
+    """A DB-API cursor. `execute` reads the whole result before it returns.
 
-    A query that fails midway therefore returns no rows, and an open cursor occupies none of the
-    tenant's slots.
+    A query that fails midway therefore returns no rows. An open cursor does not count toward the
+    tenant's limit on concurrent queries.
     """
 
     def __init__(self, connection: Connection) -> None:
         self.connection: Final = connection
         self.request: Final = uuid.uuid4().hex
-        """The request name of this cursor's queries, as used in receipts and by
-        `Connection.cancel`.
+        """The name that identifies this cursor's queries in receipts and for `Connection.cancel`.
         """
         self.arraysize = 1
         self.description: list[Row] | None = None
@@ -233,9 +232,9 @@ class Cursor:
             self.execute(operation, parameters)
 
     def cancel(self) -> bool:
-        """Cancel the running query from another thread, and return whether there was one.
+        """Cancel the cursor's running query, and return whether a query was running.
 
-        The interrupted `execute` raises `OperationalError`.
+        Call this method from another thread. The interrupted `execute` raises `OperationalError`.
         """
         return self.connection.cancel(self.request)
 
@@ -259,7 +258,8 @@ class Cursor:
         except (OverflowError, ValueError) as error:
             self._rows = None  # Otherwise the next fetch would look like the end of the result.
             raise DataError(
-                f"A value cannot be represented in Python ({error}). Cast it to VARCHAR."
+                f"A value in the result cannot be represented in Python ({error}). Cast its "
+                "column to VARCHAR in the query."
             ) from error
 
     def __iter__(self) -> Iterator[Row]:

@@ -16,7 +16,10 @@ _STATISTICS: Final = {
 
 
 def estimate_of(plan: Iterable[str]) -> dict[str, str]:
-    """Return the statistics of a plan by heading, with a dash for any that is absent."""
+    """Extract cost statistics, such as the number of shards read, from the lines of a query plan.
+
+    The result maps the name of each statistic to its value, or to a dash if the plan omits it.
+    """
     text = "\n".join(plan)
     return {
         heading: "; ".join(one.expand(form) for one in re.finditer(line, text, re.MULTILINE)) or "-"

@@ -47,8 +47,8 @@ def literal(value: object) -> str:
     if value is None:
         return "NULL"
     raise InvalidQuery(
-        f"A {type(value).__name__} cannot be a parameter. Pass a number, string, bytes, date, "
-        "time, timedelta or UUID, or a list of these."
+        f"A value of type {type(value).__name__} cannot be used as a parameter. Pass a number, "
+        "string, bytes, date, time, timedelta or UUID, or a list of these."
     )
 
 
@@ -128,8 +128,9 @@ def _list(value: Sequence[object]) -> str:
 
 
 def _signed(number: str) -> str:
-    """Parenthesize a negative number.
+    """Put a negative number in parentheses, so that it is safe to insert into SQL.
 
-    A cast binds more tightly than the sign, and a preceding minus would start a comment.
+    Without them, `-1::TEXT` would apply the cast before the sign. A minus before the parameter
+    would also produce `--`, which starts a comment.
     """
     return f"({number})" if number.startswith("-") else number

@@ -35,7 +35,7 @@ _NAMES: Final = (
 
 
 def description_of(field: pa.Field) -> Row:
-    """Return the seven-item `cursor.description` entry for `field`. Both sizes are None."""
+    """Return the `cursor.description` entry for `field`, without display or internal size."""
     kind = field.type
     name = next((name for fits, name in _NAMES if fits(kind)), "VARCHAR")
     if name == "TIMESTAMP" and kind.tz:

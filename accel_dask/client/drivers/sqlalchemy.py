@@ -49,8 +49,8 @@ class AccelDialect(DefaultDialect):
         options = {name: _option(name, text) for name, text in url.query.items()}
         if not url.host or url.database not in {None, "", "accel"}:
             raise exc.ArgumentError(
-                "The URL must have the form accel://user:token@host:port/, without a database. "
-                "The user determines the tenant."
+                "The URL must have the form accel://user:token@host:port/, without a database "
+                "name. The tenant is determined by the user name."
             )
         scheme = "grpc+tls" if options.pop("tls", "tls_ca_file" in options) else "grpc"
         host = f"[{url.host}]" if ":" in url.host else url.host
@@ -126,7 +126,8 @@ class AccelDialect(DefaultDialect):
 def _option(name: str, text: str | tuple[str, ...]) -> Any:
     if name not in _OPTIONS or not isinstance(text, str):
         raise exc.ArgumentError(
-            f"The URL option {name} is unknown or repeated. accel:// takes {', '.join(_OPTIONS)}."
+            f"The URL option {name} is unknown or is given more than once. The valid options "
+            f"are {', '.join(_OPTIONS)}."
         )
     try:
         return _OPTIONS[name](text)

@@ -16,7 +16,8 @@ from accel_dask.client.drivers.dbapi import Cursor
 from accel_dask.client.drivers.estimate import estimate_of
 from accel_dask.client.drivers.parameters import literal
 
-# Superset parses and regenerates each statement. Its generic dialect would change the meaning.
+# Superset parses and regenerates each statement. Make it use DuckDB's dialect, because its generic
+# dialect would change the meaning of some statements.
 SQLGLOT_DIALECTS.setdefault("accel", SQLGLOT_DIALECTS["duckdb"])
 
 _UNITS: Final = ("second", "minute", "hour", "day", "week", "month", "quarter", "year")
@@ -73,7 +74,11 @@ class AccelEngineSpec(BaseEngineSpec):  # type: ignore[misc]
     def convert_dttm(
         cls, target_type: str, dttm: dt.datetime, db_extra: dict[str, Any] | None = None
     ) -> str | None:
-        """Return a time filter's bound as a literal, so that the planner can prune shards."""
+        """Return `dttm`, a bound of a time filter, as a SQL literal.
+
+        The planner can use a literal to skip shards. Return None if `target_type` is not a date or
+        timestamp type.
+        """
         kind = cls.get_sqla_column_type(target_type)
         if isinstance(kind, types.Date) and dttm.time() == dt.time():
             return literal(dttm.date())
@@ -99,5 +104,8 @@ class AccelEngineSpec(BaseEngineSpec):  # type: ignore[misc]
 
     @classmethod
     def query_cost_formatter(cls, raw_cost: list[dict[str, str]]) -> list[dict[str, str]]:
-        """Return one row per statistic, because columns would not fit in Superset's dialog."""
+        """Format a cost estimate as one row per statistic.
+
+        One column per statistic would be too wide for Superset's dialog.
+        """
         return [{"Figure": name, "Value": text} for one in raw_cost for name, text in one.items()]

@@ -1,8 +1,8 @@
-"""Argument binding by pandas' signatures, so that no argument is ignored or misread.
+"""Checks of method arguments against pandas' signatures, so that none is ignored or misread.
 
 Positional arguments get the names that pandas gives them. An argument is dropped if it has pandas'
-default value or cannot change the result. Any other argument is passed on if the method has a
-parameter of that name and type, and is rejected by name otherwise.
+default value or cannot change the result. Any other argument is passed on if the client's method
+has a parameter of that name and type. Otherwise, an error names the unsupported argument.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _WITHOUT_EFFECT: Final[Mapping[str, tuple[Any, ...]]] = {
     "map.engine": (),
     "concat.sort": (False,),
 }
-"""Values that never change the result, by parameter or by `method.parameter`."""
+"""Argument values that never change the result, keyed by `parameter` or `method.parameter`."""
 _AXES: Final[Mapping[Any, int]] = {0: 0, "index": 0, "rows": 0, 1: 1, "columns": 1}
 _IMPLIED_AXIS: Final = {
     "add_prefix": 1, "add_suffix": 1, "filter": 1, "bfill": 0, "ffill": 0, "sample": 0,
@@ -48,28 +48,28 @@ _CHOICES: Final[Mapping[str, tuple[Any, ...]]] = {
     "kind": (None, "quicksort", "mergesort", "heapsort", "stable"),
     "na_position": ("first", "last"),
 }
-"""The valid values of a parameter, or of `method.parameter`."""
+"""The valid values of arguments, keyed by `parameter` or `method.parameter`."""
 _TYPES: Final[Mapping[str, type]] = {
     "str": str, "Word": str, "int": Integral, "bool": Integral, "float": Real,
     "tuple[str, ...]": tuple, "None": type(None),
 }  # fmt: skip
-"""The annotations that arguments are checked against."""
+"""For each type annotation that is enforced, the class that an argument must be an instance of."""
 _ADVICE: Final = {
     "sum.axis": "Add the columns, counting missing values as 0 as pandas does: df.a.fillna(0) "
     "+ df.b.fillna(0).",
     "any.axis": "Combine the columns: df.a | df.b.",
     "all.axis": "Combine the columns: df.a & df.b.",
     "inplace": "Assign the result instead: df = df.method(...).",
-    "label": "Omit it and shift the labels of the result: .compute().shift(-1, freq=rule), or "
-    "by 1.",
-    "level": "Call reset_index() and name the column instead.",
+    "label": "Omit the label argument, and shift the labels of the result instead: "
+    ".compute().shift(-1, freq=rule). Use 1 instead of -1 to shift them forward.",
+    "level": "Call reset_index() to turn the level into a column, and use that column instead.",
     "key": "Assign the key to a column and sort by that column.",
     "frac": "Pass a number of rows: sample(n).",
-    "chunksize": "Omit it and use .to_pandas_batches() to receive the result in batches.",
-    "index_col": "Omit it and call set_index on the frame.",
+    "chunksize": "Omit chunksize, and use .to_pandas_batches() to receive the result in batches.",
+    "index_col": "Omit index_col, and call set_index() on the frame.",
     "params": "Filter the frame instead: df[df.column == value].",
-    "parse_dates": "Omit it. Date columns are already dates, and to_datetime converts other "
-    "columns.",
+    "parse_dates": "Omit parse_dates. Date columns already have a date type. Use to_datetime() "
+    "to convert other columns.",
     "flags": "Put the flags in the pattern, as in (?i)abc.",
     "fill_value": "Fill both operands first: a.fillna(0) - b.fillna(0). Unlike pandas, this "
     "also fills rows in which both are missing.",
@@ -102,10 +102,11 @@ def pandas_compatible(owner: str, *shared: type) -> Callable[[C], C]:
 
 
 def pandas_compatible_function(owner: str, name: str) -> Callable[[F], F]:
-    """Return a decorator that makes a function accept the arguments of pandas' `owner.name`.
+    """Return a decorator that makes a function accept the same arguments as its pandas equivalent.
 
-    For a module-level function, `owner` is the string `module`. Errors from the methods of a series
-    also name the column.
+    `owner` and `name` identify the pandas method, as in `DataFrame` and `head`. For a module-level
+    function, `owner` is the string `module`. For a method of a series, the decorator also adds the
+    column's name to error messages.
     """
 
     def wrap(function: F) -> F:
@@ -141,7 +142,10 @@ def _positional(parameters: Mapping[str, Parameter]) -> list[Parameter]:
 
 
 def _is_among(value: Any, values: tuple[Any, ...]) -> bool:
-    """Return whether `values` contains `value`, without calling `==` on an array or lazy series."""
+    """Return whether `values` contains `value`.
+
+    The `in` operator is not used, because `==` on an array or lazy series does not return a bool.
+    """
     return any(
         value is one or (isinstance(value, type(one)) and bool(value == one)) for one in values
     )
@@ -186,7 +190,7 @@ class _Signatures:
         own, names = _positional(self.own), _positional(self.pandas or {})
         if len(args) > max(len(own), len(names)):
             raise refuse(
-                f"{self.name} with this many positional arguments",
+                f"Calling {self.name}() with this many positional arguments",
                 f"{self._describe_arguments()} Pass arguments by name.",
             )
         # If there are more positional arguments than pandas accepts, use the client's signature.
@@ -257,8 +261,8 @@ class _Signatures:
         if not isinstance(value, types):
             wanted = " or ".join(one.replace("Word", "str") for one in names)
             raise refuse(
-                f"{self.name}({key}=...) with a {type(value).__name__}",
-                f"Pass {wanted}, or call .compute() and continue in pandas.",
+                f"Passing a value of type {type(value).__name__} to {self.name}({key}=...)",
+                f"Pass a value of type {wanted}, or call .compute() and continue in pandas.",
             )
         return value
 

@@ -1,7 +1,8 @@
 """Assignments to frames and series, which either behave as in pandas or are rejected.
 
-An assignment is compiled to SQL if possible. Otherwise, pandas applies it to the fetched result,
-which requires an index and a defined row order (as after a `groupby` aggregation).
+An assignment is compiled to SQL if possible. Otherwise, pandas applies it to the fetched result.
+That is possible only if the rows have an index and a defined order, as they do after a `groupby`
+aggregation.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ def assign_index(owner: Any, labels: Any) -> None:
 
 
 def assign_rows(owner: Any, rows: Any, value: Any) -> bool:
-    """Perform `owner[rows] = value` on a series in SQL, and return whether that was possible."""
+    """Try to compile `owner[rows] = value` on a series to SQL. Return whether that succeeded."""
     if is_whole_slice(rows):
         rows = owner._with(Literal(dtypes.BOOL, True))
     if not isinstance(rows, Series):
@@ -42,7 +43,7 @@ def assign_rows(owner: Any, rows: Any, value: Any) -> bool:
 
 
 def assign_cells(frame: Any, rows: Any, label: Any, value: Any) -> bool:
-    """Perform `frame.loc[rows, label] = value` in SQL, and return whether that was possible."""
+    """Try to compile `frame.loc[rows, label] = value` to SQL. Return whether that succeeded."""
     if is_whole_slice(rows):
         frame._view = frame._with_column(label, value)
         return True
@@ -72,9 +73,9 @@ def _unfiltered(value: Any, mask: Series) -> Any:
 
 
 def assign_in_pandas(owner: Lazy, key: Any, value: Any, *, by_label: bool = False) -> None:
-    """Have pandas perform `owner[key] = value` on the fetched result.
+    """Record `owner[key] = value` as a step that pandas applies after the result is fetched.
 
-    With `by_label`, the assignment is `owner.loc[key] = value`.
+    If `by_label` is true, the assignment is `owner.loc[key] = value`.
     """
     example = "s[mask] = value" if owner._is_series else "df.loc[mask, name] = value"
     result = _in_pandas(owner, "assignment to this selection", f"Use {example}.")
@@ -84,7 +85,7 @@ def assign_in_pandas(owner: Lazy, key: Any, value: Any, *, by_label: bool = Fals
 
 def delete_row(owner: Series, label: Any) -> None:
     """Perform `del owner[label]`."""
-    result = _in_pandas(owner, "deletion of a row", "Filter by a comparison.")
+    result = _in_pandas(owner, "deletion of a row", "Filter the rows by a condition instead.")
     del result[label]
     owner._replace_with(result)
 
@@ -92,5 +93,5 @@ def delete_row(owner: Series, label: Any) -> None:
 def _in_pandas(owner: Lazy, what: str, advice: str) -> Finished:
     result = deferred_to_pandas(owner, what)
     if result is None:
-        raise refuse(f"For rows without labels and an order, {what}", advice)
+        raise refuse(f"Unless the rows have an index and a defined order, {what}", advice)
     return result

@@ -18,7 +18,10 @@ from accel_dask.client.unsupported import no_inplace, refuse
 
 
 def _is_row(value: Any) -> bool:
-    """Return whether `value` is a pandas Series, whose labels are matched with column names."""
+    """Return whether `value` is a local pandas Series.
+
+    As an operand of a frame, such a Series supplies one value for each column.
+    """
     return type(value).__name__ == "Series" and not isinstance(value, Lazy)
 
 
@@ -39,11 +42,16 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._like(replace(view, rows=rows, columns=tuple(items)))
 
     def _column_of(self, other: Any, label: Hashable, what: str) -> Any:
-        """Return the operand for column `label`: the matching column of `other`, or a scalar."""
+        """Return the part of the operand `other` that is combined with the column `label`.
+
+        This is the matching column of a frame or the matching value of a pandas Series. Any other
+        operand is returned unchanged.
+        """
         if _is_row(other):
             if set(other.index) != set(self._view.labels):
                 raise refuse(
-                    f"{what} with a Series whose labels differ from the columns",
+                    f"Applying {what!r} to a frame and a Series whose labels differ from the "
+                    "frame's columns",
                     "Pass exactly one value per column.",
                 )
             return other[label]
@@ -52,7 +60,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         view = other._sql_view(what)
         if set(view.labels) != set(self._view.labels):
             raise refuse(
-                f"{what} between frames with different columns",
+                f"Applying {what!r} to two frames with different columns",
                 "Select the same columns from both frames.",
             )
         return Series(other._session, view.with_columns((view.get(label),)))
@@ -60,9 +68,9 @@ class ColumnWise(Operators, WindowMethods, Lazy):
     def _operate(self, op: str, other: Any, *, flip: bool = False) -> Self:
         if isinstance(other, Series):
             raise refuse(
-                f"{op} between a frame and a lazy series",
-                "pandas would align the series with the frame's columns. Operate on one column "
-                "at a time: df[name] * other.",
+                f"Applying {op!r} to a frame and a lazy series",
+                "pandas would match the labels of the series with the frame's column names. "
+                "Operate on one column at a time instead, as in df[name] * other.",
             )
         return self._each(
             op,
@@ -152,9 +160,9 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         """
         if isinstance(values, Lazy) or (hasattr(values, "index") and hasattr(values, "iloc")):
             raise refuse(
-                "DataFrame.isin with a frame or series",
-                "pandas would compare row by row using the index. Test one column instead: "
-                "df[name].isin(other[name]).",
+                "Calling DataFrame.isin() with a frame or series",
+                "pandas would compare the two objects row by row, using the index. Test one "
+                "column instead: df[name].isin(other[name]).",
             )
         by_label = values if isinstance(values, Mapping) else None
         return self._each(
@@ -264,7 +272,10 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         if isinstance(to_replace, Mapping) and (
             value is not None or any(isinstance(one, Mapping) for one in to_replace.values())
         ):
-            raise refuse("replace with a dict by column", "Replace values in one column at a time.")
+            raise refuse(
+                "Calling replace() with different replacements for each column",
+                "Replace values in one column at a time.",
+            )
         return self._each("replace", lambda column, _: column.replace(to_replace, value))
 
     def where(self, cond: Any, other: Any = None) -> Self:

@@ -21,13 +21,19 @@ _NARROW: Final = {"int8": "TINYINT", "int16": "SMALLINT", "int32": "INTEGER"}
 # Each pattern detects strings that DuckDB would cast incorrectly, and is followed by its error
 # message.
 _OFFSET: Final = r":\d\d(\.\d+)? ?([+-]\d\d(:?\d\d)?|[Zz]|UTC)$"
-_HAS_OFFSET: Final = "A timestamp string has a UTC offset. Use to_datetime(..., utc=True)."
+_HAS_OFFSET: Final = (
+    "The column contains a timestamp string with a UTC offset. Convert it with "
+    "to_datetime(..., utc=True)."
+)
 _NANOSECONDS: Final = r":\d\d\.\d{6}\d*[1-9]"
 _LOSES_PRECISION: Final = (
-    "A timestamp string is more precise than microseconds. Truncate it with .str[:26]."
+    "The column contains a timestamp string that is more precise than microseconds. Truncate "
+    "the strings with .str[:26] first."
 )
 _NO_INTEGER: Final = r"[^\d\s_+-]"
-_NOT_AN_INTEGER: Final = "A string is not an integer. Use astype(float) first."
+_NOT_AN_INTEGER: Final = (
+    "The column contains a string that is not an integer. Use astype(float) first."
+)
 
 
 def astype(expr: Expr, dtype: Any) -> Expr:
@@ -39,8 +45,9 @@ def astype(expr: Expr, dtype: Any) -> Expr:
     name = _name(dtype)
     if getattr(dtype, "categories", None) is not None or getattr(dtype, "ordered", None) is True:
         raise refuse(
-            "astype with explicit or ordered categories",
-            "Map the values to numbers to compare or sort them, or convert after .compute().",
+            "Calling astype() with explicit or ordered categories",
+            "To compare or sort the values in a custom order, map them to numbers. "
+            "Alternatively, call .compute() first and convert the result in pandas.",
         )
     if name.lower() in {"category", "object"}:
         return decoded(expr) if name.lower() == "object" else expr
@@ -63,14 +70,17 @@ def _converted(expr: Expr, name: str, dtype: Any) -> Expr:
     if name.startswith("bool"):
         return _to_bool(expr)
     if name.startswith("datetime64") and "," in name:
-        raise refuse(f"astype({dtype!r}) with a time zone", "Use dt.tz_localize or dt.tz_convert.")
+        raise refuse(
+            f"Calling astype({dtype!r}) with a time zone", "Use dt.tz_localize or dt.tz_convert."
+        )
     if name.startswith("datetime64"):
         if kind is Kind.TIMESTAMP:
             return _in_unit(expr, name.partition("[")[2].rstrip("]"))
         if kind in {Kind.DATE, Kind.STRING}:
             return times_of(expr)
     raise refuse(
-        f"astype({dtype!r}) on a {kind} column", "Use int, float, str, bool or datetime64."
+        f"Calling astype({dtype!r}) on a column of type {kind}",
+        "Use int, float, str, bool or datetime64.",
     )
 
 
@@ -82,7 +92,10 @@ def times_of(expr: Expr) -> Expr:
 
 
 def exact_times(text: Expr, dtype: DType) -> Expr:
-    """Convert strings to timestamps of `dtype`, and fail the query if that loses precision."""
+    """Convert the strings `text` to timestamps of `dtype`.
+
+    The query fails if a string is more precise than microseconds.
+    """
     return fail_if_matches(call("cast", dtype, text), text, _NANOSECONDS, _LOSES_PRECISION)
 
 
@@ -112,8 +125,9 @@ def _to_int(expr: Expr) -> Expr:
             return call("truncated", dtypes.INT, expr)
         case kind:
             raise refuse(
-                f"astype(int) on a {kind} column",
-                "For timestamps and durations, use the fields of .dt.",
+                f"Calling astype(int) on a column of type {kind}",
+                "For timestamps and durations, use an attribute of .dt, such as .dt.year or "
+                ".dt.days.",
             )
 
 
@@ -127,8 +141,8 @@ def _to_float(expr: Expr) -> Expr:
             call("nan_guarded", dtypes.FLOAT, result) if expr.dtype.kind is Kind.STRING else result
         )
     raise refuse(
-        f"astype(float) on a {expr.dtype.kind} column",
-        "For timestamps and durations, use the fields of .dt.",
+        f"Calling astype(float) on a column of type {expr.dtype.kind}",
+        "For timestamps and durations, use an attribute of .dt, such as .dt.year or .dt.days.",
     )
 
 
@@ -144,12 +158,14 @@ def _to_string(expr: Expr) -> Expr:
             return category_names(expr)
         case kind if kind in dtypes.WITHOUT_ORDER:
             raise refuse(
-                f"astype(str) on a {kind} column", "Convert its fields or elements instead."
+                f"Calling astype(str) on a column of type {kind}",
+                "Convert its fields or elements instead.",
             )
         case kind:
             raise refuse(
-                f"astype(str) on a {kind} column",
-                "Use dt.strftime for timestamps, or round numbers and convert them to int first.",
+                f"Calling astype(str) on a column of type {kind}",
+                "For timestamps, use dt.strftime(). For numbers, round them and convert them "
+                "to int first.",
             )
 
 
@@ -161,4 +177,7 @@ def _to_bool(expr: Expr) -> Expr:
             # NaN is not 0, so missing numbers convert to True.
             return call("ne", dtypes.BOOL, expr, Literal(dtypes.INT, 0))
         case kind:
-            raise refuse(f"astype(bool) on a {kind} column", "Write a comparison.")
+            raise refuse(
+                f"Calling astype(bool) on a column of type {kind}",
+                "Use a comparison that gives booleans, such as column != 0.",
+            )

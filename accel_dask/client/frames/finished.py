@@ -1,9 +1,10 @@
-"""Results that end with a finishing step in pandas, such as `pivot_table` and `resample`.
+"""Results that end with a finishing step, such as those of `pivot_table` and `resample`.
 
-The methods of lazy frames generate SQL, so none of them can follow a finishing step. A view with
-such a step therefore becomes a `Finished` rather than a `DataFrame` or `Series`. Operations that
-pandas can apply to the fetched result are recorded and replayed on every fetch. Other operations
-are rejected by name.
+A finishing step is a computation that pandas applies after the query has returned. The methods of
+lazy frames generate SQL, so they cannot follow such a step. A result with a finishing step is
+therefore a `Finished` object rather than a `DataFrame` or `Series`. It records the operations that
+pandas can apply to the fetched result, and replays them on every fetch. Any other operation raises
+an error that names it.
 """
 
 from __future__ import annotations
@@ -46,7 +47,9 @@ _REDUCTIONS: Final = frozenset([
     "all", "any", "count", "idxmax", "idxmin", "kurt", "kurtosis", "max", "mean", "median", "min",
     "nunique", "prod", "product", "sem", "skew", "std", "sum", "var",
 ])  # fmt: skip
-"""Reductions. A frame reduces to a series, and a series to an immediately computed scalar."""
+"""Aggregating methods. On a frame, they return a lazy series. On a series, they run the query
+immediately and return a scalar.
+"""
 _INDEXERS: Final = frozenset(["at", "iat", "iloc", "loc"])
 _WINDOWS: Final = frozenset(["ewm", "expanding", "rolling"])
 _WINDOW_AGGREGATES: Final = frozenset([
@@ -60,12 +63,12 @@ _OPERATORS: Final = (
 
 
 class Finished(Lazy):
-    """A lazy frame or series that pandas completes after its query has returned."""
+    """A lazy frame or series whose last steps run in pandas, after the query has returned."""
 
     __hash__ = None  # type: ignore[assignment]
 
     def __new__(cls, *_: Any, **__: Any) -> Self:
-        """Create a plain instance, bypassing the dispatch in `Lazy.__new__`."""
+        """Create an instance without calling `Lazy.__new__`, which would call this class again."""
         return object.__new__(cls)
 
     def __init__(
@@ -76,7 +79,11 @@ class Finished(Lazy):
         assert view is not None
         self._is_series = is_series
         self._root = root or view
-        """The view before the first recorded step. Objects with the same root share one query."""
+        """The view before any pandas operations were recorded.
+
+        Objects with the same root come from the same query, so they can be combined with each
+        other.
+        """
 
     def _like(self, view: View) -> Self:
         result = type(self)(self._session, view, is_series=self._is_series, root=self._root)
@@ -96,10 +103,11 @@ class Finished(Lazy):
         self, method: str | Callable[..., Any], /, *given: Any, is_series: bool | None = None,
         in_place: bool = False, **named: Any,
     ) -> Self:  # fmt: skip
-        """Record a call of `method` (a name or a function) on the fetched result.
+        """Return a new object that also applies `method` to the result after it is fetched.
 
-        The arguments may be other results of the same query. Pass `in_place` if the method modifies
-        the result instead of returning one.
+        `method` is a function or the name of a pandas method. Its arguments may include other
+        `Finished` objects that come from the same query. Set `in_place` if the method modifies the
+        result instead of returning a new one.
         """
         before, line = self._finish.apply, user_line()
         operands = [self._operand(one) for one in given]
@@ -122,7 +130,7 @@ class Finished(Lazy):
 
     def _operand(self, given: Any) -> Callable[[Any], Any]:
         if not isinstance(given, Lazy):
-            # The step runs later, when the caller may have changed a list or an array.
+            # Copy a list or array now, because the caller may modify it before the step runs.
             copied = copy(given) if isinstance(given, Sized) else given
             return lambda _: copied
         if isinstance(given, Finished) and given._root is self._root:
@@ -130,7 +138,8 @@ class Finished(Lazy):
         raise refused_after(self._finish.what, "an operation with another lazy frame")
 
     def __getattr__(self, name: str) -> Any:
-        """Return a function that records the pandas method `name`.
+        """Return a function that records a call of the pandas method `name`, to run after the
+        fetch.
 
         Raises:
             UnsupportedAttribute: If the method does not return a frame, series or scalar.
@@ -142,8 +151,8 @@ class Finished(Lazy):
             return self.transpose()
         if not hasattr(pandas_owner(owner), name):
             raise UnsupportedAttribute(
-                f"pandas.{owner} has no attribute {name!r}. Use [{name!r}] to get a column "
-                f"from the result of {self._finish.what}, or call .compute() first."
+                f"pandas.{owner} has no attribute {name!r}. To get a column from the result of "
+                f"{self._finish.what}, use [{name!r}] or call .compute() first."
             )
         if name in _INDEXERS:
             return ResultIndexer(self, name)
@@ -222,7 +231,7 @@ class Finished(Lazy):
         return as_narwhals(self.to_arrow())
 
     def __bool__(self) -> NoReturn:
-        raise ValueError("A lazy result has no truth value. Call .compute() first.")
+        raise ValueError("A lazy result cannot be used as a boolean. Call .compute() first.")
 
     def __iter__(self) -> NoReturn:
         raise refused_after(self._finish.what, "iteration")
@@ -238,9 +247,9 @@ class ResultIndexer(ReadOnlyAttributes):
     """The `loc`, `iloc`, `at` or `iat` indexer of a `Finished` result."""
 
     def __init__(self, result: Finished, kind: str, owner: Lazy | None = None) -> None:
-        """Create the indexer that pandas calls `kind`.
+        """Create an indexer for `result`. `kind` is `loc`, `iloc`, `at` or `iat`.
 
-        `owner` is the lazy frame that `result` represents. Assignments modify the owner.
+        If `result` was created from the lazy frame `owner`, assignments also modify `owner`.
         """
         self._result = result
         self._kind = kind
@@ -278,12 +287,15 @@ class Windows(ReadOnlyAttributes):
     """Moving windows over a `Finished` result, such as a seven-day window over daily totals."""
 
     def __init__(self, windows: Finished, kind: str) -> None:
-        """Wrap `windows`, the recorded call of the pandas method `kind`."""
+        """Wrap `windows`, which is the lazy result of calling `rolling`, `expanding` or `ewm`.
+
+        `kind` is the name of the method that was called.
+        """
         self._windows = windows
         self._kind = kind
 
     def __getattr__(self, name: str) -> Any:
-        """Return a function that records the window aggregate `name`.
+        """Return a function that records a call of the window aggregate `name`, such as `mean`.
 
         Raises:
             UnsupportedAttribute: If the aggregate does not return one value per row.
@@ -304,7 +316,7 @@ class Windows(ReadOnlyAttributes):
 
 
 def finished(session: Session, view: View, *, is_series: bool) -> Finished:
-    """Return the `Finished` object for a view that has a finishing step."""
+    """Return a `Finished` object for `view`, whose last steps must run in pandas."""
     finish = view.finish
     assert finish is not None
     if is_series:
@@ -320,9 +332,10 @@ def finished(session: Session, view: View, *, is_series: bool) -> Finished:
 
 
 def deferred_to_pandas(owner: Any, what: str) -> Finished | None:
-    """Return `owner` as a `Finished`, so that pandas can apply the step `what` to its result.
+    """Convert the lazy object `owner` so that pandas can apply an operation to its fetched result.
 
-    Return None if the rows have no labels or no order, because such steps depend on both.
+    `what` names the operation in error messages. Return None if the rows have no index or no
+    defined order, because the result of the operation would depend on both.
     """
     view = owner._view
     if not view.index or not order_of(view.rows, declared=False):
@@ -332,7 +345,11 @@ def deferred_to_pandas(owner: Any, what: str) -> Finished | None:
 
 
 def pandas_step(owner: Any, name: str) -> Any:
-    """Return the pandas method or indexer `name` for `owner`, or None if it cannot be recorded."""
+    """Return a lazy version of the pandas method or indexer `name` for the object `owner`.
+
+    Its calls are recorded, and pandas applies them after the result is fetched. Return None if that
+    is not possible for this method or these rows.
+    """
     result = deferred_to_pandas(owner, name)
     if result is not None and name in _INDEXERS:
         return ResultIndexer(result, name, owner)

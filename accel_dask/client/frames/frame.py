@@ -96,7 +96,7 @@ class DataFrame(Aggregates, ColumnWise):
     """
 
     _columns_read: tuple[tuple[Hashable, ...], Any] | None = None
-    """The column labels, and the pandas Index that `columns` last returned for them."""
+    """A cache for the `columns` property: the labels, and the pandas Index built from them."""
 
     # Metadata
 
@@ -116,7 +116,10 @@ class DataFrame(Aggregates, ColumnWise):
     @columns.setter
     def columns(self, labels: Any) -> None:
         if any(name is not None for name in getattr(labels, "names", ())):
-            raise refuse("Naming the column axis", "Assign list(labels).")
+            raise refuse(
+                "Assigning a named Index to df.columns",
+                "Assign a plain list instead: df.columns = list(labels).",
+            )
         given, old = list(labels), self._view.columns
         if len(given) != len(old):
             raise ValueError(
@@ -139,7 +142,8 @@ class DataFrame(Aggregates, ColumnWise):
             self._columns_read = None
             raise refuse(
                 "Changing df.columns in place, as in df.columns.name = ...,",
-                "Assign a list to df.columns, or name the axis after .compute().",
+                "To rename the columns, assign a list to df.columns. To name the column axis, "
+                "call .compute() first.",
             )
 
     @property
@@ -194,7 +198,9 @@ class DataFrame(Aggregates, ColumnWise):
         return len(self), len(self._view.columns)
 
     def __bool__(self) -> NoReturn:
-        raise ValueError("A lazy DataFrame has no truth value. Use .empty.")
+        raise ValueError(
+            "A lazy DataFrame cannot be used as a boolean. To test whether it has rows, use .empty."
+        )
 
     def __array__(self, *_: object, **__: object) -> NoReturn:
         raise refuse("Converting a lazy DataFrame to a NumPy array", "Call .compute() first.")
@@ -241,7 +247,10 @@ class DataFrame(Aggregates, ColumnWise):
             return default
 
     def __setattr__(self, name: str, value: Any) -> None:
-        """Replace an existing column. As in pandas, only `df[name] = ...` creates a column."""
+        """Set an attribute. If `name` is an existing column, replace that column.
+
+        As in pandas, a new column can be created only with `df[name] = ...`.
+        """
         is_private = name.startswith("_") and (name in vars(self) or hasattr(type(self), name))
         if is_private or "_view" not in vars(self) or name == "columns":
             object.__setattr__(self, name, value)
@@ -250,7 +259,10 @@ class DataFrame(Aggregates, ColumnWise):
         elif self._view.find(name) is not None:
             self[name] = value
         elif isinstance(value, Lazy):
-            raise refuse(f"Creating a column with df.{name} = ...", f"Write df[{name!r}] = ....")
+            raise refuse(
+                f"Creating a column by attribute assignment (df.{name} = value)",
+                f"Write df[{name!r}] = value instead.",
+            )
         elif hasattr(type(self), name) or hasattr(pandas_owner("DataFrame"), name):
             raise refuse_assignment("DataFrame", name)
         else:
@@ -336,7 +348,10 @@ class DataFrame(Aggregates, ColumnWise):
         return replace(self._sql_view("assign"), rows=rows).with_column(label, expr)
 
     def _column_expr(self, value: Any, what: str) -> tuple[Expr, Node]:
-        """Return `value` as an expression, and the rows on which it aligns with this frame."""
+        """Convert `value` to an expression that can be assigned to a column of this frame.
+
+        Return the expression and the node that supplies the rows for both it and the frame.
+        """
         if isinstance(value, Series):
             value._sql_view(what)
             rows = common_rows(self._view.rows, value._view.rows, value._expr)
@@ -442,8 +457,9 @@ class DataFrame(Aggregates, ColumnWise):
             result = deferred_to_pandas(self, "drop")
             if result is None:
                 raise refuse(
-                    "Dropping rows by label from a frame without an index and an order",
-                    "Filter by a comparison.",
+                    "Dropping rows by label from a frame that lacks an index or a defined row "
+                    "order",
+                    "Filter the rows by a condition instead.",
                 )
             return result.drop(labels, errors=errors)  # type: ignore[no-any-return]
         columns = labels_in(columns)
@@ -472,7 +488,10 @@ class DataFrame(Aggregates, ColumnWise):
         if columns is None or index is not None:
             result = deferred_to_pandas(self, "rename")
             if result is None:
-                raise refuse("rename(index=...) on rows without labels", "Use rename(columns=...).")
+                raise refuse(
+                    "Renaming index labels of a frame that lacks an index or a defined row order",
+                    "To rename columns, use rename(columns=...).",
+                )
             labels = mapper if index is None else index
             return result.rename(index=labels, columns=columns)  # type: ignore[no-any-return]
         view = self._sql_view("rename")
@@ -493,7 +512,7 @@ class DataFrame(Aggregates, ColumnWise):
         """
         if axis not in {1, "columns"}:
             raise refuse(
-                "set_axis on rows",
+                "Calling set_axis() with axis=0",
                 "Use set_axis(labels, axis=1) for columns, or set_index for rows.",
             )
         result = self.copy()
@@ -519,7 +538,7 @@ class DataFrame(Aggregates, ColumnWise):
         view = self._sql_view("filter")
         only_one("filter", items=items, like=like, regex=regex)
         if callable(items) or isinstance(items, Lazy) or is_mask(items):
-            raise refuse("filter with a condition", "Write df[condition].")
+            raise refuse("Calling filter() with a condition", "Write df[condition] instead.")
         if items is not None:
             selected = [view.get(one) for one in items if one in self]
         else:
@@ -557,7 +576,10 @@ class DataFrame(Aggregates, ColumnWise):
         view = self._sql_view("a filter")
         mask._sql_view("a filter")
         if mask._expr.dtype.kind is not Kind.BOOL:
-            raise refuse(f"Filtering by {described(mask._expr)}", "Write a comparison.")
+            raise refuse(
+                f"Using {described(mask._expr)} as a filter condition",
+                "Use a comparison that gives booleans, such as column != 0.",
+            )
         rows = common_rows(view.rows, mask._view.rows, mask._expr)
         if rows is None and are_separate_groupings(view, mask._view):
             from accel_dask.client.frames.merging import filtered_by_groups
@@ -587,7 +609,9 @@ class DataFrame(Aggregates, ColumnWise):
     at = loc
 
     def xs(self, key: Any, axis: Any = 0, level: Any = None) -> Any:
-        """Return the rows labeled `key` in the index level `level`, by default the first.
+        """Return the rows that have the label `key` in one index level.
+
+        `level` selects the level, and defaults to the first one.
 
         Examples:
             >>> orders.set_index(["city", "id"])[["amount"]].xs("Rome").compute()
@@ -597,7 +621,7 @@ class DataFrame(Aggregates, ColumnWise):
             4     40.0
         """
         if axis not in {0, "index"}:
-            raise refuse("xs on columns", "Select columns with df[label].")
+            raise refuse("Calling xs() with axis=1", "Select columns with df[label].")
         return cross_section(self, key, level)
 
     def query(self, expr: str, *, inplace: bool = False, engine: str | None = None,
@@ -640,8 +664,8 @@ class DataFrame(Aggregates, ColumnWise):
                     inplace: bool = False, kind: str | None = None) -> DataFrame:  # fmt: skip
         """Sort the rows by one or more columns.
 
-        Rows with equal values keep their order from any earlier sort. With `kind="stable"`, rows
-        that are still tied follow the dataset's declared order.
+        Rows with equal values keep their order from any earlier sort. With `kind="stable"`, any
+        remaining ties are ordered by the dataset's `sort_by` columns.
 
         Raises:
             OrderRequired: If a stable sort is requested for unordered rows.
@@ -686,7 +710,10 @@ class DataFrame(Aggregates, ColumnWise):
         """
         view = self._sql_view("sort_index")
         if not view.index:
-            raise refuse("sort_index on rows without an index", "Use sort_values.")
+            raise refuse(
+                "Calling sort_index() on a frame or series without an index",
+                "Use sort_values() instead.",
+            )
         keys = [
             Key(
                 item.expr,
@@ -702,8 +729,8 @@ class DataFrame(Aggregates, ColumnWise):
     def head(self, n: int = 5) -> DataFrame:
         """Return the first `n` rows, or arbitrary rows if the frame is unordered.
 
-        If several rows tie for the last place, any earlier sort decides which are returned,
-        followed by the dataset's declared order.
+        If the cutoff falls among rows with equal sort keys, earlier sorts break the tie. Any
+        remaining tie is broken by the dataset's `sort_by` columns.
 
         Examples:
             >>> orders.head(2).compute()
@@ -728,7 +755,8 @@ class DataFrame(Aggregates, ColumnWise):
         return self._like(last_rows(self._sql_view("tail"), n))
 
     def peek(self, n: int = 5) -> DataFrame:
-        """Return whichever `n` rows are found first. pandas has no such method.
+        """Return any `n` rows, whichever the query finds first. This method does not exist in
+        pandas.
 
         Examples:
             >>> len(session.table("orders").peek(2))
@@ -817,9 +845,10 @@ class DataFrame(Aggregates, ColumnWise):
         return self._like(view.sorted([Key(row_hash)]).limited(row_count(n, "sample")))
 
     def reset_index(self, level: Any = None, *, drop: bool = False) -> DataFrame:
-        """Move the index, or the given levels, into columns, or discard them if `drop` is true.
+        """Move the index into columns, or discard it if `drop` is true.
 
-        Unlike in pandas, a frame that has no index does not gain a column of row numbers.
+        If `level` is given, only those index levels are affected. Unlike in pandas, a frame that
+        has no index does not gain a column of row numbers.
 
         Examples:
             >>> orders.groupby("city")[["amount"]].sum().reset_index().compute()
@@ -861,7 +890,10 @@ class DataFrame(Aggregates, ColumnWise):
         view = self._sql_view("set_index")
         index = tuple(view.get(label) for label in labels)
         if verify_integrity and self.duplicated(labels, keep=False).any():
-            raise ValueError(f"Index has duplicate keys in {labels}.")
+            raise ValueError(
+                f"Cannot use {labels} as the index with verify_integrity=True, because there "
+                "are duplicate keys."
+            )
         rest = tuple(item for item in view.columns if item.label not in labels)
         return self._like(replace(view, columns=rest, index=index))
 
@@ -894,8 +926,9 @@ class DataFrame(Aggregates, ColumnWise):
         keys = keys_of(self, by, level, sort=sort, dropna=dropna, as_index=as_index)
         if not observed and any(item.expr.dtype.kind is Kind.CATEGORY for item in keys.items):
             raise refuse(
-                "groupby(observed=False) with a categorical key",
-                "Omit observed, and add the empty categories with .compute().reindex(labels).",
+                "Calling groupby(observed=False) with a categorical key",
+                "Omit the observed argument. To include empty categories, use "
+                ".compute().reindex(labels).",
             )
         return DataFrameGroupBy(self._session, view, keys)
 
@@ -953,8 +986,9 @@ class DataFrame(Aggregates, ColumnWise):
     def resample(self, rule: Any, *, on: Hashable = None) -> DataFrameGroupBy:
         """Group the rows into time bins, including empty bins.
 
-        Bins such as `"2W"` or `"14D"` start at the earliest row. In that case, a query runs
-        immediately to find this row, and the result is pinned to the epoch that the query read.
+        Bins such as `"2W"` or `"14D"` are counted from the earliest timestamp. For these bins, a
+        query runs immediately to find that timestamp. The result is then tied to the epoch that
+        this query read.
 
         Args:
             rule: A frequency such as `"h"`, `"D"`, `"W"` or `"MS"`.
@@ -975,7 +1009,8 @@ class DataFrame(Aggregates, ColumnWise):
 
         if on is None and len(self._view.index) != 1:
             raise refuse(
-                "resample without on=", "Name the timestamp column: resample('D', on='ts')."
+                "Calling resample() without the on argument or a single-level index",
+                "Name the timestamp column: resample('D', on='ts').",
             )
         keys = keys_of(self, Bins(on, rule), is_resampled=True)
         return DataFrameGroupBy(self._session, self._sql_view("resample"), keys)
@@ -1022,7 +1057,9 @@ class DataFrame(Aggregates, ColumnWise):
     def join(self, other: Any, on: Any = None, how: str = "left", lsuffix: str = "",
              rsuffix: str = "", *, suffixes: tuple[str, str] | None = None,
              validate: str | None = None) -> DataFrame:  # fmt: skip
-        """Join with `other` by matching its index to this frame's index or `on` columns.
+        """Join this frame with `other`, using the index of `other` as its key.
+
+        The key of this frame is the `on` columns if they are given, and its index otherwise.
 
         Examples:
             >>> orders.join(cities.set_index("city"), on="city")[["id", "code"]].head(2).compute()
@@ -1054,12 +1091,15 @@ class DataFrame(Aggregates, ColumnWise):
         view = self._sql_view("explode")
         if isinstance(column, list):
             if len(column) != 1:
-                raise refuse("explode with several columns", "Explode one column at a time.")
+                raise refuse(
+                    "Calling explode() with several columns", "Explode one column at a time."
+                )
             (column,) = column
         item = view.get(column)
         if item.expr.dtype.kind is Kind.MAP:
             raise refuse(
-                "explode on a map column", "Use unnest(map_entries(m)) in session.sql(...)."
+                "Calling explode() on a map column",
+                "Use unnest(map_entries(m)) in session.sql(...).",
             )
         if item.expr.dtype.kind is not Kind.LIST:
             return self  # This matches pandas.
@@ -1178,7 +1218,8 @@ class DataFrame(Aggregates, ColumnWise):
         """
         if not isinstance(q, float | int):
             raise refuse(
-                "DataFrame.quantile with a list", "Select one column: df[name].quantile([...])."
+                "Calling DataFrame.quantile() with a list",
+                "Select one column: df[name].quantile([...]).",
             )
         return self._reduce("quantile", numeric_only=numeric_only, q=float(q)).rename(q)
 

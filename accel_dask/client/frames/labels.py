@@ -23,7 +23,10 @@ if TYPE_CHECKING:
     from accel_dask.client.frames.frame import DataFrame
 
 _ROUNDED: Final = {"D": "D", "h": "h", "min": "min", "s": "s"}
-"""The rounding frequency for each period length. Longer periods never match a single timestamp."""
+"""For each period of a day or less, the frequency to pass to `dt.floor`.
+
+`_period` uses it to check whether the index is more precise than the period.
+"""
 
 
 class Loc(ReadOnlyAttributes):
@@ -59,7 +62,8 @@ class Loc(ReadOnlyAttributes):
             assign_rows,
         )
 
-        warn_if_chained(sys.getrefcount(self._owner) - 2)  # Discount this indexer and the argument.
+        # Subtract the references that this indexer and the call's argument hold.
+        warn_if_chained(sys.getrefcount(self._owner) - 2)
         owner = self._owner
         parts = [one(owner) if callable(one) else one for one in _parts(key)]
         if owner._view.finish is not None:  # An earlier assignment added a finishing step.
@@ -82,9 +86,9 @@ def _parts(key: Any) -> tuple[Any, ...]:
 
 
 def is_label(key: Any, *, in_tuple: bool = False) -> bool:
-    """Return whether `key` is a single label rather than a selection.
+    """Return whether `key` is a single label rather than a list, slice, mask or function.
 
-    With `in_tuple`, a tuple does not count as a label.
+    If `in_tuple` is true, `key` is an element of a tuple, and a nested tuple is not a label.
     """
     several = Lazy | list | slice | tuple if in_tuple else Lazy | list | slice
     return not (isinstance(key, several) or callable(key) or getattr(key, "ndim", 0) > 0)
@@ -135,14 +139,17 @@ def rows_at(owner: Any, key: Any) -> Any:
 def _look_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = False) -> Any:
     """Return the value, row or rows whose leading index levels match `key`.
 
-    `slice(None)` matches any label. With `has_rows`, the result is always a set of rows.
+    In `key`, `slice(None)` matches any label. If `has_rows` is true, a single match is returned as
+    a lazy frame or series too.
     """
     what = key[0] if len(key) == 1 else key
     if len(key) > len(view.index):
-        raise UnknownLabel(f"The key {what!r} has more levels than the index {_names(view)}.")
+        raise UnknownLabel(
+            f"The key {what!r} has too many levels for the index, whose levels are {_names(view)}."
+        )
     if any(not is_label(one) and not is_whole_slice(one) for one in key):
         raise refuse(
-            "loc with a tuple that contains a list or slice of labels",
+            "Indexing .loc with a tuple that contains a list or slice of labels",
             "Look up one level at a time: .loc[:, label].loc[[...]].",
         )
     given_levels = {place for place, one in enumerate(key) if is_label(one)}
@@ -156,7 +163,10 @@ def _look_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = F
 
 
 def _labelled(owner: Any, view: View, key: tuple[Any, ...]) -> tuple[View, Any]:
-    """Return a view of the rows that match `key`, and a fetched sample of up to two of them."""
+    """Return a view of the rows whose index matches `key`, and a sample of those rows.
+
+    The sample is a pandas object with at most two rows. Fetching it runs a query.
+    """
     result = view.filtered(_is_at(view, key))
     sample = owner._like(result.limited(2)).compute()
     if not len(sample):
@@ -166,7 +176,10 @@ def _labelled(owner: Any, view: View, key: tuple[Any, ...]) -> tuple[View, Any]:
 
 
 def group_at(owner: Any, keys: tuple[Item, ...], label: Any) -> Any:
-    """Return the rows of `owner` whose `keys` equal `label`, which is a value or a tuple."""
+    """Return one group of `owner`: the rows in which the grouping `keys` equal `label`.
+
+    If there are several keys, `label` is a tuple.
+    """
     view = owner._view
     by_key = replace(view, index=keys)
     result, _ = _labelled(owner, by_key, label if isinstance(label, tuple) else (label,))
@@ -204,7 +217,9 @@ def _is(item: Item, label: Any) -> Expr:
         try:  # For example, find the interval that contains a number.
             code = pd.Index(dtype.categories).get_loc(label)
         except KeyError as error:
-            raise UnknownLabel(f"{label!r} is not in any bin of {item.label!r}.") from error
+            raise UnknownLabel(
+                f"The value {label!r} is not in any bin of the index level {item.label!r}."
+            ) from error
         return call("eq", dtypes.BOOL, item.expr, Literal(dtype, int(code)))
     return operations.is_in(item.expr, [label])
 
@@ -212,7 +227,7 @@ def _is(item: Item, label: Any) -> Expr:
 def _listed(view: View, keys: list[Any], owner: Any) -> View:
     """Return the rows that have any of the labels `keys`, in the order of `keys`."""
     if len(set(keys)) < len(keys):
-        raise refuse("loc with duplicate labels", "Name each label once.")
+        raise refuse("Passing duplicate labels to .loc", "Pass each label only once.")
     if not keys:
         return view.filtered(Literal(dtypes.BOOL, False))
     operands: list[Expr] = []
@@ -238,10 +253,10 @@ def _between(view: View, key: slice) -> View:
     order = nodes.order_of(view.rows, declared=False)
     is_sorted = bool(order) and order[0].expr is item.expr
     if key.step is not None:
-        raise refuse("loc with a step", "Omit the step.")
+        raise refuse("Slicing .loc with a step", "Omit the step.")
     if not is_sorted and (order or not item.expr.dtype.is_time):
         raise refuse(
-            "Slicing by label on rows that are not sorted by their index", "Call .sort_index()."
+            "Slicing by label when the rows are not sorted by their index", "Call .sort_index()."
         )
     is_ascending = not is_sorted or order[0].is_ascending
     low, high = (key.start, key.stop) if is_ascending else (key.stop, key.start)
@@ -252,9 +267,9 @@ def _between(view: View, key: slice) -> View:
 
 
 def _compared(op: str, expr: Expr, label: Any) -> Expr:
-    """Compare `expr` with the slice bound `label`.
+    """Return a condition that compares `expr` with `label`, one bound of a slice.
 
-    If `label` names a period, such as `2024-03`, the whole period is within the bound.
+    If `label` names a period, such as `2024-03`, the slice includes that whole period.
     """
     span = _span(label) if expr.dtype.is_time else None
     if span is None:
@@ -281,15 +296,16 @@ def _span(text: Any) -> tuple[str, str, str] | None:
 
 
 def is_long_period(text: Any) -> bool:
-    """Return whether `text` names a month or a longer period, which is never a single timestamp."""
+    """Return whether the string `text` names a month, a quarter or a year, such as `2024-03`."""
     span = _span(text)
     return span is not None and span[2][0] in "MQY"
 
 
 def _period(key: Any, item: Item, owner: Any) -> Expr | None:
-    """Return a predicate for the period that `key` names, or None if `key` is not a period.
+    """Return a condition that selects the timestamps in the period `key`, such as `2024-03`.
 
-    As in pandas, a string names a period only if it is coarser than the resolution of the index.
+    Return None if `key` is not a period. As in pandas, a string counts as a period only if it is
+    less precise than the timestamps in the index.
     """
     span = _span(key) if item.expr.dtype.is_time else None
     if span is None:
@@ -309,14 +325,19 @@ def _period(key: Any, item: Item, owner: Any) -> Expr | None:
 
 
 def _level_positions(view: View, level: Any) -> list[int]:
-    """Return the positions of the index levels in `level`: a position, a name or a list of them.
+    """Return the positions of the index levels that `level` refers to.
+
+    `level` is a position, a name, or a list of positions and names.
 
     Raises:
         UnknownLabel: If a level does not exist.
         UnsupportedOperation: If the rows have no index.
     """
     if not view.index:
-        raise refuse("Selecting an index level of rows without an index", "Name a column.")
+        raise refuse(
+            "Selecting an index level of rows without an index",
+            "Use a column name instead of a level.",
+        )
     names: list[Hashable] = [item.label for item in view.index]
     count, places = len(names) + view.has_row_level, []
     for one in level if isinstance(level, list | tuple) else [level]:
@@ -325,7 +346,7 @@ def _level_positions(view: View, level: Any) -> list[int]:
         elif isinstance(one, int) and -count <= one < count:
             places.append(one % count)
         else:
-            raise UnknownLabel(f"The index {_names(view)} has no level {one!r}.")
+            raise UnknownLabel(f"The index has no level {one!r}. Its levels are {_names(view)}.")
     return places
 
 
@@ -339,7 +360,7 @@ def index_items(view: View, level: Any) -> tuple[Item, ...]:
     if len(view.index) in places:
         raise refuse(
             "Selecting the row-number level of the index",
-            "Lazy frames have no row numbers, so name another level.",
+            "Unlike in pandas, the rows of a lazy frame are not numbered. Select another level.",
         )
     return tuple(view.index[place] for place in places)
 
@@ -353,7 +374,10 @@ def without_levels(view: View, level: Any = None) -> View:
 
 
 def levels_as_columns(view: View, level: Any = None) -> View:
-    """Return `view` with the index, or the given levels, moved to the first columns."""
+    """Return `view` with its index levels turned into its first columns.
+
+    If `level` is given, only those levels are moved.
+    """
     if not view.index:
         return view
     moved = view.index if level is None else index_items(view, level)
@@ -361,7 +385,8 @@ def levels_as_columns(view: View, level: Any = None) -> View:
     for item in moved:
         if item.label in taken:
             raise UnsupportedOperation(
-                f"reset_index cannot add column {item.label!r}, because it already exists."
+                f"reset_index() cannot add the column {item.label!r}, because a column with "
+                "that name already exists. Rename the existing column first, or pass drop=True."
             )
     items = tuple(Item("index" if item.label is None else item.label, item.expr) for item in moved)
     remaining = tuple(item for item in view.index if item not in moved)

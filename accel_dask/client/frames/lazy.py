@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 class Lazy(DaskCollection):
-    """A view of a session's data that runs as one query on demand."""
+    """The base class of lazy frames and series, which run one query when their result is needed."""
 
     _is_series = False
 
     def __new__(cls, session: Session | None = None, view: View | None = None, **_: Any) -> Any:
-        """Return a `Finished` instead of `cls` if the view has a finishing step."""
+        """Create the object, as a `Finished` if the last steps of `view` must run in pandas."""
         if session is None or view is None or view.finish is None:
             return object.__new__(cls)
         from accel_dask.client.frames.finished import finished
@@ -36,13 +36,15 @@ class Lazy(DaskCollection):
     def __init__(self, session: Session, view: View | None = None, **_: Any) -> None:
         if view is None:
             raise UnsupportedOperation(
-                f"A lazy {type(self).__name__} cannot be created from local values. Create it "
-                "with pandas instead. merge, concat and map accept small pandas objects."
+                f"A lazy {type(self).__name__} cannot be created from local values. Create a "
+                "pandas object instead. You can pass small pandas objects to merge(), concat() "
+                "and map()."
             )
         self._session = session
         self._max_rows: int | None = None
         self._fetched: tuple[View, int, pa.Table] | None = None
-        self._view = view  # Set last, because attribute assignment then treats names as columns.
+        # Set this last. Once `_view` exists, `__setattr__` treats attribute names as column names.
+        self._view = view
 
     def _repr_html_(self) -> str:
         from accel_dask.client.display import preview_html
@@ -240,15 +242,15 @@ class Lazy(DaskCollection):
         return self._like(self._view)
 
     def __deepcopy__(self, _memo: object) -> Self:
-        """Return a copy that shares the session, which is a connection and not data."""
+        """Return a copy of the frame that shares the original's session."""
         return self._like(self._view)
 
     # Helpers for subclasses
 
     def _replace_with(self, other: Lazy) -> None:
-        """Replace the contents of this object with those of `other`, as an assignment does.
+        """Replace the contents of this object with those of `other`, to implement an assignment.
 
-        If `other` has a finishing step, this object's class changes to `Finished`.
+        The object also takes on the class of `other`, which may be `Finished`.
         """
         object.__setattr__(self, "__class__", type(other))
         for name in [name for name in vars(self) if name.startswith("_")]:
@@ -260,8 +262,8 @@ class Lazy(DaskCollection):
         result = getattr(self, f"__{operator}__")(other)
         if source_of(result._view.rows) is not source_of(self._view.rows):
             raise UnsupportedOperation(
-                "An in-place operator between separately computed groups is not supported. "
-                "Write a = a + b instead of a += b."
+                "An in-place operator cannot combine the results of two separate groupby "
+                "aggregations. Write a = a + b instead of a += b."
             )
         self._replace_with(result.rename(self._view.labels[0]) if self._is_series else result)
         return self
@@ -273,10 +275,12 @@ class Lazy(DaskCollection):
         return result
 
     def _sql_view(self, what: str) -> View:
-        """Return the view, after checking that the SQL operation `what` can be applied to it.
+        """Return the object's view, after checking that more SQL operations can be applied to it.
+
+        `what` names the operation in the error message.
 
         Raises:
-            UnsupportedOperation: If the view has a finishing step.
+            UnsupportedOperation: If the view already ends with a step that runs in pandas.
         """
         self._check_unchanged()
         refuse_finished(self._view, what)
@@ -305,7 +309,10 @@ for _one in ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "o
 
 
 def piped(value: Any, func: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    """Return `value.pipe(func, ...)`. `func` may be a pair of a function and a keyword."""
+    """Implement `pipe`: call `func` with `value` as its first argument.
+
+    If `func` is a `(function, keyword)` pair, `value` is passed as that keyword argument instead.
+    """
     if isinstance(func, tuple):
         function, keyword = func
         return function(*args, **kwargs, **{keyword: value})

@@ -20,7 +20,11 @@ if TYPE_CHECKING:
     from accel_dask.client.session import Session
 
 MAX_BYTES: Final = 48 * 1024
-"""The maximum size of a local frame's SQL. It is somewhat below the gateway's statement limit."""
+"""The maximum size of the SQL that inlines a pandas frame.
+
+It is somewhat below the gateway's limit on statement length, to leave room for the rest of the
+query.
+"""
 
 
 def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False) -> Any:
@@ -42,7 +46,8 @@ def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False
         given = given.to_frame()
     if not isinstance(given, pd.DataFrame):
         raise refuse(
-            f"{what} with a local {type(given).__name__}", "Convert it to a pandas DataFrame."
+            f"Calling {what}() with a local object of type {type(given).__name__}",
+            "Convert it to a pandas DataFrame.",
         )
     index = given.index
     depth = index.nlevels if with_index or index.names != [None] else 0
@@ -54,8 +59,8 @@ def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False
     text = sql.render(exp.Select(expressions=list(values)))
     if len(text.encode()) > MAX_BYTES:
         raise refuse(
-            f"{what} with a local frame of {len(given):,} rows ({len(text):,} bytes of SQL, "
-            f"limit {MAX_BYTES:,})",
+            f"Calling {what}() with a local frame of {len(given):,} rows",
+            f"Its values need {len(text.encode()):,} bytes of SQL, and the limit is {MAX_BYTES:,}. "
             "Select only the columns and rows that you need, or load them as a dataset.",
         )
     source = Text(text, fields, is_constant=True)
@@ -64,7 +69,7 @@ def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False
 
 
 def _field(column: Any, name: str) -> tuple[Field, exp.Expr]:
-    """Return the field for a pandas column, and the SQL projection of its values."""
+    """Return the `Field` that describes a pandas column, and SQL that produces its values."""
     import pandas as pd
 
     found = pa.Array.from_pandas(column)
@@ -72,7 +77,8 @@ def _field(column: Any, name: str) -> tuple[Field, exp.Expr]:
     dtype = dtypes.of_arrow(found.type)
     if dtype.kind in dtypes.WITHOUT_ORDER:
         raise refuse(
-            f"Inlining the local column {name!r} of dtype {column.dtype}", "Drop the column first."
+            f"Sending the local column {name!r} of dtype {column.dtype} as part of a query",
+            "Drop the column first.",
         )
     if dtype.kind is Kind.NULL:
         dtype = dtypes.INT

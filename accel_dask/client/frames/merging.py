@@ -57,7 +57,10 @@ def merge(
         UnknownColumn: If a key does not exist.
     """
     if how not in _HOWS:
-        raise refuse(f"merge(how={how!r})", "Use inner, left, right or outer with keys.")
+        raise refuse(
+            f"merge(how={how!r})",
+            "Use how='inner', 'left', 'right' or 'outer', and specify the keys to join on.",
+        )
     only_one("merge", on=on, left_on=left_on, left_index=left_index or None)
     only_one("merge", on=on, right_on=right_on, right_index=right_index or None)
     right = as_lazy(right, left._session, "merge", with_index=right_index)
@@ -84,7 +87,8 @@ def merge(
         left_keys, right_keys = [one.get(k) for k in common], [other.get(k) for k in common]
     if len(left_keys) != len(right_keys) or not left_keys:
         raise UnsupportedOperation(
-            "merge requires the same number of keys on both sides, and at least one."
+            "merge() requires at least one key, and the same number of keys on both sides. "
+            "Check the on, left_on and right_on arguments."
         )
     for position, (a, b) in enumerate(zip(left_keys, right_keys, strict=True)):
         left_value, others = operations.matchable(a.expr, b.expr)
@@ -139,8 +143,8 @@ def _check_unique(
         if frame._scalar(aggregate("max", rows, source), source) > 1:
             labels = " and ".join(repr(item.label) for item in keys)
             raise MergeError(
-                f"The merge is not {validate}: the {side} side has several rows with the same "
-                f"{labels}."
+                f"The merge failed the check validate={validate!r}. The {side} frame has "
+                f"several rows with the same value of {labels}."
             )
 
 
@@ -152,11 +156,16 @@ _SIDES: Final = DType(
 def merge_indicated(
     left: DataFrame, right: Any, how: str, on: Any, *, label: Hashable, **options: Any
 ) -> DataFrame:
-    """Merge two frames, and add a column `label` that shows which sides each row came from."""
+    """Implement `merge(indicator=...)`.
+
+    The added column `label` shows whether each row came from the left frame, the right frame or
+    both.
+    """
     right = as_lazy(right, left._session, "merge", with_index=options["right_index"])
     if any(column.label == label for frame in (left, right) for column in frame._view.columns):
         raise ValueError(
-            f"Column {label!r} already exists. Pass another name as the indicator of merge."
+            f"merge() cannot add the indicator column {label!r}, because it already exists. "
+            "Pass another name as the indicator argument."
         )
     marks = _Mark(), _Mark()
 
@@ -189,10 +198,11 @@ def _are_levels(left: View, left_keys: list[Item], right: View, right_keys: list
 
 
 def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
-    """Give each index level of `view` the name of the key column that it is joined with.
+    """Rename index `levels` after the columns `keys` that they are joined with.
 
-    The key columns, `keys`, are on the other side of the join. Where that side has no matching row,
-    a key column then takes its value from the index level.
+    This applies when one side of a merge, `view`, joins on its index and the other side joins on
+    columns. Because the names then match, a key column takes its value from the index in rows where
+    its own side has no match.
     """
     return [
         Item(key.label, level.expr) if view.find(key.label) is None else level
@@ -201,14 +211,17 @@ def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
 
 
 def _common_labels(left: list[Item], right: list[Item]) -> list[Hashable]:
-    """Return the names of the shared index levels, with None where the two sides differ."""
+    """Return the name of each joined index level, with None where the two sides differ."""
     return [a.label if a.label == b.label else None for a, b in zip(left, right, strict=True)]
 
 
 def _merge_keys(view: View, on: Any, own: Any, *, is_index: bool, what: str) -> list[Item]:
     if is_index:
         if not view.index:
-            raise refuse("merge on the index of rows without an index", f"Use {what}.")
+            raise refuse(
+                "Merging on the index of a frame that has no index",
+                f"Pass the key columns as {what} instead.",
+            )
         return list(view.index)
     keys = on if on is not None else own
     listed = list(keys) if isinstance(keys, list | tuple) else [] if keys is None else [keys]
@@ -225,7 +238,9 @@ def _check_keys(left: Item, right: Item) -> None:
             f"Cannot merge on the {left.expr.dtype.kind} key {left.label!r} and the "
             f"{right.expr.dtype.kind} key {right.label!r}. Convert one of them with .astype."
         )
-    operations.check_alike(left.expr, right.expr, f"merge on {left.label!r} and {right.label!r}")
+    operations.check_alike(
+        left.expr, right.expr, f"the merge keys {left.label!r} and {right.label!r}"
+    )
     key_expr(left.expr, "merge")
     key_expr(right.expr, "merge")
 
@@ -297,9 +312,10 @@ def _joined(
 
 
 def _left_value(item: Item, keys: Sequence[Item]) -> Expr:
-    """Return the expression for a column of the left side.
+    """Return the expression for `item`, a column of the left frame in a merge.
 
-    As in pandas, a categorical becomes strings if it has the same label as a string key in `keys`.
+    If the column is categorical and is joined as a string key, it is converted to strings, as in
+    pandas.
     """
     is_decoded = any(key.label == item.label and key.expr.dtype.kind is Kind.STRING for key in keys)
     return operations.decoded(item.expr) if is_decoded else item.expr
@@ -316,11 +332,12 @@ def _column_of(node: Join, found: JoinColumn) -> Expr:
 def _order_of(
     left: View, right: View, kind: JoinKind, keys: tuple[Sequence[Expr], Sequence[Expr]]
 ) -> list[tuple[JoinColumn, Key]]:
-    """Return the sort keys that reproduce pandas' merge order, with the columns that they need.
+    """Return the sort keys that give a merge the same row order as in pandas.
 
-    A right merge follows the order of the right side, an outer merge is sorted by key, and any
-    other merge follows the left side. The other side breaks ties. The list is empty if the side
-    that determines the order is unsorted.
+    Each key is paired with the join column that it sorts by. A right merge follows the order of the
+    right frame, and an outer merge is sorted by the join keys. Any other merge follows the order of
+    the left frame. The order of the other frame breaks ties. The list is empty if the frame that
+    determines the order is unsorted.
     """
     sides = [
         [(side, key) for key in nodes.order_of(view.rows, declared=False)]
@@ -364,9 +381,10 @@ def _suffixed(label: Hashable, overlap: set[Hashable], suffix: str | None) -> Ha
 
 
 def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
-    """Stack the rows of `frames`. Columns that a frame lacks are missing in its rows.
+    """Concatenate the rows of `frames`.
 
-    With `keeps_index`, rows keep their index labels.
+    If a frame lacks a column, its rows have missing values in that column. If `keeps_index` is
+    true, the rows keep their index labels.
 
     Raises:
         UnsupportedOperation: If columns with the same name have incompatible types.
@@ -375,12 +393,13 @@ def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
         raise UnsupportedOperation("concat requires at least one frame.")
     session = next((frame._session for frame in frames if isinstance(frame, Lazy)), None)
     if session is None:
-        raise refuse("concat with only local frames", "Use pandas.concat.")
+        raise refuse("Calling concat() with only local frames", "Use pandas.concat.")
     frames = [as_lazy(frame, session, "concat") for frame in frames]
     views = [frame._sql_view("concat") for frame in frames]
     if len({frame._is_series for frame in frames}) > 1:
         raise refuse(
-            "concat with both frames and series", "Convert each series with to_frame(name)."
+            "Calling concat() with both frames and series",
+            "Convert each series with to_frame(name).",
         )
     if frames[0]._is_series:
         frames = _with_common_name(frames)
@@ -417,14 +436,16 @@ def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
 
 
 def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
-    """Return a mapping from a unique placeholder label to the name of each index level.
+    """Return the name of each index level of a concatenation, keyed by a temporary column label.
+
+    The name of a level is None if it differs between the views.
 
     Raises:
         UnsupportedOperation: If the indexes have different numbers of levels.
     """
     if len({len(view.index) for view in views}) > 1:
         raise refuse(
-            "concat of frames with different indexes",
+            "Concatenating frames that have different numbers of index levels",
             "Pass ignore_index=True, or call reset_index() on each frame.",
         )
     names = [
@@ -434,9 +455,10 @@ def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
 
 
 def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataFrame:
-    """Combine the columns of `frames`, which share their rows or are matched by their index.
+    """Implement `concat(axis=1)`, which places the columns of `frames` side by side.
 
-    With `is_numbered`, the columns are labeled 0, 1 and so on.
+    The frames must have the same rows, or else have indexes by which their rows are matched. If
+    `is_numbered` is true, the columns are labeled 0, 1 and so on.
 
     Raises:
         AlignmentError: If the frames come from different rows and have no index.
@@ -444,7 +466,8 @@ def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataF
     """
     if not frames or not all(isinstance(frame, Lazy) for frame in frames):
         raise refuse(
-            "concat(axis=1) with local values", "Use merge, or load the values as a dataset."
+            "Calling concat(axis=1) with local values",
+            "Use merge, or load the values as a dataset.",
         )
     for one in frames:
         one._sql_view("concat(axis=1)")
@@ -461,7 +484,8 @@ def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataF
     labels = [label for one in given for label in one._view.labels]
     if len(set(labels)) < len(labels):
         raise refuse(
-            f"concat(axis=1) with duplicate columns {labels}", "Use rename(columns=...) first."
+            f"Calling concat(axis=1) with duplicate columns {labels}",
+            "Use rename(columns=...) first.",
         )
     result, *others = given
     for other in others:
@@ -476,12 +500,12 @@ def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataF
 
 
 def filtered_by_groups(frame: DataFrame, mask: Series) -> DataFrame:
-    """Keep the groups of `frame` for which `mask` is true.
+    """Filter the aggregated `frame` by `mask`, which comes from a separate aggregation.
 
-    `frame` and `mask` come from two separate aggregations with the same keys.
+    Both must be grouped by the same keys, because they are merged on those keys.
 
     Raises:
-        AlignmentError: If `frame` is not sorted by its keys, because the merge would lose its
+        AlignmentError: If `frame` is not sorted by its keys. The merge could not preserve any other
             order.
     """
     view, mark = frame._view, _Mark()
@@ -497,7 +521,10 @@ def filtered_by_groups(frame: DataFrame, mask: Series) -> DataFrame:
 
 
 def _with_common_name(columns: Sequence[Any]) -> Sequence[Any]:
-    """Return `columns` with their common name, or unnamed if their names differ, as pandas does."""
+    """Give all series in `columns` the same name, as pandas' `concat` does.
+
+    If their names already agree, they are unchanged. Otherwise their names are removed.
+    """
     if len({column.name for column in columns}) == 1:
         return columns
     return [column.rename(None) for column in columns]

@@ -23,7 +23,7 @@ class Operators:
     __hash__ = None  # type: ignore[assignment]
 
     def _operate(self, op: str, other: Any, *, flip: bool = False) -> Self:
-        """Return `self op other`, or `other op self` if `flip` is true."""
+        """Apply the binary operator `op` to `self` and `other`. `flip` swaps the operands."""
         raise NotImplementedError
 
     def __add__(self, other: Any) -> Self:
@@ -126,7 +126,9 @@ class Operators:
         return self._operate("floordiv", other)
 
     def __rfloordiv__(self, other: Any) -> Self:
-        """Return `other // self` for each value, as a float because a divisor may be 0.
+        """Return `other // self` for each value.
+
+        The result is a float, because division by zero gives infinity.
 
         Examples:
             >>> orders.id.tail(2).rfloordiv(10).compute()
@@ -502,7 +504,11 @@ class WindowMethods:
     """
 
     def _window(self, what: str, make: Callable[[Over, Expr], Expr]) -> Any:
-        """Compute `make(over, column)` for each column. `over` covers all rows or each group."""
+        """Apply a window function to each column.
+
+        `make(over, column)` builds the expression for one column. `over` describes the window's
+        partitions, which are either all rows or the groups.
+        """
         raise NotImplementedError
 
     def shift(self, periods: int = 1, fill_value: Any = None) -> Any:
@@ -564,7 +570,9 @@ class WindowMethods:
         return self._window("diff", lambda over, expr: over.diff(expr, periods))
 
     def pct_change(self, periods: int = 1) -> Any:
-        """Return the fractional change since `periods` rows earlier. The rows must be ordered.
+        """Return the fractional change from the value `periods` rows earlier.
+
+        The rows must be ordered.
 
         Examples:
             >>> orders.amount.pct_change().compute()

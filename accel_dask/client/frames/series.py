@@ -79,9 +79,9 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     _is_series = True
     _ungrouped: Series | None = None
-    """If this series comes from a moving window over groups, its values on the ungrouped rows.
+    """For a moving window over groups, the same values without the group keys in the index.
 
-    `droplevel` uses it when the group keys are dropped from the index.
+    `droplevel` returns this series when it removes the group keys. It is None for other series.
     """
 
     @classmethod
@@ -158,7 +158,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         )
 
     def __bool__(self) -> NoReturn:
-        raise ValueError("A lazy Series has no truth value. Use &, | and ~, or .any() and .all().")
+        raise ValueError(
+            "A lazy Series cannot be used as a boolean. To combine conditions, use &, | and ~. "
+            "To get a single boolean, use .any() or .all()."
+        )
 
     def __iter__(self) -> NoReturn:
         raise refuse("Iterating over a lazy Series", "Call .compute() first.")
@@ -166,8 +169,9 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def __array__(self, *_: object, **__: object) -> NoReturn:
         raise refuse(
             "Converting a lazy Series to a NumPy array",
-            "Use arithmetic or clip, replace np.where and np.select with column.where(cond, "
-            "other), mask or case_when, or call .compute() first.",
+            "Instead of np.where and np.select, use the Series methods where(), mask() or "
+            "case_when(). For other functions, use arithmetic or clip(), or call .compute() "
+            "first.",
         )
 
     def __array_ufunc__(self, ufunc: Any, method: Word, *inputs: Any, **options: Any) -> Any:
@@ -177,8 +181,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         if options or method != "__call__":
             what = f"np.{ufunc.__name__}" + (f".{method}" if method != "__call__" else "")
             raise refuse(
-                f"{what} with {', '.join(options) or 'a lazy Series'}",
-                "Use Series methods such as sum, cumsum and where.",
+                f"Calling {what}() with {', '.join(options) or 'a lazy Series'}",
+                "Use Series methods such as sum(), cumsum() and where().",
             )
         operator = _UFUNCS.get(ufunc.__name__) if len(inputs) == 2 else None
         if operator is None:
@@ -193,12 +197,17 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._like(self._view.with_columns((Item(shown, expr),)))
 
     def _operand(self, other: Any, what: Word) -> tuple[Expr, Node]:
-        """Return `other` as an expression, and the rows on which it aligns with this series."""
+        """Convert the operand `other` to an expression that can be combined with this series.
+
+        Return the expression and the node that supplies the rows for both operands.
+        """
         rows = self._sql_view(what).rows
         if not isinstance(other, Series):
             if isinstance(other, Lazy):
                 other._sql_view(what)
-                raise refuse(f"{what} with a whole frame", "Select one of its columns.")
+                raise refuse(
+                    f"Using a whole frame as an operand of {what}", "Select one of its columns."
+                )
             return literal(other), rows
         other._sql_view(what)
         shared_rows = common_rows(rows, other._view.rows, other._expr)
@@ -222,9 +231,11 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._like(view)
 
     def _by_label(self, other: Series, make: Callable[[Expr, Expr], Expr]) -> Series:
-        """Combine two separately computed groupings by their keys, and sort the result by key.
+        """Combine this series with `other` by matching their group keys, and sort the result by
+        key.
 
-        An example is `df.groupby(k).a.sum() / df.groupby(k).b.sum()`.
+        This is used for two separate aggregations, as in `df.groupby(k).a.sum() /
+        df.groupby(k).b.sum()`.
         """
         from accel_dask.client.frames.merging import concat_columns
 
@@ -272,7 +283,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         """
         kind = self._expr.dtype.kind
         if kind not in {Kind.INT, Kind.FLOAT, Kind.DECIMAL, Kind.DURATION}:
-            raise refuse(f"abs on a {kind} column", "Convert it with .astype.")
+            raise refuse(
+                f"Calling abs() on a column of type {kind}",
+                "Convert the column to a numeric type with .astype().",
+            )
         return self._with(call("abs", self._expr.dtype, self._expr))
 
     def round(self, decimals: int = 0) -> Series:
@@ -291,7 +305,9 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         if kind in {Kind.INT, Kind.BOOL} and decimals >= 0:
             return self
         if kind not in dtypes.NUMBERS:
-            raise refuse(f"round on a {kind} column", "Convert it with .astype(float).")
+            raise refuse(
+                f"Calling round() on a column of type {kind}", "Convert it with .astype(float)."
+            )
         dtype = self._expr.dtype if kind is Kind.DECIMAL else dtypes.FLOAT
         return self._with(call("round", dtype, self._expr, options=(decimals,)))
 
@@ -388,7 +404,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
             Name: city, dtype: bool
         """
         if isinstance(values, Word):
-            raise TypeError("isin takes a list of values, not a string.")
+            raise TypeError(
+                "isin() requires a list of values, not a string. To test for one string, put "
+                "it in a list."
+            )
         if isinstance(values, Series):
             values._sql_view("isin")
             self._sql_view("isin")
@@ -592,8 +611,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
             result = deferred_to_pandas(self, "rename")
             if result is None:
                 raise refuse(
-                    "Renaming the labels of rows without an index and an order",
-                    "Pass a name for the series: rename('total').",
+                    "Renaming index labels of a series that lacks an index or a defined row order",
+                    "To rename the series itself, pass a name: rename('total').",
                 )
             return result.rename(index)  # type: ignore[no-any-return]
         return self._with(self._expr, index)
@@ -618,8 +637,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def reset_index(self, level: Any = None, *, drop: bool = False, name: Hashable = None) -> Any:
         """Move the index into columns, or discard it if `drop` is true.
 
-        For a grouped window, `reset_index(level=0, drop=True)` returns a series that can be
-        assigned to the original frame.
+        After `groupby(...).rolling(...)` and an aggregate, `reset_index(level=0, drop=True)`
+        removes the group key. The result can then be assigned to a column of the original frame.
 
         Examples:
             >>> orders.groupby("city").size().reset_index(name="orders").compute()
@@ -707,7 +726,9 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     at = loc
 
     def xs(self, key: Any, axis: Any = 0, level: Any = None) -> Any:
-        """Return the rows labeled `key` in the index level `level`, by default the first.
+        """Return the rows that have the label `key` in one index level.
+
+        `level` selects the level, and defaults to the first one.
 
         Examples:
             >>> orders.set_index(["city", "id"]).amount.xs("Rome").compute()
@@ -717,7 +738,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
             Name: amount, dtype: float64
         """
         if axis not in {0, "index"}:
-            raise refuse("xs on columns", "Select columns with df[label].")
+            raise refuse("Calling xs() with axis=1", "Select columns with df[label].")
         from accel_dask.client.frames.labels import cross_section
 
         return cross_section(self, key, level)
@@ -872,7 +893,9 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return series.rename(self.name)
 
     def unique(self) -> Any:
-        """Run a query and return an array of the distinct values, in `drop_duplicates` order.
+        """Run a query and return an array of the distinct values.
+
+        The values are in the same order as with `drop_duplicates`.
 
         Examples:
             >>> list(orders.city.unique())
@@ -884,7 +907,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     # Aggregates
 
     def agg(self, func: Any) -> Any:
-        """Return one aggregate as a scalar, or a list of aggregates as a lazy series.
+        """Aggregate the values.
+
+        If `func` names one aggregate, return a scalar. If it is a list, return a lazy series with
+        one value per aggregate.
 
         Examples:
             >>> orders.amount.agg(["min", "max"]).compute()
@@ -904,12 +930,15 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         rows = self._sql_view(func).rows
         if numeric_only and not self._expr.dtype.is_number:
             raise refuse(
-                f"{func}(numeric_only=True) on {described(self._expr)}", "Omit numeric_only."
+                f"Calling {func}(numeric_only=True) on {described(self._expr)}",
+                "Omit numeric_only.",
             )
         return self._scalar(aggregate(func, self._expr, rows, **options))
 
     def quantile(self, q: Any = 0.5) -> Any:
-        """Return the exact quantile `q` as a scalar, or a list of quantiles as a lazy series.
+        """Return the exact quantile `q`.
+
+        If `q` is a number, the result is a scalar. If it is a list, the result is a lazy series.
 
         Examples:
             >>> orders.amount.quantile([0.25, 0.75]).compute()
@@ -947,7 +976,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         expr, rows = self._operand(other, func)
         for one in (self._expr, expr):
             if not one.dtype.is_number:
-                raise refuse(f"{func} on {described(one)}", "Convert it with .astype.")
+                raise refuse(
+                    f"Calling {func}() on {described(one)}",
+                    "Convert the column to a numeric type with .astype().",
+                )
         return self._scalar(Aggregation(dtypes.FLOAT, func, (self._expr, expr)), rows)
 
     @property
@@ -1153,8 +1185,11 @@ def column_in(given: Any, what: Word) -> Series:
         return given
     if isinstance(given, Lazy):
         given._sql_view(what)
-        raise refuse(f"{what} on a whole frame", "Select one of its columns.")
-    raise refuse(f"{what} on a local {type(given).__name__}", "Use pandas directly for local data.")
+        raise refuse(f"Calling {what}() on a whole frame", "Select one of its columns.")
+    raise refuse(
+        f"Calling {what}() on a local object of type {type(given).__name__}",
+        "Use pandas directly for local data.",
+    )
 
 
 _VALUE = "value"

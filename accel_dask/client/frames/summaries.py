@@ -45,7 +45,10 @@ def quantiles(series: Series, at: Sequence[float]) -> Series:
 
 _DESCRIBED: Final = dtypes.TIMES | dtypes.NUMBERS - {dtypes.Kind.BOOL}
 _DESCRIBED_IN_FRAMES: Final = _DESCRIBED - {dtypes.Kind.TIMESTAMPTZ}
-"""The kinds that `DataFrame.describe` includes. As in pandas, zoned timestamps are left out."""
+"""The column types that `DataFrame.describe` includes.
+
+As in pandas, timestamps with a time zone are left out.
+"""
 
 
 def stats_of(expr: Expr, rows: Node, percentiles: Sequence[float] | None) -> dict[str, Expr]:
@@ -76,7 +79,9 @@ def describe_series(series: Series, percentiles: Sequence[float] | None) -> Seri
     rows = series._sql_view("describe").rows
     kind = series._expr.dtype.kind
     if kind not in _DESCRIBED:
-        raise refuse(f"describe on a {kind} column", "Use value_counts.")
+        raise refuse(
+            f"Calling describe() on a column of type {kind}", "Use value_counts() instead."
+        )
     stats = stats_of(series._expr, rows, percentiles)
     finish = Finish("describe", finishing.row_as_series(list(stats), series.name))
     return type(series)(series._session, one_row(rows, list(stats.values()), finish))
@@ -87,10 +92,13 @@ def describe_frame(frame: DataFrame, percentiles: Sequence[float] | None) -> Dat
     view = frame._sql_view("describe")
     items = described_items(view.columns)
     if any(item.expr.dtype.kind is dtypes.Kind.DURATION for item in view.columns):
-        raise refuse("describe on a duration column", "Convert it with .dt.total_seconds().")
+        raise refuse(
+            "Calling describe() on a duration column", "Convert it with .dt.total_seconds()."
+        )
     if not items:
         raise refuse(
-            "describe on a frame without numeric or timestamp columns", "Use value_counts."
+            "Calling describe() on a frame without numeric or timestamp columns",
+            "Use value_counts() instead.",
         )
     stats = [stats_of(item.expr, view.rows, percentiles) for item in items]
     values = [value for stat in stats for value in stat.values()]
@@ -106,8 +114,8 @@ def corr(frame: DataFrame, *, numeric_only: bool) -> DataFrame:
     items = _numbers(view)
     if not numeric_only and len(items) < len(view.columns):
         raise UnsupportedOperation(
-            "corr is not supported for non-numeric columns. Pass numeric_only=True, or select "
-            "columns."
+            "corr() is not supported for non-numeric columns. Pass numeric_only=True, or "
+            "select only numeric columns."
         )
     values = [
         Aggregation(dtypes.FLOAT, "corr", (a.expr, b.expr))
@@ -124,13 +132,15 @@ def reduce_frame(frame: DataFrame, func: str, *, numeric_only: bool, **options: 
     items = _numbers(view) if numeric_only else list(view.columns)
     if not items:
         raise UnsupportedOperation(
-            f"The frame has no columns to which {func} applies. Select at least one."
+            f"The frame has no columns that {func}() can aggregate. Select at least one "
+            "suitable column."
         )
     for item in items:
         if result_type(func, item.expr.dtype) is None:
             raise UnsupportedOperation(
-                f"{func} is not supported for the {item.expr.dtype.kind} column {item.label!r}. "
-                "Pass numeric_only=True, or select columns."
+                f"{func}() is not supported for the {item.expr.dtype.kind} column "
+                f"{item.label!r}. Pass numeric_only=True, or select only the columns to "
+                "aggregate."
             )
     values = [aggregate(func, item.expr, view.rows, **options) for item in items]
     labels, is_count = [item.label for item in items], func in {"count", "nunique"}
@@ -187,20 +197,25 @@ def label_of_extreme(series: Series, what: str, *, ascending: bool) -> Any:
     """Return the index label of the first row with the maximum or minimum value."""
     view = series._sql_view(what)
     if len(view.index) != 1:
-        raise refuse(f"{what} without a single-level index", "Use sort_values(...).head(1).")
+        raise refuse(
+            f"Calling {what}() on a series that does not have exactly one index level",
+            "Use sort_values(...).head(1).",
+        )
     keys = [Key(series._expr, ascending), *order_of(view.rows), Key(view.index[0].expr)]
     found = view.filtered(call("notna", dtypes.BOOL, series._expr)).sorted(keys).limited(1)
     labels = series._like(found).compute().index
     if not len(labels):
-        raise ValueError(f"{what} requires at least one value that is not missing.")
+        raise ValueError(f"{what}() requires at least one value that is not missing.")
     return labels[0]
 
 
 def unstacked(series: Series, level: Any, fill_value: Any) -> DataFrame:
-    """Implement `Series.unstack`. pandas moves `level` to the columns after the fetch."""
+    """Implement `Series.unstack`. The reshaping runs in pandas after the result is fetched."""
     view = series._sql_view("unstack")
     if len(view.index) < 2:
-        raise refuse("unstack with fewer than two index levels", "Group by several keys first.")
+        raise refuse(
+            "Calling unstack() with fewer than two index levels", "Group by several keys first."
+        )
 
     def unstack(found: Any) -> Any:
         return found.iloc[:, 0].unstack(level, fill_value=fill_value)

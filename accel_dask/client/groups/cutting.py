@@ -18,7 +18,7 @@ _CUT: Final = frozenset([Kind.INT, Kind.FLOAT, Kind.DECIMAL, Kind.DURATION]) | d
 
 
 def _sample_dtype(expr: Expr) -> Any:
-    """Return the dtype of the sample from which pandas computes the edges and labels."""
+    """Return the dtype in which to pass values of `expr` to `pandas.cut` to compute the bins."""
     is_number = expr.dtype.is_number
     return "float64" if is_number else pandas_dtype(expr.dtype)
 
@@ -32,8 +32,8 @@ def cut(
 
     Args:
         x: A lazy series of numbers, timestamps or durations.
-        bins: A list of edges, or a number of equal-width bins. Given a number, a query runs
-            immediately to find the range of `x`, and the result is pinned to the epoch that the
+        bins: A list of edges, or a number of equal-width bins. If it is a number, a query runs
+            immediately to find the range of `x`. The result is then tied to the epoch that this
             query read.
         right: Whether each bin includes its right edge rather than its left edge.
         labels: The names of the bins, or False for bin numbers.
@@ -56,18 +56,20 @@ def cut(
     column_in(x, "cut")
     if x._expr.dtype.kind not in _CUT:
         raise refuse(
-            f"cut on {described(x._expr)}", "Pass a numeric, timestamp or duration column."
+            f"Calling cut() on {described(x._expr)}",
+            "Pass a numeric, timestamp or duration column.",
         )
     if isinstance(bins, pd.IntervalIndex):
-        raise refuse("cut with an IntervalIndex", "Pass the edges as a list.")
+        raise refuse("Calling cut() with an IntervalIndex", "Pass the bin edges as a list.")
     sample: list[Any] = []
     pins: Pins = ()
     if isinstance(bins, int):
         bounds = x.agg(["min", "max"]).compute()
         if bounds.isna().any():
             raise refuse(
-                "cut with an integer bins on an empty or all-null column",
-                "Pass the edges as a list.",
+                "Calling cut() with a number of bins on a column that is empty or has only "
+                "missing values",
+                "Pass the bin edges as a list.",
             )
         sample = [bounds["min"], bounds["max"]]
         pins = epochs_of(bounds)
@@ -84,8 +86,8 @@ def qcut(x: Series, q: Any, *, labels: Any = None, precision: int = 3,
          duplicates: str = "raise") -> Series:  # fmt: skip
     """Assign each value to a quantile bin.
 
-    A query finds the quantiles immediately, and the result is pinned to the epoch that the query
-    read.
+    A query runs immediately to find the quantiles. The result is then tied to the epoch that this
+    query read.
 
     Args:
         x: A lazy series.
@@ -126,7 +128,10 @@ Pins = tuple[tuple[str, int], ...]
 
 
 def epochs_of(result: Any) -> Pins:
-    """Return the epochs from which `result` was read, or none if it came from a fallback engine."""
+    """Return the (dataset, epoch) pairs that the computed pandas object `result` was read from.
+
+    The tuple is empty if the query ran on a fallback engine.
+    """
     provenance = result.attrs["accel"]
     if provenance["route"] == "olap":
         return ()
@@ -134,12 +139,15 @@ def epochs_of(result: Any) -> Pins:
 
 
 def pinned(coded: Expr, pins: Pins) -> Expr:
-    """Mark `coded` as valid only for the epochs in `pins`, whose data determined its bins."""
+    """Mark the bin expression `coded` as valid only for the epochs in `pins`.
+
+    Its bins were computed from the data of those epochs, so they could be wrong for other epochs.
+    """
     return call("pinned", coded.dtype, coded, options=pins) if pins else coded
 
 
 def _categories(made: Any) -> tuple[Any, ...] | None:
-    """Return the categories of `made`, or None if the caller requested bin numbers."""
+    """Return the categories of `made`, a result of `pandas.cut`, or None if it has bin numbers."""
     return tuple(made.cat.categories) if hasattr(made, "cat") else None
 
 

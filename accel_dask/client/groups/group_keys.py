@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Bins:
-    """A column or index level, which is cut into time bins if `freq` is set."""
+    """A grouping key given as a `Grouper`: a column or index level, and an optional frequency."""
 
     key: Hashable = None
     freq: Any = None
@@ -47,7 +47,7 @@ class GroupKeys:
     is_resampled: bool = False
     """Whether `resample` created the groups."""
     columns: frozenset[Hashable] = frozenset()
-    """The labels of the columns that are used directly as keys and are therefore not aggregated."""
+    """The labels of the columns that are grouping keys. These columns are not aggregated."""
 
 
 def keys_of(frame: DataFrame, by: Any, level: Any = None, **how: Any) -> GroupKeys:
@@ -97,14 +97,16 @@ def _key(frame: DataFrame, by: Any) -> Item:
         return Item(by.name, key_expr(by._expr, "groupby"))
     if isinstance(by, Lazy):
         by._sql_view("groupby")
-        raise refuse("groupby with a whole frame as the key", "Pass column labels instead.")
+        raise refuse(
+            "Calling groupby() with a whole frame as the key", "Pass column labels instead."
+        )
     if isinstance(by, Bins):
         item = _binned(view, by)
         if by.freq is None:
             return item
         if not item.expr.dtype.is_time:
             raise refuse(
-                f"Grouper(freq=...) on a {item.expr.dtype.kind} column",
+                f"Using Grouper(freq=...) on a column of type {item.expr.dtype.kind}",
                 "Use a date or timestamp column.",
             )
         frequency = frequencies.parse(_freq_text(by.freq))
@@ -119,7 +121,7 @@ def _key(frame: DataFrame, by: Any) -> Item:
         return Item(item.label, label)
     if callable(by) or isinstance(by, Mapping) or hasattr(by, "__array__"):
         raise refuse(
-            "groupby with a function, dict or local array as the key",
+            "Calling groupby() with a function, dict or local array as the key",
             "Compute the key as a column first.",
         )
     item = _column_or_level(view, by)
@@ -127,9 +129,10 @@ def _key(frame: DataFrame, by: Any) -> Item:
 
 
 def _first_of(frame: DataFrame) -> Callable[[Expr], Expr]:
-    """Return a function that queries the earliest timestamp, which is the origin of some bins.
+    """Return a function that finds the earliest value of a timestamp expression in `frame`.
 
-    The function returns that timestamp as a literal, pinned to the epoch that the query read.
+    Bins such as `2W` are counted from that timestamp. The function runs a query, and returns the
+    timestamp as a literal that is valid only for the epoch that the query read.
     """
 
     def query_earliest(times: Expr) -> Expr:
@@ -155,7 +158,7 @@ def _bins_of(by: Any) -> Any:
     usual = pd.Grouper(key=by.key, freq=by.freq)
     for option in ("closed", "label", "origin", "offset", "convention", "dropna"):
         if getattr(by, option, None) != getattr(usual, option, None):
-            raise refuse(f"Grouper({option}=...)", "Pass only key or level, and freq.")
+            raise refuse(f"Grouper({option}=...)", "Pass only the arguments key, level and freq.")
     only_one("Grouper", key=by.key, level=by.level)
     return Bins(by.key, by.freq, by.level)
 
@@ -166,7 +169,8 @@ def _binned(view: View, bins: Bins) -> Item:
     levels = view.index if bins.level is None else index_items(view, bins.level)
     if len(levels) != 1:
         raise refuse(
-            "A Grouper without a key", "Name the timestamp column: Grouper(key='ts', freq='D')."
+            "Using a Grouper that does not identify exactly one column or index level",
+            "Name the timestamp column: Grouper(key='ts', freq='D').",
         )
     return levels[0]
 

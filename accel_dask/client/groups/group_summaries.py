@@ -49,7 +49,11 @@ def value_counts(
 
 
 def shares(view: View, within: Sequence[Item] = ()) -> View:
-    """Convert counts to proportions of the total, or of the total for each value of `within`."""
+    """Convert the counts in `view` to proportions.
+
+    Each count is divided by the sum of all counts. If `within` is given, the sum covers only the
+    rows that have the same values of those keys.
+    """
     partition = tuple(item.expr for item in within)
     share = share_of_all(view.rows, view.columns[0].expr, partition)
     return view.with_columns((Item("proportion", share),))
@@ -58,13 +62,16 @@ def shares(view: View, within: Sequence[Item] = ()) -> View:
 def quantiles(
     groups: Groups, items: Sequence[Item], wanted: Sequence[float], *, is_one: bool
 ) -> Any:
-    """Return several quantiles of each group, as a series if `is_one` is true."""
+    """Return the quantiles `wanted` of the columns `items` in each group.
+
+    The result is a series if `is_one` is true, and a frame otherwise.
+    """
     if not groups._keys.as_index:
-        raise refuse("quantile with a list and as_index=False",
+        raise refuse("Calling quantile() with a list and as_index=False",
                      "Omit as_index and call .reset_index() on the result.")  # fmt: skip
     if not items or not wanted:
         raise refuse(
-            "quantile without columns or without quantiles",
+            "Calling quantile() with no columns or with an empty list of quantiles",
             "Select numeric columns and pass at least one quantile.",
         )
     specs = [
@@ -87,14 +94,17 @@ def describe(
 ) -> DataFrame:
     """Return the `describe` statistics of each group.
 
-    If `is_one` is true, the result's labels omit the name of the only column.
+    The columns of the result are labeled `(column, statistic)`. If `is_one` is true, there is only
+    one input column, and the labels are just the statistics.
     """
     shown = described_items(items)
     if not shown:
         what = (
-            f"a {items[0].expr.dtype.kind} column" if is_one else "no numeric or timestamp columns"
+            f"a column of type {items[0].expr.dtype.kind}"
+            if is_one
+            else "no numeric or timestamp columns"
         )
-        raise refuse(f"describe on groups with {what}", "Use value_counts.")
+        raise refuse(f"Calling describe() on groups with {what}", "Use value_counts() instead.")
     rows = groups._grouped_rows()
     statistics = [stats_of(item.expr, rows, percentiles) for item in shown]
     labels = list(dict.fromkeys(stat for one in sorted(statistics, key=len) for stat in one))

@@ -89,7 +89,8 @@ class SeriesGroupBy(Groups):
     def _reduce(self, func: str, *, numeric_only: bool = False, **options: Any) -> Any:
         if numeric_only and not self._item.expr.dtype.is_number:
             raise refuse(
-                f"{func}(numeric_only=True) on {described(self._item.expr)}", "Omit numeric_only."
+                f"Calling {func}(numeric_only=True) on {described(self._item.expr)}",
+                "Omit numeric_only.",
             )
         wanted = AggregateSpec(self._item.label, func, self._item.expr, tuple(options.items()))
         view = self._aggregated([wanted])
@@ -230,7 +231,10 @@ class SeriesGroupBy(Groups):
         return self._extremes(n, ascending=True)
 
     def _extremes(self, n: int, *, ascending: bool) -> Series:
-        """Return the extreme values of each group, indexed by the keys and any existing index."""
+        """Implement `nlargest` and `nsmallest`, which return `n` values from each group.
+
+        The index of the result consists of the group keys, followed by any existing index.
+        """
         order = (Key(self._item.expr, ascending), *order_of(self._rows))
         number = self._over_rows().window("row_number", dtypes.INT, order=order)
         rows = Filter(self._grouped_rows(), call("le", dtypes.BOOL, number, literal(n)))
@@ -289,7 +293,10 @@ class DataFrameGroupBy(Groups):
         super().__init__(session, view.rows, keys)
         self._view = view
         self._is_selected = is_selected
-        """Whether the columns were selected explicitly, in which case they may include keys."""
+        """Whether the user selected columns with `groups[[...]]`.
+
+        If so, all selected columns are aggregated, including any that are grouping keys.
+        """
 
     def __getitem__(self, key: Any) -> Any:
         key = labels_in(key)
@@ -329,9 +336,9 @@ class DataFrameGroupBy(Groups):
         for item in items:
             if result_type(func, item.expr.dtype) is None:
                 raise UnsupportedOperation(
-                    f"{func} is not supported for the {item.expr.dtype.kind} column "
-                    f"{item.label!r}. Select columns with df.groupby(...)[[...]], or pass "
-                    "numeric_only=True."
+                    f"{func}() is not supported for the {item.expr.dtype.kind} column "
+                    f"{item.label!r}. Select the columns to aggregate with "
+                    "df.groupby(...)[[...]], or pass numeric_only=True."
                 )
         wanted = [AggregateSpec(one.label, func, one.expr, tuple(options.items())) for one in items]
         return DataFrame(self._session, self._aggregated(wanted))
@@ -374,14 +381,16 @@ class DataFrameGroupBy(Groups):
         if hasattr(spec, "aggfunc"):
             if spec.args or spec.kwargs:
                 raise refuse(
-                    "NamedAgg with arguments", "Call the aggregate directly on its column."
+                    "Using a NamedAgg that passes arguments to its aggregate",
+                    "Call the aggregate directly on its column.",
                 )
             column, func = spec.column, spec.aggfunc
         elif isinstance(spec, tuple) and len(spec) == 2:
             column, func = spec
         else:
             raise UnsupportedOperation(
-                f"agg({label}=...) requires a pair, as in {label}=('column', 'sum')."
+                f"The argument {label} of agg() must be a (column, aggregate) pair, as in "
+                f"{label}=('amount', 'sum')."
             )
         expr = self._column(column)
         return AggregateSpec(label, function_name(func, expr), expr)

@@ -64,7 +64,9 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         return len(size_of(self, None))
 
     def quantile(self, q: Any = 0.5, *, numeric_only: bool = False) -> Any:
-        """Return the quantile `q` of each group. If `q` is a list, it forms the last index level.
+        """Return the quantile `q` of each group.
+
+        If `q` is a list, the result has an additional index level for the quantiles.
 
         Examples:
             >>> orders.groupby("city").amount.quantile(0.5).compute()
@@ -109,16 +111,16 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         """Raise `UnsupportedOperation`, because a Python function cannot be translated to SQL."""
         raise refuse(
             "groupby.apply",
-            "A Python function cannot be translated to SQL. Use agg or transform, on computed "
-            "columns if necessary.",
+            "A Python function cannot be translated to SQL. Compute any intermediate values as "
+            "columns, and then use agg() or transform().",
         )
 
     def filter(self, *_: object, **__: object) -> NoReturn:
         """Raise `UnsupportedOperation`, because a Python function cannot be translated to SQL."""
         raise refuse(
             "groupby.filter",
-            "A Python function cannot be translated to SQL. Filter by a transform: "
-            "df[df.groupby(key)[x].transform('size') > 2].",
+            "A Python function cannot be translated to SQL. Filter by the result of "
+            "transform() instead: df[df.groupby(key)[x].transform('size') > 2].",
         )
 
     def get_group(self, name: Any) -> Any:
@@ -200,7 +202,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         return Over(self._rows, self._partition(), keeps_missing=not self._keys.dropna)
 
     def _over_for(self, method: str) -> Over:
-        """Return the groups as the window partition for `method`."""
+        """Return a builder of per-group window functions for the pandas method `method`."""
         if self._keys.is_resampled and method in {"ffill", "bfill"}:
             raise refuse(
                 f"Upsampling with resample(...).{method}",
@@ -212,7 +214,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         """Return `agg(func, **options)`, passing `options` to the aggregate."""
         if isinstance(func, list | tuple | Mapping):
             raise refuse(
-                f"agg with several aggregates and {next(iter(options))}=...",
+                f"Passing {next(iter(options))}=... to agg() together with several aggregates",
                 "Call each aggregate separately.",
             )
         return getattr(self, self._function_name(func))(**options)

@@ -52,15 +52,15 @@ class WindowSpan:
 def rolling_span(
     window: Any, min_periods: int | None, *, center: bool, closed: str | None = None
 ) -> WindowSpan:
-    """Return the span of `rolling(window)`, for a number of rows or a duration such as `7D`.
+    """Return the `WindowSpan` for the arguments of `rolling`.
 
     Raises:
-        UnsupportedOperation: If `window` is neither.
+        UnsupportedOperation: If `window` is neither a number of rows nor a duration such as `7D`.
     """
     if closed not in {None, "right"}:
         raise refuse(
             f"rolling(closed={closed!r})",
-            "Omit closed. A window always ends with the current row and includes it.",
+            "Omit the closed argument. A window always ends with the current row and includes it.",
         )
     if isinstance(window, int) and not isinstance(window, bool):
         if window < 1:
@@ -69,7 +69,8 @@ def rolling_span(
         return WindowSpan(min_periods_required, rows=window, center=center)
     if center:
         raise refuse(
-            f"rolling({window!r}, center=True)", "Omit center when the window is a duration."
+            f"rolling({window!r}, center=True)",
+            "Omit the center argument when the window is a duration.",
         )
     if isinstance(window, dt.timedelta):
         length = microseconds(window)
@@ -83,9 +84,10 @@ def expanding_span(min_periods: int) -> WindowSpan:
 
 
 def time_column(span: WindowSpan, on: Item | None, index: Sequence[Item]) -> Item | None:
-    """Return the timestamp column of a duration window: `on`, or else the index.
+    """Return the timestamp column for a window whose size is a duration.
 
-    For a window of rows, return `on` unchanged.
+    This is `on` if it is given, and the index otherwise. If the size is a number of rows, `on` is
+    returned unchanged.
 
     Raises:
         UnsupportedOperation: If a duration window has no timestamp column.
@@ -95,8 +97,9 @@ def time_column(span: WindowSpan, on: Item | None, index: Sequence[Item]) -> Ite
     label = on or (index[0] if len(index) == 1 else None)
     if label is None or not label.expr.dtype.is_time:
         raise refuse(
-            "rolling over a duration without a timestamp column",
-            "Name the column, as in df.rolling('7D', on='ts')[...], or pass it to set_index.",
+            "Calling rolling() with a duration but without a timestamp column",
+            "Name the timestamp column, as in df.rolling('7D', on='ts'), or make it the index "
+            "with set_index().",
         )
     return label
 
@@ -294,7 +297,10 @@ class Aggregates(ReadOnlyAttributes):
             Name: id, dtype: float64
         """
         if isinstance(func, list | tuple | dict):
-            raise refuse("Rolling.agg with a list or dict", "Assign one column for each aggregate.")
+            raise refuse(
+                "Calling Rolling.agg() with a list or dict",
+                "Compute each aggregate separately, and assign it to its own column.",
+            )
         name = function_name(func, *self._operands())
         if name not in _FUNCTIONS:
             raise refuse(f"The window aggregate {name}", f"Use {', '.join(sorted(_FUNCTIONS))}.")
@@ -348,9 +354,9 @@ class MovingFrame(Aggregates):
         self._time = time
         """The label of the `on` column, which is passed through without aggregation."""
         self._made_of_selection = made_of_selection
-        """Builds the result instead of `made` once the user has selected columns.
+        """The function that builds the result after columns were selected with `window[[...]]`.
 
-        In that case, the `on` column becomes an index level.
+        Unlike `made`, it turns the `on` column into an index level.
         """
 
     def __getitem__(self, key: Any) -> Any:
@@ -420,9 +426,10 @@ def of_groups(
 def _grouped_view(
     groups: Groups, columns: Sequence[Item], labels: Sequence[Item], time: Item | None
 ) -> View:
-    """Return a view that is sorted by the group keys and then by `time`, if given.
+    """Return the view for a moving window over groups, sorted by group keys and then by `time`.
 
-    The index omits pandas' level of row numbers, which lazy frames do not have.
+    pandas would add the original row numbers as an index level. That level is omitted, because lazy
+    frames have no row numbers.
     """
     rows = groups._grouped_rows()
     keys = [Key(item.expr) for item in groups._keys.items]

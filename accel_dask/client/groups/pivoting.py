@@ -27,19 +27,26 @@ def pivot_table(
     frame: DataFrame, values: Any, index: Any, columns: Any, aggfunc: Any, *,
     fill_value: Any, dropna: bool, margins: str | None,
 ) -> DataFrame:  # fmt: skip
-    """Implement `DataFrame.pivot_table`. `margins` labels the totals; None omits them."""
+    """Implement `DataFrame.pivot_table`.
+
+    `margins` is the label for the totals, or None to omit the totals.
+    """
     view = frame._sql_view("pivot_table")
     rows, across = listed(index), listed(columns)
     funcs = aggfunc if isinstance(aggfunc, Mapping) else {}
     if any(isinstance(one, list | tuple) for one in (aggfunc, *funcs.values())):
         raise refuse(
-            "pivot_table with several aggfuncs", "Call pivot_table once for each aggregate."
+            "Calling pivot_table() with a list of aggregates in aggfunc",
+            "Call pivot_table once for each aggregate.",
         )
     if not rows and not across:
-        raise UnsupportedOperation("pivot_table requires index or columns.")
+        raise UnsupportedOperation(
+            "pivot_table() requires the index argument, the columns argument or both."
+        )
     if margins is not None and not rows:
-        raise refuse("pivot_table with margins and without an index",
-                     "Pass the columns as index= and transpose the result with .T.")  # fmt: skip
+        raise refuse("Calling pivot_table() with margins=True but without the index argument",
+                     "Pass the column keys as index=... instead, and transpose the result with "
+".T.")  # fmt: skip
     keys = keys_of(frame, [*rows, *across], dropna=dropna)
     items = [view.get(one) for one in listed(values) or funcs] or [
         item for item in view.columns if item.label not in keys.columns
@@ -54,7 +61,8 @@ def pivot_table(
     for one, item in zip(wanted, items, strict=False):
         if result_type(one.func, item.expr.dtype) is None:
             raise refuse(
-                f"pivot_table with {one.func} of the {item.expr.dtype.kind} column {one.label!r}",
+                f"Computing the {one.func} of the {item.expr.dtype.kind} column {one.label!r} "
+                "in pivot_table()",
                 "Name the columns to aggregate: values=[...].",
             )
     labels = [item.label for item in keys.items]
@@ -76,10 +84,10 @@ def _with_totals(
     frame: DataFrame, groups: View, keys: GroupKeys, rows: int, wanted: Sequence[AggregateSpec],
     whole: Sequence[Item],
 ) -> View:  # fmt: skip
-    """Return `groups` together with the row totals, the column totals and the grand total.
+    """Return the aggregated `groups` of a pivot table with its row, column and grand totals.
 
-    `rows` is the number of leading keys that label the table's rows. As in pandas, the totals
-    exclude input rows that have a missing value in any column of `whole`.
+    The first `rows` keys label the rows of the table, and the other keys label its columns. As in
+    pandas, the totals exclude input rows that have a missing value in any column of `whole`.
     """
     view = frame._view
     for item in (*keys.items, *whole) if keys.dropna else ():
@@ -111,7 +119,8 @@ def crosstab(index: Any, columns: Any, normalize: Any, margins: str | None) -> D
             one._sql_view("crosstab")
     if not (isinstance(index, Series) and isinstance(columns, Series)):
         raise refuse(
-            "crosstab with several columns or with local values", "Use groupby([...]).size()."
+            "Calling crosstab() with several columns or with local values",
+            "Use groupby([...]).size().",
         )
     other, rows = index._operand(columns, "crosstab")
     base = View(rows, ())

@@ -16,11 +16,18 @@ if TYPE_CHECKING:
 
 Over = Callable[[exp.Expr], exp.Expr]
 _MAX_EXACT_SUM_DIGITS: Final = 28
-"""The highest decimal precision for which a sum of ten billion values fits DuckDB's 38 digits."""
+"""The highest precision at which decimals are summed exactly to compute a mean.
+
+Up to this precision, a sum of ten billion values fits in DuckDB's limit of 38 digits.
+"""
 
 
 def lower_aggregation(values: Values, call: Aggregation, over: Over | None = None) -> exp.Expr:
-    """Return the SQL for `call`. If given, `over` adds a window clause to each aggregate in it."""
+    """Return the SQL for the aggregate `call`.
+
+    To compute it over a window, pass `over`, a function that adds the OVER clause to a SQL
+    aggregate.
+    """
     return _FUNCTIONS[call.func](values, call, over or (lambda found: found))
 
 
@@ -54,7 +61,7 @@ def _sum(values: Values, call: Aggregation, over: Over) -> exp.Expr:
 def _with_min_count(
     values: Values, call: Aggregation, over: Over, node: exp.Expr, min_count: int
 ) -> exp.Expr:
-    """Return `node` where at least `min_count` values are present, and NULL elsewhere."""
+    """Wrap the SQL aggregate `node` so that it is NULL if it has fewer than `min_count` values."""
     count = over(sql.func("count", values.cleaned(call.operands[0])))
     return sql.case([(sql.binary(exp.GTE, count, sql.number(min_count)), node)], None)
 

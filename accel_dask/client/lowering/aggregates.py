@@ -31,14 +31,14 @@ _KEEP_MISSING: Final = frozenset(
         *(f"builtins.{name}" for name in ("sum", "min", "max", *_BOOLEAN)),
     ]
 )
-"""The functions that pandas calls directly, and that therefore do not skip missing values."""
+"""Aggregate functions that do not skip missing values when they are passed to pandas' `agg`."""
 
 
 def function_name(func: Any, *values: Expr) -> str:
-    """Return the name of the aggregate for `func`, which is a string or a known function.
+    """Return the name of the aggregate for `func`, a string or a function such as `np.sum`.
 
     Raises:
-        UnsupportedOperation: If no SQL aggregate gives the same result for `values`.
+        UnsupportedOperation: If no SQL aggregate gives the same result for the columns `values`.
     """
     if isinstance(func, str):
         module, own_name = "", func
@@ -48,20 +48,22 @@ def function_name(func: Any, *values: Expr) -> str:
     name = _ALIASES.get(own_name, own_name)
     if module == "numpy" and name in {"std", "var"}:
         raise UnsupportedOperation(
-            f"np.{name} is not supported as an aggregate. Use {name}(ddof=0), which is "
-            f"equivalent, or pass {name!r} for ddof=1."
+            f"np.{name} is not supported as an aggregate. Call the method {name}(ddof=0) to get "
+            f"the same result, or pass the string {name!r} to use ddof=1."
         )
     if name not in FUNCTIONS or not (isinstance(func, str) or module in {"numpy", "builtins"}):
         what = repr(func) if isinstance(func, str) else "a Python function"
         raise UnsupportedOperation(
-            f"Cannot aggregate with {what}. Use one of {', '.join(sorted(FUNCTIONS))}, if "
-            "necessary on a column that you compute first with where or mask."
+            f"Cannot aggregate with {what}. The supported aggregates are "
+            f"{', '.join(sorted(FUNCTIONS))}. To aggregate only some values, first compute a "
+            "column with where() or mask()."
         )
     for value in values if f"{module}.{own_name}" in _KEEP_MISSING else ():
         if value.may_null or value.may_nan:
             raise UnsupportedOperation(
-                f"The function {own_name} does not skip missing values, and {described(value)} "
-                f"may have some. Pass the string {name!r} to skip them."
+                f"The function {own_name}() does not skip missing values, and "
+                f"{described(value)} may contain some. To skip them, pass the string {name!r} "
+                "instead of the function."
             )
     return name
 
@@ -78,14 +80,14 @@ def aggregate(func: str, expr: Expr, rows: Node, **options: Any) -> Expr:
     if not 0 <= options.get("q", 0) <= 1:
         raise ValueError(f"Quantiles must be between 0 and 1, not {options['q']}.")
     if options.get("ddof", 1) not in {0, 1}:
-        raise UnsupportedOperation("ddof must be 0 or 1.")
+        raise UnsupportedOperation("The ddof argument must be 0 (population) or 1 (sample).")
     order: tuple[Key, ...] = ()
     if func in {"first", "last"}:
         order = required_order(rows, func)
     dtype = result_type(func, expr.dtype)
     if dtype is None:
         raise UnsupportedOperation(
-            f"{func} is not supported for {described(expr)}. Select the columns to aggregate, "
+            f"{func}() is not supported for {described(expr)}. Select the columns to aggregate, "
             "or pass numeric_only=True."
         )
     return aggregation_of(func, dtype, (expr,), order, options)

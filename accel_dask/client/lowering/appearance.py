@@ -9,11 +9,11 @@ from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns, order
 
 
 def ordered_by_appearance(source: Aggregate) -> tuple[Aggregate, tuple[Key, ...]]:
-    """Return an extended `source`, and sort keys that order its groups by first appearance.
+    """Return the aggregation `source` and sort keys that order its groups by first appearance.
 
-    The added columns contain the sort values of each group's first row. If the rows were not sorted
-    explicitly, return `source` unchanged and no keys. A dataset's declared order is ignored,
-    because a rollup could not reproduce it.
+    The returned aggregation has extra columns, which contain the sort values of each group's first
+    row. If the input was not sorted explicitly, `source` is returned unchanged, with no keys. The
+    dataset's `sort_by` order is ignored, because a query that uses a rollup could not reproduce it.
     """
     order = order_of(source.input, declared=False)
     if not order:
@@ -40,7 +40,7 @@ def _first(order: tuple[Key, ...], place: int) -> Expr:
     """Return the value of the sort key `order[place]` in the first row of each group."""
     key = order[place]
     if place == 0 and not (key.nulls_first and (key.expr.may_null or key.expr.may_nan)):
-        # Each executor can compute min and max on its own rows.
+        # Prefer min and max to `first`, because each executor can compute them on its own rows.
         func = "min" if key.is_ascending else "max"
         return aggregation_of(func, key.expr.dtype, (key.expr,), (), {})
     return aggregation_of("first", key.expr.dtype, (key.expr,), order, {"with_missing": True})

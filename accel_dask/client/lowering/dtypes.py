@@ -27,9 +27,9 @@ class Kind(StrEnum):
     TIMESTAMP = "timestamp"
     TIMESTAMPTZ = "timestamptz"
     DURATION = "duration"
-    """Microseconds or nanoseconds, stored in a BIGINT."""
+    """A duration, stored as a BIGINT number of microseconds or nanoseconds."""
     CATEGORY = "category"
-    """Positions in `DType.categories`, stored in an INTEGER."""
+    """A categorical, whose values are stored as INTEGER positions in `DType.categories`."""
     STRUCT = "struct"
     LIST = "list"
     MAP = "map"
@@ -39,7 +39,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DType:
-    """A kind together with the SQL type that stores it."""
+    """The type of an expression: its family (`Kind`) and the SQL type that stores its values."""
 
     kind: Kind
     sql: str
@@ -68,10 +68,11 @@ class DType:
 
     @property
     def is_exact(self) -> bool:
-        """Whether this is a decimal whose digits are all significant.
+        """Whether this is a decimal type whose values must not lose digits in a conversion to
+        float.
 
-        That is true of decimal columns, their sums and their products with integers. It is false
-        for products of decimals, whose extra digits carry no information.
+        This is true for decimal columns, their sums and their products with integers. It is false
+        for the product of two decimals, whose extra digits carry no information.
         """
         return self.kind is Kind.DECIMAL and "(" in self.sql
 
@@ -106,7 +107,10 @@ TIMESTAMP_NS: Final = DType(Kind.TIMESTAMP, "TIMESTAMP_NS", unit="ns")
 TIMESTAMPTZ_NS: Final = DType(Kind.TIMESTAMPTZ, "TIMESTAMPTZ_NS", unit="ns")
 DURATION_NS: Final = DType(Kind.DURATION, "BIGINT", unit="ns")
 INTERVAL: Final = DType(Kind.OTHER, str(pa.month_day_nano_interval()))
-"""An interval of months, days and time. pandas shows it as a `DateOffset`; it sorts as in SQL."""
+"""An interval of months, days and time.
+
+It is converted to a pandas `DateOffset`, and is sorted by the rules of SQL.
+"""
 NULL: Final = DType(Kind.NULL, "NULL")
 NA: Final = DType(Kind.NULL, "NULL", unit="na")
 """The type of the value `pd.NA`."""
@@ -114,9 +118,9 @@ NA: Final = DType(Kind.NULL, "NULL", unit="na")
 NUMBERS: Final = frozenset([Kind.BOOL, Kind.INT, Kind.FLOAT, Kind.DECIMAL])
 TIMES: Final = frozenset([Kind.DATE, Kind.TIMESTAMP, Kind.TIMESTAMPTZ])
 WITHOUT_ORDER: Final = frozenset([Kind.STRUCT, Kind.LIST, Kind.MAP, Kind.OTHER])
-"""The kinds that pandas can neither order nor use as labels or keys."""
+"""The types that pandas cannot sort or use as index labels or grouping keys."""
 _HAVE_NULLABLE_VARIANT: Final = frozenset([Kind.BOOL, Kind.INT, Kind.FLOAT, Kind.STRING])
-"""The kinds that have both a NumPy dtype and a nullable dtype in pandas."""
+"""The types that have both a NumPy dtype and a nullable dtype in pandas."""
 
 
 def nullable(dtype: DType, has_na: bool = True) -> DType:
@@ -130,7 +134,7 @@ def nullable(dtype: DType, has_na: bool = True) -> DType:
 
 
 def of_arrow(kind: pa.DataType) -> DType:  # noqa: PLR0911 - one return per case
-    """Return the type of an Arrow column that an executor sends."""
+    """Return the client's `DType` for the Arrow type `kind`."""
     types = pa.types
     if types.is_boolean(kind):
         return BOOL
@@ -180,7 +184,10 @@ def nullable_name(dtype: DType) -> str:
 
 
 def zoned(dtype: DType, zone: bytes) -> DType:
-    """Return `dtype` with the source's time `zone`, if this machine knows that zone."""
+    """Return the TIMESTAMPTZ type `dtype` with its time zone set to `zone`.
+
+    `dtype` is returned unchanged if it is another type or if this machine does not know the zone.
+    """
     if dtype.kind is not Kind.TIMESTAMPTZ or not zone:
         return dtype
     try:
@@ -222,9 +229,9 @@ def plain(value: Any) -> Any:
 
 
 def _instant(value: Any) -> Any:
-    """Convert a NumPy time or duration to the Python type.
+    """Convert a NumPy `datetime64` or `timedelta64` to Python's `datetime` or `timedelta`.
 
-    A value with nanoseconds becomes the pandas type instead.
+    A value with nanoseconds becomes a pandas `Timestamp` or `Timedelta` instead.
     """
     import pandas as pd
 
@@ -239,7 +246,7 @@ def _instant(value: Any) -> Any:
 
 
 def nanoseconds_of(value: Any) -> int:
-    """Return the sub-microsecond part of a pandas timestamp or duration in nanoseconds, or 0."""
+    """Return the nanoseconds component (0 to 999) of a timestamp or duration."""
     return int(getattr(value, "nanosecond", 0) or getattr(value, "nanoseconds", 0))
 
 

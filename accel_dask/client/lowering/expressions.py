@@ -48,7 +48,7 @@ class Expr:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Column(Expr):
-    """A reference to a column of a source node."""
+    """A reference to a column of a relational node, such as a table scan or a join."""
 
     source: Node
     name: str
@@ -196,14 +196,17 @@ def literal(value: Any) -> Literal:
     dtype = dtypes.of_value(value)
     if dtype is None:
         raise UnsupportedOperation(
-            f"A {type(value).__name__} is not supported as a value. Use a number, a string, a "
-            "date, or a series of the same frame."
+            f"An object of type {type(value).__name__} cannot be used as a value in a query. "
+            "Use a number, a string, a date or a column of the same frame."
         )
     return Literal(dtype, value)
 
 
 def call(op: str, dtype: DType, *operands: Expr, options: tuple[Any, ...] = ()) -> Call:
-    """Return the operation `op` of type `dtype`, made nullable if an operand is nullable."""
+    """Return an expression that applies the operation `op` to `operands`.
+
+    Its type is `dtype`, or the nullable variant of `dtype` if an operand has a nullable dtype.
+    """
     if any(value.dtype.has_na for value in _values_of(op, operands)):
         dtype = dtypes.nullable(dtype)
     return Call(
@@ -240,7 +243,7 @@ def retyped(expr: Expr, has_na: bool) -> Expr:
 
 
 def clean(expr: Expr) -> Expr:
-    """Replace NaN with NULL in `expr`, so that DuckDB treats it as missing as pandas does."""
+    """Replace NaN with NULL in `expr`. pandas treats NaN as missing, but DuckDB does not."""
     if not expr.may_nan:
         return expr
     return Call(

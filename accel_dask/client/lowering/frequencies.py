@@ -43,7 +43,7 @@ class Frequency:
     unit: str
     count: int
     shift: int = 0
-    """The offset of each period's start from its default.
+    """How far the start of each period is moved from its default, as in `W-WED` or `QS-FEB`.
 
     For weeks, this is the number of days before Monday. For quarters and years, it is the number of
     months after January.
@@ -79,7 +79,10 @@ def parse(freq: Any) -> Frequency:
 
 
 def _shift(unit: str, anchor: str | None) -> int | None:
-    """Return `Frequency.shift` for an anchor such as the `FEB` in `QS-FEB`, or None if invalid."""
+    """Convert a frequency's anchor, such as the `FEB` in `QS-FEB`, to a `Frequency.shift`.
+
+    Return None if the anchor is not valid for `unit`.
+    """
     if anchor is None:
         return 0
     if unit == "W":
@@ -99,8 +102,9 @@ def fixed_microseconds(freq: Any) -> int:
     frequency = parse(freq)
     if frequency.is_calendar:
         raise refuse(
-            f"The calendar frequency {frequency.text!r} for rounding or rolling",
-            "Use a fixed length such as '7D', or dt.year and dt.month.",
+            f"Using the calendar frequency {frequency.text!r} for rounding or for a rolling window",
+            "Use a frequency of fixed length, such as '7D'. To get the year or month, use "
+            "dt.year or dt.month.",
         )
     return frequency.microseconds
 
@@ -119,13 +123,14 @@ def floored(expr: Expr, freq: Any) -> Expr:
 
 
 def zone_of_bins(frequency: Frequency, zone: str) -> str:
-    """Return the time zone in which to compute the bins of timestamps in `zone`.
+    """Return the time zone in which to compute time bins for timestamps in `zone`.
 
-    Bins of a day or longer use `zone`. Shorter bins must keep their length across daylight saving
-    changes, so they use UTC. That requires the bin boundaries to be the same in UTC and in `zone`.
+    Bins of a day or longer are computed in `zone`. Shorter bins are computed in UTC, so that a
+    daylight saving change does not alter their length. This works only if the bin boundaries are
+    the same in UTC and in `zone`.
 
     Raises:
-        UnsupportedOperation: If the boundaries differ, so that the bins depend on the first row.
+        UnsupportedOperation: If the bin boundaries in UTC and in `zone` differ.
     """
     if frequency.is_calendar or frequency.unit == "D" or zone == "UTC":
         return zone
@@ -135,17 +140,18 @@ def zone_of_bins(frequency: Frequency, zone: str) -> str:
     if any(shift % frequency.microseconds for shift in shifts):
         raise refuse(
             f"Binning by {frequency.text!r} in time zone {zone}",
-            "Clock changes would make the bins depend on the first row. Use shorter bins or "
-            "days, or call .dt.tz_convert('UTC') first.",
+            "In this zone, clock changes shift the boundaries of such bins. Use shorter bins "
+            "or whole days, or call .dt.tz_convert('UTC') first.",
         )
     return "UTC"
 
 
 def zone_of_rounding(freq: Any, zone: str) -> str:
-    """Return the time zone in which to round timestamps of `zone` to `freq`.
+    """Return the time zone in which to round timestamps of `zone` to the frequency `freq`.
 
-    When clocks go back, one local hour occurs twice, and only UTC distinguishes the two. UTC is
-    therefore used if `freq` is at most an hour and has the same boundaries in UTC and in `zone`.
+    When daylight saving time ends, one local hour occurs twice, so rounding in local time is
+    ambiguous. Rounding in UTC avoids this. UTC is used if `freq` is at most an hour and has the
+    same boundaries in UTC and in `zone`. Otherwise `zone` is used.
     """
     step = fixed_microseconds(freq)
     boundaries_coincide = step <= _HOUR and not any(shift % step for shift in _utc_offsets(zone))
@@ -164,11 +170,11 @@ def _utc_offsets(zone: str) -> frozenset[int]:
 
 
 def bin_label(expr: Expr, frequency: Frequency, first_of: Callable[[Expr], Expr]) -> Expr:
-    """Return the label of the bin that contains the timestamp `expr`.
+    """Return the label of the time bin that contains the timestamp `expr`.
 
-    If a day is a whole number of bins, the bins start at midnight. Other fixed-length bins are
-    counted from the earliest timestamp, as in pandas. So are bins of several weeks, months or
-    years. `first_of` runs a query to find the earliest timestamp.
+    Fixed-length bins that divide a day evenly start at midnight. All other fixed-length bins, and
+    bins of several weeks, months or years, are counted from the earliest timestamp, as in pandas.
+    `first_of` runs a query to find that timestamp.
     """
     if not frequency.is_calendar:
         if not _DAY % frequency.microseconds:
@@ -195,9 +201,9 @@ def _floored_from(first: Expr, expr: Expr, step: int) -> Expr:
 def _joined(start: Expr, first: Expr, frequency: Frequency) -> Expr:
     """Return the label of a bin that spans several periods, such as the three months of `3MS`.
 
-    `start` is the start of the row's own period, and bins are counted from the period `first`. The
-    label is the start of the bin's first period, or of its last period for frequencies such as
-    `ME`.
+    `start` is the start of the period that contains the row. `first` is the start of the earliest
+    period, from which the bins are counted. The result is the start of the bin's first period. For
+    period-end frequencies such as `ME`, it is the start of the bin's last period.
     """
     is_week = frequency.unit == "W"
     length = 7 * _DAY if is_week else _MONTHS_OF[_CALENDAR[frequency.unit]]

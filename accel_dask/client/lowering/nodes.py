@@ -33,12 +33,12 @@ class Field:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Scan(Node):
-    """A dataset."""
+    """A node that reads all rows of a dataset."""
 
     table: str
     fields: tuple[Field, ...]
     sort_by: tuple[str, ...] = ()
-    """The dataset's declared sort columns, if any."""
+    """The columns in the dataset's `sort_by` setting, if any."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -50,7 +50,10 @@ class Text(Node):
     is_constant: bool = False
     """Whether the query reads no dataset, so that its columns never change."""
     sort_by: tuple[str, ...] = ()
-    """The dataset's declared sort columns, if the query only filters and projects one dataset."""
+    """The `sort_by` columns of the dataset that the query reads.
+
+    This is empty unless the query only filters rows and selects columns of one dataset.
+    """
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -142,14 +145,17 @@ class Union(Node):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Derived(Node):
-    """A subquery that computes named expressions once. Hidden columns preserve the row order."""
+    """A subquery that computes named expressions, so that each is evaluated only once.
+
+    It also selects the sort keys as hidden columns, which preserves the row order.
+    """
 
     input: Node
     columns: tuple[tuple[str, Expr], ...]
     order: tuple[tuple[str, bool, bool], ...] = ()
     """The sort keys, each as (column, ascending, nulls first)."""
     elements: str = ""
-    """The name of the column that unnests a list into one row per element, if any."""
+    """If the subquery unnests a list into rows, the name of the column with the list's elements."""
 
 
 def column(source: Node, name: str, dtype: DType, *, may_nan: bool, may_null: bool) -> Column:
@@ -167,19 +173,19 @@ def scan_columns(source: Scan | Text) -> tuple[Column, ...]:
 
 
 def described(expr: Expr) -> str:
-    """Describe `expr` for a message, as in `the string column 'name'` or `a string column`."""
+    """Describe `expr` for an error message, as in `the string column 'name'`."""
     if isinstance(expr, Column) and isinstance(expr.source, Scan | Text):
         return f"the {expr.dtype.kind} column {expr.name!r}"
-    return f"a {expr.dtype.kind} column"
+    return f"a column of type {expr.dtype.kind}"
 
 
 def input_of(node: Node) -> Node | None:
-    """Return the node whose rows `node` passes through, or None for a source node."""
+    """Return the input of a filter, sort or limit node, or None for any other node."""
     return node.input if isinstance(node, Filter | Sort | Limit) else None
 
 
 def source_of(node: Node) -> Node:
-    """Return the source node that the rows of `node` come from."""
+    """Return the first node at or below `node` that is not a filter, sort or limit."""
     while (below := input_of(node)) is not None:
         node = below
     return node
@@ -203,7 +209,10 @@ def passes_through(node: Node, ancestor: Node) -> bool:
 
 
 def order_of(node: Node, *, declared: bool = True) -> tuple[Key, ...]:
-    """Return the sort keys of `node`. With `declared`, include the dataset's declared order."""
+    """Return the keys by which the rows of `node` are sorted.
+
+    If `declared` is true, the keys include the dataset's `sort_by` columns.
+    """
     below: Node | None = node
     keys: list[Key] = []
     while below is not None:

@@ -66,7 +66,10 @@ def _numeric(op: str, left: Expr, right: Expr) -> Expr:
 
 
 def _decimal(op: str, left: Expr, right: Expr) -> DType:
-    """Return the result type of arithmetic on a decimal and a decimal or integer."""
+    """Return the result type of `left op right`, where one operand is a decimal.
+
+    The other operand is a decimal or an integer.
+    """
     exact = [one.dtype for one in (left, right) if one.dtype.is_exact]
     plain = [one for one in (left, right) if one.dtype.kind in {Kind.INT, Kind.BOOL}
              or (isinstance(one, Literal) and op != "mul")]  # fmt: skip
@@ -93,7 +96,10 @@ def _integral(op: str, left: Expr, right: Expr) -> Expr:
 
 
 def as_decimal(expr: Expr) -> Expr:
-    """Convert a float literal to the decimal with the same digits, for use with decimals."""
+    """Convert a float literal to a decimal literal with the same digits.
+
+    Other expressions are returned unchanged.
+    """
     if isinstance(expr, Literal) and isinstance(expr.value, float):
         digits = repr(expr.value)
         if "e" not in digits and "n" not in digits:
@@ -109,8 +115,8 @@ def _with_time(op: str, left: Expr, right: Expr) -> Expr:
     if left.dtype.is_time and right.dtype.is_time and op == "sub":
         if Kind.TIMESTAMPTZ in kinds and kinds[0] is not kinds[1]:
             raise UnsupportedOperation(
-                "Cannot subtract timestamps with and without a time zone. Use .dt.tz_localize "
-                "on one of them."
+                "Cannot subtract two timestamps if only one of them has a time zone. Use "
+                ".dt.tz_localize() to add or remove a time zone first."
             )
         if "ns" in {left.dtype.unit, right.dtype.unit}:
             return call("sub", dtypes.DURATION_NS, nanoseconds(left), nanoseconds(right))
@@ -225,7 +231,7 @@ def _present(expr: Expr) -> Expr:
 
 
 def _with_missing(op: str, left: Expr, right: Expr) -> Expr:
-    """Return a comparison with None, NaN or `pd.NA`."""
+    """Return the comparison `left op right`, where one operand is None, NaN or `pd.NA`."""
     missing, other = (right, left) if right.dtype.kind is Kind.NULL else (left, right)
     result = Literal(dtypes.BOOL, op == "ne")
     if not other.dtype.has_na:
@@ -256,7 +262,10 @@ def _coerce_literal(expr: Expr, other: Expr) -> Expr:
 
 
 def code_of(label: Literal, dtype: DType) -> Literal:
-    """Return the category code of `label` in `dtype`, or `label` itself if it has no code."""
+    """Convert the literal `label` to its integer code in the categorical type `dtype`.
+
+    If `label` is not one of the categories, it is returned unchanged.
+    """
     if label.value in dtype.categories:
         return Literal(dtype, dtype.categories.index(label.value))
     return label
@@ -268,7 +277,10 @@ def category_names(expr: Expr) -> Expr:
 
 
 def decoded(expr: Expr) -> Expr:
-    """Return a categorical of strings as plain strings, and any other expression unchanged."""
+    """If `expr` is a categorical with string labels, convert it to a plain string expression.
+
+    Any other expression is returned unchanged.
+    """
     categories = expr.dtype.categories
     is_of_strings = categories and all(isinstance(label, str) for label in categories)
     return category_names(expr) if is_of_strings else expr
@@ -294,12 +306,12 @@ def check_alike(left: Expr, right: Expr, what: str) -> None:
         return
     if kinds[0] is not kinds[1] or left.dtype.categories != right.dtype.categories:
         names = " and ".join(
-            "a categorical" if kind is Kind.CATEGORY and one.categories else str(kind)
+            "categorical" if kind is Kind.CATEGORY and one.categories else str(kind)
             for kind, one in zip(kinds, (left.dtype, right.dtype), strict=True)
         )
         raise UnsupportedOperation(
-            f"Mixing {names} in {what} is not supported, because their types or categories "
-            "differ. Convert one of them with .astype, using astype(str) for categories."
+            f"Cannot combine {names} values in {what}, because their types or categories "
+            "differ. Convert one side with .astype(). For a categorical, use astype(str)."
         )
 
 
@@ -320,15 +332,15 @@ def time_literal(expr: Expr, beside: DType) -> Expr:
         ):
             if isinstance(expr, Literal) and not isinstance(expr.value, str):
                 raise UnsupportedOperation(
-                    "Cannot combine a timestamp without a time zone with a column that has "
-                    f"one. Use pd.Timestamp({str(value)!r}, tz={beside.zone!r})."
+                    "The column has a time zone, but the timestamp that it is combined with "
+                    f"does not. Use pd.Timestamp({str(value)!r}, tz={beside.zone!r})."
                 )
             value = _localized(value, beside.zone)
         return literal(value)
     if isinstance(value, dt.datetime) and value.tzinfo is not None:
         raise UnsupportedOperation(
-            "Cannot combine a timestamp with a time zone with a column that has none. Use "
-            ".dt.tz_localize first."
+            "The timestamp has a time zone, but the column that it is combined with does not. "
+            "Call .dt.tz_localize() on the column first."
         )
     if beside.kind is Kind.DATE:
         return _day(value)
@@ -344,7 +356,10 @@ def _localized(value: dt.date, zone: str) -> dt.datetime:
 
 
 def _day(value: dt.date) -> Expr:
-    """Return `value` as a literal. Midnight becomes a DATE, so that the planner can skip shards."""
+    """Return `value` as a literal for comparison with a DATE column.
+
+    A timestamp at midnight becomes a DATE literal, which the planner can use to skip shards.
+    """
     if isinstance(value, dt.datetime):
         clock = (value.hour, value.minute, value.second, value.microsecond)
         if any(clock) or dtypes.nanoseconds_of(value):
@@ -365,7 +380,10 @@ def _parsed(text: str) -> dt.datetime | dt.date:
     try:
         parsed: dt.datetime = pd.Timestamp(text)
     except ValueError as error:
-        raise UnsupportedOperation(f"Cannot parse {text!r} as a timestamp.") from error
+        raise UnsupportedOperation(
+            f"Cannot parse {text!r} as a timestamp. Use ISO 8601 format, such as '2025-01-31 "
+            "18:40:30'."
+        ) from error
     return parsed
 
 
@@ -378,8 +396,8 @@ def logical(op: str, left: Expr, right: Expr) -> Expr:
     for one in (left, right):
         if one.dtype.kind not in {Kind.BOOL, Kind.NULL}:
             raise UnsupportedOperation(
-                f"The operators & | ^ ~ require booleans, not {one.dtype.kind}. Put comparisons "
-                "in parentheses: (df.a > 1) & (df.b < 2)."
+                "The operators &, |, ^ and ~ require boolean operands, but an operand has type "
+                f"{one.dtype.kind}. Put each comparison in parentheses: (df.a > 1) & (df.b < 2)."
             )
     if op == "xor":
         return call(
@@ -400,12 +418,19 @@ def missing_as_false(expr: Expr) -> Expr:
 def inverse(expr: Expr) -> Expr:
     """Return `~expr`."""
     if expr.dtype.kind is not Kind.BOOL:
-        raise UnsupportedOperation(f"The ~ operator requires booleans, not {expr.dtype.kind}.")
+        raise UnsupportedOperation(
+            "The ~ operator requires a boolean operand, but the operand has type "
+            f"{expr.dtype.kind}."
+        )
     return call("not", dtypes.BOOL, expr)
 
 
 def is_in(expr: Expr, members: list[Any]) -> Expr:
-    """Return the test `expr in members`. A missing member may match missing values."""
+    """Return an expression that tests whether `expr` is in the list `members`.
+
+    If the list contains a missing value, pandas' rules decide whether it matches the missing values
+    of `expr`.
+    """
     literals = [literal(one) for one in members]
     has_times = any(isinstance(one.value, dt.datetime | dt.timedelta) for one in literals)
     with_null = any(
@@ -425,9 +450,9 @@ def is_in(expr: Expr, members: list[Any]) -> Expr:
 def _finds_missing(dtype: DType, member: Any, *, has_times: bool) -> bool:
     """Return whether `isin([member])` matches the missing values in a column of `dtype`.
 
-    `member` is itself a missing value, such as None or NaN. For numbers and timestamps, pandas
-    matches only the kind of missing value that the dtype uses. If the list contains timestamps
-    (`has_times`), every missing member counts as NaT.
+    `member` is itself a missing value, such as None or NaN. For numbers and timestamps, it matches
+    only if the dtype represents missing values in the same way, for example as NaT. If the list
+    also contains timestamps (`has_times`), pandas treats every missing member as NaT.
     """
     name = type(member).__name__
     if dtype.is_time or dtype.kind is Kind.DURATION:
@@ -442,7 +467,10 @@ def _compares(one: Kind, other: Kind) -> bool:
 
 
 def fail_if_matches(found: Expr, text: Expr, pattern: str, message: str) -> Expr:
-    """Return `found`, and fail the query with `message` if `text` matches the RE2 `pattern`."""
+    """Return the expression `found` with a run-time check on the string expression `text`.
+
+    The query fails with `message` if `text` matches the RE2 regular expression `pattern`.
+    """
     has = call("matches", dtypes.BOOL, text, literal(pattern), options=("regexp_matches",))
     return call("checked", found.dtype, found, has, Literal(dtypes.BOOL, False), options=(message,))
 
@@ -482,7 +510,8 @@ def _common(*exprs: Expr) -> DType:
         return dtypes.TIMESTAMP_NS if has_ns else dtypes.TIMESTAMP
     names = " and ".join(sorted(kinds))
     raise UnsupportedOperation(
-        f"One column cannot contain both {names} values. Convert one of them with .astype."
+        f"A column cannot contain a mix of {names} values. Use .astype() to convert them to the "
+        "same type."
     )
 
 

@@ -20,7 +20,7 @@ _OTHER_LETTERS: Final = r"[^\x00-\x7f\p{Z}\p{P}\p{S}\p{C}\p{M}]"
 """Matches non-ASCII letters and digits."""
 _SPACE: Final = r"\s\x0b\x1c-\x1f\x{85}\p{Z}"
 _CLASSES: Final = {"d": r"\p{Nd}", "w": r"\p{L}\p{N}_", "s": _SPACE}
-"""Python's digit, word and whitespace classes, in a form that is valid inside brackets."""
+"""RE2 equivalents of Python's digit, word and whitespace classes, for use inside brackets."""
 
 
 def as_re2(pat: str, *, case: bool = True) -> str:
@@ -32,35 +32,40 @@ def as_re2(pat: str, *, case: bool = True) -> str:
     if _NOT_IN_RE2.search(pat):
         raise refuse(
             f"The pattern {pat!r}",
-            "Remove look-around, back-references, atomic groups and possessive "
-            "quantifiers, which DuckDB lacks.",
+            "DuckDB has no look-around, back-references, atomic groups or possessive "
+            "quantifiers. Rewrite the pattern without them.",
         )
     pattern = _with_unicode_classes(pat)
     return pattern if case else f"(?i){pattern}"
 
 
 def as_test(pat: str) -> str:
-    """Translate `pat` for a yes-or-no test, in which `$` also matches before a trailing newline."""
+    """Translate `pat` to RE2 for a test of whether a string matches.
+
+    In the translated pattern, `$` also matches before a trailing newline, as it does in Python.
+    """
     pattern = as_re2(pat)
     return pattern if _EACH_LINE.search(pat) else _with_unicode_classes(pat, end=r"(?:\n?\z)")
 
 
 def before_last_line_end(pat: str) -> str | None:
-    """Return a pattern that detects strings on which Python and RE2 disagree about `$` in `pat`.
+    """Return a pattern that detects the strings that `pat` matches differently in Python and RE2.
 
-    Only Python's `$` matches before a trailing newline. Return None if that cannot affect `pat`.
+    The difference is that `$` matches before a trailing newline only in Python. Return None if
+    `pat` is not affected by this.
     """
     pattern = _with_unicode_classes(pat, end=r"\n\z")
     return None if pattern == _with_unicode_classes(pat) or _EACH_LINE.search(pat) else pattern
 
 
 def ascii_substitute(pat: str) -> tuple[str, str]:
-    """Return a pattern that matches non-ASCII letters, and an ASCII letter to replace them with.
+    """Return a pattern that matches non-ASCII letters, and an ASCII character to replace them with.
 
-    The replacement does not occur in `pat`, so it changes only where RE2 finds word boundaries.
+    RE2 finds word boundaries only around ASCII word characters. The replacement is one that does
+    not occur in `pat`, so it corrects the boundaries without creating new matches.
 
     Raises:
-        UnsupportedOperation: If there is no such letter.
+        UnsupportedOperation: If `pat` is not ASCII, or if it uses every possible replacement.
     """
     ranges = re.findall(r"(.)-([^\]])", pat)
     for letter in "_" + string.ascii_letters:
@@ -70,7 +75,9 @@ def ascii_substitute(pat: str) -> tuple[str, str]:
             # replacement.
             digits = r"\p{Nd}]" if r"\d" in pat.lower() else "]"
             return _OTHER_LETTERS.removesuffix("]") + digits, letter
-    raise refuse(f"The pattern {pat!r} with \\b next to non-ASCII letters", EDGE_ADVICE)
+    raise refuse(
+        f"Using the word boundary \\b next to non-ASCII letters in the pattern {pat!r}", EDGE_ADVICE
+    )
 
 
 def _with_unicode_classes(pat: str, *, end: str = "$") -> str:
@@ -113,7 +120,7 @@ def _escape(letter: str, pat: str, *, in_brackets: bool) -> str:
         return inside if in_brackets else f"[{inside}]"
     if in_brackets:
         raise refuse(
-            f"\\{letter} inside brackets in the pattern {pat!r}",
+            f"Using \\{letter} inside brackets in the pattern {pat!r}",
             "Use a negated class, [^...], instead.",
         )
     return f"[^{inside}]"

@@ -20,8 +20,9 @@ _LOCAL: Final = "__local_"
 _QUOTED: Final = "__quoted_"
 _PIECES: Final = re.compile(r"""('(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*")|`([^`]+)`|@(\w+)|([&|])""")
 _WORDS: Final = {"&": " and ", "|": " or "}
-"""The replacements for & and |. In `query`, unlike in Python, they bind less tightly than
-comparisons.
+"""The replacements for the operators & and |.
+
+In `query`, these operators have lower precedence than comparisons, like Python's `and` and `or`.
 """
 
 _OPERATORS: Final[dict[type, Any]] = {
@@ -60,7 +61,9 @@ def evaluate(frame: DataFrame, text: str, variables: Mapping[str, Any]) -> Serie
         ) from error
     found = _Reader(frame, variables, quoted).read(tree.body)
     if not isinstance(found, Series):
-        raise UnsupportedOperation(f"query({text!r}) must be a condition on columns.")
+        raise UnsupportedOperation(
+            f"The argument of query({text!r}) must be a condition that refers to a column."
+        )
     return found
 
 
@@ -90,8 +93,8 @@ class _Reader:
                 return self._called(node)
             case _:
                 raise refuse(
-                    f"The expression {ast.unparse(node)!r} in query",
-                    "Write the condition in Python: df[...].",
+                    f"Using the expression {ast.unparse(node)!r} in query()",
+                    "Write the condition in Python instead: df[condition].",
                 )
 
     def _name(self, name: str) -> Any:
@@ -100,7 +103,10 @@ class _Reader:
         if name.startswith(_LOCAL):
             wanted = name.removeprefix(_LOCAL)
             if wanted not in self._variables:
-                raise UnknownColumn(f"The variable {wanted!r} in the query is not defined.")
+                raise UnknownColumn(
+                    f"The variable {wanted!r}, which the query() expression refers to with @, "
+                    "is not defined."
+                )
             return self._variables[wanted]
         frame, view = self._frame, self._frame._view
         key = view.find_in_index(name)
@@ -139,7 +145,9 @@ class _Reader:
             condition = self._column(left).isin(right)
             return ~condition if isinstance(op, ast.NotIn | ast.NotEq) else condition
         if type(op) not in _OPERATORS:
-            raise refuse("The `is` operator in query", "Use isna().")
+            raise refuse(
+                "Using the `is` operator in query()", "To test for missing values, use isna()."
+            )
         return _OPERATORS[type(op)](left, right)
 
     def _column(self, value: Any) -> Series:
@@ -152,10 +160,16 @@ class _Reader:
         """Evaluate an attribute or method of a column, such as `name.str.startswith('a')`."""
         if isinstance(node, ast.Attribute):
             if node.attr.startswith("_"):
-                raise refuse(f"The private attribute {node.attr!r} in query", "Use public methods.")
+                raise refuse(
+                    f"Using the private attribute {node.attr!r} in query()", "Use public methods."
+                )
             return getattr(self._columns_only(self.read(node.value)), node.attr)
         if not isinstance(node.func, ast.Attribute):
-            raise refuse("Calling a function in query", "Compute it as a column first.")
+            raise refuse(
+                "Calling a function in query()",
+                "Assign the function's result to a column first, and use that column in the "
+                "expression.",
+            )
         given = [self.read(argument) for argument in node.args]
         named = {keyword.arg: self.read(keyword.value) for keyword in node.keywords if keyword.arg}
         return self.read(node.func)(*given, **named)
@@ -164,6 +178,6 @@ class _Reader:
         if type(value).__module__.startswith("accel_dask.client."):
             return value
         raise refuse(
-            "Reading an attribute of a local value in query",
-            "Assign it to a variable first and use @name.",
+            "Reading an attribute of a local value in query()",
+            "Assign the attribute to a variable first, and refer to the variable as @name.",
         )

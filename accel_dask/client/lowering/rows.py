@@ -1,8 +1,9 @@
 """Compilation of relational nodes to one SQL statement with as few SELECTs as possible.
 
-Each source node becomes a `Select`, and the nodes above it add their clauses to that `Select`. If
-SQL would evaluate a clause too early, such as a filter after a limit or a grouping of groups, the
-`Select` becomes a subquery. Only the columns that are used further up are selected.
+Each source node becomes a `Select`, and the nodes above it add their clauses to that `Select`.
+Sometimes SQL would evaluate an added clause too early. For example, a filter that follows a limit
+would run before the limit. In that case, the `Select` becomes a subquery. Only the columns that are
+used further up are selected.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ _RESERVED_PREFIXES: Final = ("duckdb_", "pragma_", "pg_", "sqlite_", "s_", "info
 
 @dataclass(slots=True)
 class Select:
-    """A SELECT under construction, without its projections."""
+    """The clauses of a SELECT statement that is being built, except for its output columns."""
 
     from_: exp.Expr
     scope: dict[ScopeKey, Binding]
@@ -66,7 +67,7 @@ class Select:
 
     @property
     def is_closed(self) -> bool:
-        """Whether further row operations need a subquery, because of a limit or a grouping."""
+        """Whether the SELECT has a limit or a grouping, so further steps need a subquery."""
         return self.is_limited or self.group is not None
 
 
@@ -81,7 +82,10 @@ class Compiled:
     columns: tuple[tuple[str, str], ...]
     """The table and name of each column that the query reads."""
     sources: tuple[Scan | Text, ...]
-    """The sources whose column types the SQL depends on."""
+    """The datasets and SQL queries that the frame reads.
+
+    The compiled SQL is valid only while their column types stay the same.
+    """
     pins: tuple[tuple[str, int], ...] = ()
     """The (dataset, epoch) pairs for which the SQL is valid."""
 
@@ -89,9 +93,10 @@ class Compiled:
 def compile_rows(
     rows: Node, columns: Sequence[tuple[str, Expr]], cap: int | None = None
 ) -> Compiled:
-    """Compile `columns`, given as (preferred name, expression) pairs, over `rows`.
+    """Compile a query that selects `columns` from `rows`.
 
-    `cap` is the row limit. The SQL requests one more row, so that the caller can detect an excess.
+    Each column is a (preferred name, expression) pair. `cap` is the row limit. The SQL requests one
+    extra row, so that the caller can detect that the limit was exceeded.
     """
     return _Lowering().compile(rows, columns, cap)
 
@@ -125,8 +130,8 @@ class _Lowering:
     def lower(self, node: Node, above: Sequence[Expr], *, is_top: bool = False) -> Select:
         """Return the SELECT for `node`.
 
-        `above` contains the expressions that will be evaluated over the result. The SELECT provides
-        the columns that they need.
+        `above` contains the expressions that the caller will evaluate on the result. The SELECT
+        provides the columns that these expressions need.
         """
         select = self._lower_node(node, above)
         windows = _windows_at(node, above)
@@ -320,10 +325,12 @@ class _Lowering:
     def _side(
         self, rows: Node, exprs: Sequence[Expr], *, is_filled: bool, is_flat: bool
     ) -> tuple[Select, Sequence[Expr]]:
-        """Return the SELECT for one side of a join, and `exprs` rewritten to refer to it.
+        """Return the SELECT for one side of a join, and `exprs` rewritten to refer to that SELECT.
 
-        `is_filled` means that an outer join may pad this side with NULLs. `is_flat` means that this
-        side needs no subquery for its own joins and filters, because they can follow the join.
+        Args:
+            is_filled: Whether an outer join may pad this side with NULLs.
+            is_flat: Whether this side's own joins and filters can be applied after the join. If
+                not, they are placed in a subquery.
         """
         select = self.lower(rows, exprs)
         if select.is_closed or (not is_flat and (select.joins or select.where)):
@@ -441,7 +448,7 @@ _JOIN_ARGS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class _Both:
-    """The key of an outer join, taken from whichever side is present."""
+    """A join key that takes the left value, or the right value if the left one is missing."""
 
     left: Expr
     right: Expr
@@ -456,9 +463,10 @@ class _Both:
 
 
 def _can_flatten(right: Select, condition: exp.Expr) -> bool:
-    """Return whether `a JOIN (b JOIN c) ON condition` equals `a JOIN b ON condition JOIN c`.
+    """Return whether the joins inside `right` can be moved after the enclosing join.
 
-    It does if the condition does not refer to `c` and all joins of `right` are inner or left joins.
+    That turns `a JOIN (b JOIN c) ON condition` into `a JOIN b ON condition JOIN c`. The two are
+    equivalent if `condition` does not refer to `c` and `right` has only inner and left joins.
     """
     joined = {join.this.alias for join in right.joins}
     return all(join.side in {"", "LEFT"} for join in right.joins) and not any(
@@ -485,17 +493,17 @@ def _column_of(key: tuple[Node, str]) -> Column:
 
 
 def _names_of(source: Node, above: Iterable[Expr]) -> set[str]:
-    """Return the names of the columns of `source` that `above` refers to."""
+    """Return the names of the columns of `source` that the expressions in `above` use."""
     return {one.name for one in walk(*above) if isinstance(one, Column) and one.source is source}
 
 
 def _keys_of(
     exprs: Iterable[Expr], scope: Scope, windows: frozenset[Window]
 ) -> dict[ScopeKey, None]:
-    """Return the scope keys of the columns and windows that `exprs` need.
+    """Return the keys under which a scope stores the columns and windows that `exprs` use.
 
-    A window in `windows` or `scope` is treated like a column: its own key is returned, and the keys
-    of its operands are not.
+    A window that is in `windows` or `scope` is computed by a subquery, so it counts as a column.
+    The columns inside such a window are not included.
     """
     keys: dict[ScopeKey, None] = {}
     pending = list(exprs)[::-1]
@@ -519,7 +527,10 @@ def _all_windows(*exprs: Expr) -> set[Window]:
 
 
 def _windows_at(node: Node, above: Iterable[Expr]) -> dict[Window, int]:
-    """Return the windows over `node` that occur in `above`, each with its nesting depth."""
+    """Find the window functions in the expressions `above` that run over the rows of `node`.
+
+    Return a mapping from each window function to its nesting depth, starting at 1.
+    """
     windows: dict[Window, int] = {}
 
     def depth(expr: Expr) -> int:

@@ -69,9 +69,9 @@ def paren(node: exp.Expr) -> exp.Expr:
 
 
 def no_position(node: exp.Expr) -> exp.Expr:
-    """Cast a constant for use in GROUP BY or ORDER BY.
+    """Wrap `node` in a cast if it is a constant, so that it can appear in GROUP BY or ORDER BY.
 
-    There, a plain integer would be a column position, and other constants are rejected.
+    In those clauses, DuckDB reads a plain integer as a column position and rejects other constants.
     """
     inner = node.this if isinstance(node, exp.Neg) else node
     if isinstance(inner, exp.Null | exp.Boolean):

@@ -27,7 +27,7 @@ from accel_dask.client.lowering.nodes import Node
 from accel_dask.errors import EpochRetired
 
 _ENUM_COLUMN: Final = "enum_column"
-"""The key in the `meta` of an `enum_code` node that stores the node's ENUM column."""
+"""The key under which a sqlglot `enum_code(column)` node stores its column in `meta`."""
 
 
 class Reference(NamedTuple):
@@ -36,7 +36,7 @@ class Reference(NamedTuple):
     table: str
     column: str
     is_enum: bool = False
-    """Whether the column is an ENUM, which the client handles by its integer codes."""
+    """Whether the column is an ENUM. The client's SQL uses the integer codes of such a column."""
 
 
 class Bound(NamedTuple):
@@ -49,18 +49,19 @@ class Bound(NamedTuple):
 Binding = Reference | Bound
 ScopeKey = tuple[Node, str] | Window
 Scope = Mapping[ScopeKey, Binding]
-"""Maps each column and each already computed window to its source in the current SELECT."""
+"""Maps each column, and each window computed by a subquery, to its definition in one SELECT."""
 
 
 class Values:
-    """Lowers the expressions of one SELECT."""
+    """Generates the SQL for the expressions of one SELECT."""
 
     def __init__(
         self, scope: Scope, subquery: Callable[[InRows, bool], exp.Expr], pins: dict[str, int]
     ) -> None:
         self.scope = scope
         self.pins = pins
-        """The epoch that the SQL requires of each dataset. Filled in as the SQL is generated."""
+        """For each dataset, the epoch that the SQL must read. Entries are added during generation.
+        """
         self._subquery = subquery
 
     def of(self, expr: Expr) -> exp.Expr:
@@ -91,10 +92,10 @@ class Values:
         return self.of(clean(expr))
 
     def when(self, expr: Expr, wanted: bool = True) -> exp.Expr:
-        """Return a SQL condition for the rows in which pandas evaluates `expr` to `wanted`.
+        """Return a SQL condition that is true where pandas would evaluate `expr` to `wanted`.
 
-        In other rows, the condition is false or NULL. It is not wrapped in COALESCE, so that DuckDB
-        and the planner can use it to skip data.
+        In all other rows, the condition is false or NULL. NULL is not converted to false, because a
+        COALESCE would prevent DuckDB and the planner from using the condition to skip data.
         """
         match expr:
             case Column():
@@ -123,8 +124,8 @@ class Values:
     def keys(self, keys: Sequence[Key]) -> list[exp.Expr]:
         """Return the ORDER BY terms for `keys`, treating NaN as missing.
 
-        NaN is replaced by NULL, except in the last key if that key is ascending with missing values
-        last. DuckDB already sorts NaN after all numbers.
+        NaN is normally replaced by NULL. This is unnecessary for the last key if it is ascending
+        with missing values last, because DuckDB already sorts NaN after all numbers.
         """
         last = len(keys) - 1
         return [
@@ -158,7 +159,10 @@ class Values:
         return sql.connect(kind, [self.when(operand, wanted) for operand in expr.operands])
 
     def _is_certain(self, expr: Expr) -> bool:
-        """Return whether the SQL of `when(expr)` is NULL only where `expr` is missing."""
+        """Return whether the SQL condition for `expr` can be used as a value without COALESCE.
+
+        This is the case if the condition is NULL only where pandas also has a missing value.
+        """
         if isinstance(expr, Call):
             if expr.op in {"isna", "notna"} or (expr.dtype.has_na and expr.op in _PROPAGATE_NA):
                 return True
@@ -218,7 +222,10 @@ class Values:
 
 
 def _negated(expr: Expr, node: exp.Expr) -> exp.Expr:
-    """Negate `node`, treating NULL as false unless `expr` has a nullable dtype."""
+    """Negate `node`, which is the SQL for `expr`.
+
+    Unless `expr` has a nullable dtype, NULL counts as false, so its negation is true.
+    """
     negated = sql.negation(node)
     is_false = expr.may_null and not expr.dtype.has_na
     return sql.coalesce(negated, sql.boolean(True)) if is_false else negated
@@ -243,7 +250,7 @@ _OPPOSITES: Final = {"lt": "ge", "le": "gt", "gt": "le", "ge": "lt", "eq": "ne",
 
 
 def _three_valued(values: Values, expr: Call) -> exp.Expr:
-    """Lower AND, OR or NOT with three-valued (Kleene) logic."""
+    """Return SQL for AND, OR or NOT with three-valued logic, in which NULL means unknown."""
     operands = [values.of(operand) for operand in expr.operands]
     if expr.op == "not":
         return sql.negation(operands[0])
@@ -384,7 +391,10 @@ def _divide(values: Values, expr: Call) -> exp.Expr:
 
 
 def _remainder(values: Values, expr: Call) -> exp.Expr:
-    """Lower `%` with the sign of the divisor, as in Python. A divisor of 0 gives NULL."""
+    """Return SQL for `%` whose result has the sign of the divisor, as in Python.
+
+    A divisor of 0 gives NULL.
+    """
     left, right = expr.operands
     pick = _double if expr.dtype.kind is Kind.FLOAT else _widened
     divisor = pick(values, right)
@@ -472,7 +482,7 @@ def _elements(values: Values, expr: Call) -> exp.Expr:
 
 
 def _places(values: Values, expr: Call) -> exp.Expr:
-    """Unnest the position of each element, in step with `_elements`."""
+    """Return SQL for the position of each list element, one per row that `_elements` produces."""
     places = exp.Var(this="lambda element, place: place")
     return sql.func("unnest", sql.func("list_transform", values.of(expr.operands[0]), places))
 
@@ -635,9 +645,11 @@ def _microseconds(values: Values, expr: Call) -> exp.Expr:
 
 
 def _checked(values: Values, expr: Call) -> exp.Expr:
-    """Return SQL that yields the first operand, but fails if the second and third differ.
+    """Return SQL for a value with a run-time check.
 
-    The SQL forces the failure with an invalid cast of the error message, `expr.options[0]`.
+    The value is the first operand of `expr`. If the second and third operands differ, the query
+    fails with the message `expr.options[0]`. The SQL causes the failure by casting the message to a
+    type that it cannot be converted to.
     """
     result, one, other = (values.of(operand) for operand in expr.operands)
     differ = exp.NullSafeNEQ(this=sql.paren(one), expression=sql.paren(other))
@@ -653,7 +665,10 @@ def _of_nanoseconds(values: Values, expr: Call) -> exp.Expr:
 
 
 def _to_microseconds(values: Values, expr: Call) -> exp.Expr:
-    """Truncate to microseconds. A cast would round, possibly into the next year."""
+    """Truncate a nanosecond timestamp to microseconds.
+
+    A cast is not used because it rounds, which could move the timestamp into the next year.
+    """
     return sql.func("make_timestamp", sql.func("epoch_us", values.of(expr.operands[0])))
 
 
@@ -662,22 +677,22 @@ def _same(values: Values, expr: Call) -> exp.Expr:
 
 
 def _pinned(values: Values, expr: Call) -> exp.Expr:
-    """Return the operand's SQL, and record the epochs for which that SQL is valid.
+    """Return the SQL for the operand of `expr`, and record the epochs that the query must read.
 
-    The operand contains values that were fetched from those epochs, such as the edges of bins.
+    The operand contains values that were computed from those epochs, such as the edges of bins.
     """
     for dataset, epoch in expr.options:
         if values.pins.setdefault(dataset, epoch) != epoch:
             raise EpochRetired(
-                f"The frame combines bins from epochs {values.pins[dataset]} and {epoch} of "
-                f"{dataset}. Create the bins again, preferably inside `with "
-                "session.snapshot():`."
+                "The frame combines bins that were computed from different versions of dataset "
+                f"{dataset} (epochs {values.pins[dataset]} and {epoch}). Create the bins again, "
+                "preferably inside `with session.snapshot():`."
             )
     return values.of(expr.operands[0])
 
 
 def _moved(values: Values, expr: Call) -> exp.Expr:
-    """Add a constant, possibly negative number of days or months."""
+    """Return SQL that moves a timestamp forward or back by a fixed number of days or months."""
     count, unit = expr.options
     kind = exp.Add if count > 0 else exp.Sub
     return sql.binary(kind, values.of(expr.operands[0]), sql.interval(abs(count), unit))

@@ -19,8 +19,10 @@ from accel_dask.errors import (
 )
 
 MAX_SIZE: Final = 150
-"""The node count above which an expression is moved into a subquery. This prevents exponential
-growth when expressions refer to each other repeatedly.
+"""The maximum number of nodes in a column's expression.
+
+A larger expression is moved into a subquery. Otherwise, the SQL could grow exponentially when
+columns are repeatedly computed from each other.
 """
 
 
@@ -46,16 +48,16 @@ class Finish:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class View:
-    """Rows together with the columns and index that are visible to the user."""
+    """The state of a frame or series: its rows, its columns and its index."""
 
     rows: Node
     columns: tuple[Item, ...]
     index: tuple[Item, ...] = ()
     finish: Finish | None = None
     has_row_level: bool = False
-    """Whether pandas would have the row number as an additional index level.
+    """Whether the same result in pandas would have an extra index level of row numbers.
 
-    Lazy frames have no row numbers, but methods such as `droplevel` must still count that level.
+    Lazy frames omit that level, but methods such as `droplevel` must still count it.
     """
 
     @property
@@ -79,8 +81,8 @@ class View:
     def find(self, label: object) -> Item | None:
         if type(label).__hash__ is None or isinstance(label, slice):
             raise UnsupportedOperation(
-                f"A {type(label).__name__} is not supported as a column label. Assign the "
-                "values to a column first, and pass its label."
+                f"An object of type {type(label).__name__} cannot be used as a column label. "
+                "Assign the values to a column first, and pass that column's label."
             )
         return next((item for item in self.columns if item.label == label), None)
 
@@ -133,7 +135,10 @@ class View:
         return replace(self, rows=Limit(self.rows, count, offset))
 
     def ordered(self, what: str) -> View:
-        """Return the view with the dataset's declared order made explicit.
+        """Return the view sorted by any explicit sort keys, and then by the dataset's `sort_by`
+        columns.
+
+        `what` names the operation that needs the order, for the error message.
 
         Raises:
             OrderRequired: If the rows are unordered.
@@ -142,7 +147,7 @@ class View:
         return self.with_ties_ordered()
 
     def with_ties_ordered(self) -> View:
-        """Append the dataset's declared order to the explicit sort keys.
+        """Return the view with the dataset's `sort_by` columns added as the last sort keys.
 
         This resolves ties deterministically and in the same way as pandas.
         """
@@ -182,7 +187,9 @@ def materialized(view: View) -> View:
 def _derived(
     view: View, exprs: Sequence[Expr], order: Sequence[tuple[Expr, bool, bool]], elements: str = ""
 ) -> View:
-    """Return `view` with its expressions replaced by `exprs`, which a subquery computes."""
+    """Return a copy of `view` whose index and columns are read from a subquery that computes
+    `exprs`.
+    """
     columns = [(f"{i}", expr) for i, expr in enumerate(exprs)]
     columns += [(f"order{i}", expr) for i, (expr, _, _) in enumerate(order)]
     names = tuple((f"order{i}", ascending, first) for i, (_, ascending, first) in enumerate(order))
@@ -200,10 +207,10 @@ def _derived(
 
 
 def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
-    """Return a node over which both `expr` and the columns of `rows` can be evaluated.
+    """Align `expr`, an expression over the node `other`, with the node `rows`.
 
-    `expr` is an expression over `other`. The result has the order of `rows`. Return None if the
-    rows of the two nodes cannot be aligned.
+    Return a node over which both `expr` and the columns of `rows` can be evaluated. It has the row
+    order of `rows`. Return None if the two nodes do not have the same rows.
     """
     if other is rows or nodes.passes_through(rows, other) or not has_columns(expr):
         return rows
@@ -247,9 +254,9 @@ def has_columns(expr: Expr) -> bool:
 
 def not_aligned(what: str) -> AlignmentError:
     return AlignmentError(
-        f"The operands of {what} do not come from the same rows, and lazy rows have no index to "
-        "align them by. Filter or sort after combining them, merge on a key, or use "
-        "groupby(...).transform(...) for per-group values."
+        f"The operands of {what} do not come from the same rows. Unlike pandas, the client "
+        "cannot align them by row number. Combine the columns before you filter or sort, or "
+        "merge on a key. For per-group values, use groupby(...).transform(...)."
     )
 
 
@@ -271,15 +278,18 @@ def unknown_column(label: Hashable, labels: Sequence[Hashable]) -> str:
 
 
 def refuse_finished(view: View, what: str) -> None:
-    """Reject the SQL operation `what` if `view` has a finishing step."""
+    """Raise an error if `view` ends with a step that runs in pandas, because no SQL can follow it.
+
+    `what` names the attempted operation in the message.
+    """
     if view.finish is not None:
         raise refused_after(view.finish.what, what)
 
 
 def refused_after(finish: str, what: str) -> UnsupportedOperation:
     return UnsupportedOperation(
-        f"The result of {finish} is completed in pandas after the query, so {what} cannot "
-        "follow it. Call .compute() first and continue in pandas."
+        f"The result of {finish} does not support {what}, because its last step runs in pandas "
+        "after the query. Call .compute() first and continue in pandas."
     )
 
 
@@ -290,8 +300,8 @@ def key_expr(expr: Expr, what: str) -> Expr:
         if what == "sort":
             return expr
         raise UnsupportedOperation(
-            f"{what} by an interval is not supported. Convert it to seconds with epoch(c) in "
-            "session.sql(...)."
+            f"An interval column cannot be used as a key for {what}. Convert it to seconds "
+            "first, with epoch(c) in session.sql(...)."
         )
     if kind in WITHOUT_ORDER:
         as_text = "c::VARCHAR AS c_text in session.sql(...)"
@@ -300,7 +310,9 @@ def key_expr(expr: Expr, what: str) -> Expr:
             Kind.LIST: "Select an element with .list[0], or use .explode() to get one row per "
             "element.",
         }.get(kind, f"Convert it to a string first, with {as_text}.")
-        raise UnsupportedOperation(f"{what} by a {kind} column is not supported. {advice}")
+        raise UnsupportedOperation(
+            f"A column of type {kind} cannot be used as a key for {what}. {advice}"
+        )
     return expr
 
 

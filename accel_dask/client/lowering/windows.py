@@ -37,7 +37,7 @@ _RANK_METHODS: Final = frozenset(["average", "min", "max", "first", "dense"])
 
 @dataclass(frozen=True, slots=True)
 class Extent:
-    """The ORDER BY and frame of a window."""
+    """The ORDER BY keys of a window function, and its ROWS or RANGE frame."""
 
     order: tuple[Key, ...]
     frame: Frame
@@ -45,7 +45,7 @@ class Extent:
 
 @dataclass(frozen=True, slots=True)
 class Over:
-    """A set of rows and its partitioning into groups, over which windows are built."""
+    """A builder of window functions over a set of rows, optionally partitioned into groups."""
 
     rows: Node
     partition: tuple[Expr, ...] = ()
@@ -74,7 +74,10 @@ class Over:
         return expr
 
     def grouped(self, expr: Expr) -> Expr:
-        """Return `expr`, made missing in rows whose group key is missing, as in pandas."""
+        """Return an expression that equals `expr`, but is missing where a group key is missing.
+
+        This matches pandas. If rows with a missing key form their own group, `expr` is unchanged.
+        """
         if not self.partition or self.keeps_missing:
             return expr
         tests = [call("notna", dtypes.BOOL, one) for one in self.partition]
@@ -108,7 +111,10 @@ class Over:
         )
 
     def filled(self, expr: Expr, *, backwards: bool) -> Expr:
-        """Replace missing values with the previous value, or with the next one if `backwards`."""
+        """Replace each missing value with the previous non-missing value.
+
+        If `backwards` is true, use the next non-missing value instead.
+        """
         keys = self.order("bfill" if backwards else "ffill")
         keys = reversed_keys(keys) if backwards else keys
         # Count the non-missing values up to each row. A value and the missing values that follow it
@@ -126,7 +132,7 @@ class Over:
 
     def cumulative(self, func: str, expr: Expr) -> Expr:
         if func == "prod" and expr.dtype.kind is Kind.INT:
-            raise refuse("cumprod on integers", "Use .astype(float) first.")
+            raise refuse("Calling cumprod() on integers", "Use .astype(float) first.")
         found = aggregate(func, expr, self.rows)
         everything = self.of(found, self.order(f"cum{func}"), Frame(None, 0))
         return self.grouped(_where_present(expr, everything))
@@ -178,10 +184,11 @@ class Over:
         return self.grouped(chosen)
 
     def back_in_time(self, time: Expr, microseconds: int) -> Extent:
-        """Return a window that ends at the current row and reaches back by `microseconds`.
+        """Return a window that covers the `microseconds` up to and including the current row.
 
-        Later rows with the same timestamp are excluded. RANGE would include them, so the timestamp
-        and the row's position are combined into a unique sort key.
+        Later rows with the same timestamp must be excluded, but a RANGE frame over the timestamp
+        would include them. The window is therefore sorted by a unique key that combines the
+        timestamp and the row's position.
         """
         peers = Over(self.rows, (*self.partition, time))
         number = peers.window("row_number", dtypes.INT, order=self.order("rolling over a duration"))
@@ -198,10 +205,7 @@ class Over:
 
 
 def _plain(found: Expr, expr: Expr) -> Expr:
-    """Return `found`, marked as possibly NaN if `expr` may be NaN.
-
-    `found` is the value of `expr` in another row, as computed by a window function.
-    """
+    """Mark the window function `found` as possibly NaN if its input `expr` may be NaN."""
     if not expr.may_nan:
         return found
     return call("nan_guarded", found.dtype, found)

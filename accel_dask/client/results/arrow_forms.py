@@ -11,7 +11,7 @@ from accel_dask.client.lowering.dtypes import DType, Kind
 
 
 def as_narwhals(table: pa.Table) -> Any:
-    """Return `table` in the form that `__narwhals_dataframe__` must return."""
+    """Wrap `table` in the object that narwhals expects from `__narwhals_dataframe__`."""
     import narwhals as nw
 
     return nw.from_native(table, eager_only=True)._compliant_frame

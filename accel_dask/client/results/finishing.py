@@ -28,14 +28,13 @@ def with_empty_bins(
     )
     if len(complete_index) > cap:
         raise ResultTooLarge(
-            f"Binning by {freq} produces {len(complete_index):,} bins, which exceeds "
-            f"max_rows={cap:,}. "
-            "Use longer bins, or filter to a shorter period."
+            f"The frequency {freq} produces {len(complete_index):,} time bins, which exceeds "
+            f"max_rows={cap:,}. Use longer bins, or filter to a shorter period."
         )
     if not indexed.index.isin(complete_index).all():
         raise UnsupportedOperation(
-            f"The bins of {freq} are not evenly spaced, as can happen at a clock change. Use "
-            ".dt.tz_convert('UTC') first."
+            f"The time bins for the frequency {freq} are not evenly spaced. This can happen at "
+            "a daylight saving change. Call .dt.tz_convert('UTC') first."
         )
     full = indexed.reindex(complete_index)
     for i, fill in enumerate(fills if len(complete_index) > len(indexed) else ()):
@@ -46,7 +45,7 @@ def with_empty_bins(
 
 
 def with_every_category(*, sort: bool, ascending: bool) -> Callable[[Any], Any]:
-    """Return a step that adds a zero count for each category that has no rows."""
+    """Return a function that adds a count of 0 for each category missing from `value_counts`."""
 
     def apply(frame: Any) -> Any:
         import numpy as np
@@ -68,9 +67,9 @@ def with_every_category(*, sort: bool, ascending: bool) -> Callable[[Any], Any]:
 def row_as_series(
     labels: Sequence[Hashable], name: Hashable = None, *, is_typed: bool = True
 ) -> Callable[[Any], Any]:
-    """Return a step that turns a single row into a series.
+    """Return a function that turns a one-row pandas frame into a series indexed by `labels`.
 
-    With `is_typed`, the series has a nullable dtype if any column has one.
+    If `is_typed` is true and any column has a nullable dtype, the series also has a nullable dtype.
     """
 
     def apply(frame: Any) -> Any:
@@ -95,10 +94,10 @@ def row_as_table(
     stats: Sequence[Sequence[Hashable]],
     order: Sequence[Sequence[Hashable]],
 ) -> Callable[[Any], Any]:
-    """Return a finishing step that reshapes a single row of statistics into a table.
+    """Return a function that reshapes a one-row pandas frame of statistics into a table.
 
-    `stats` names the statistics of each of `columns`. The table has one row per statistic, in order
-    of first appearance in `order`.
+    `stats[i]` lists the statistics that the row contains for `columns[i]`. The table has one row
+    per statistic. The rows are ordered by the first appearance of each statistic in `order`.
     """
 
     def apply(frame: Any) -> Any:
@@ -117,10 +116,10 @@ def row_as_table(
 
 
 def columns_in_rows(labels: Sequence[Hashable], quantiles: Sequence[float]) -> Callable[[Any], Any]:
-    """Return a finishing step that turns quantile columns into rows.
+    """Return a function that reshapes a pandas frame of quantiles, with one row per quantile.
 
-    The input has one column per label and quantile. The output has one column per label, and the
-    quantile as its last index level.
+    The input has a column for each combination of label and quantile. The output has one column per
+    label, and the quantile as its last index level.
     """
 
     def apply(frame: Any) -> Any:
@@ -156,7 +155,7 @@ def columns_in_rows(labels: Sequence[Hashable], quantiles: Sequence[float]) -> C
 
 
 def row_as_matrix(labels: Sequence[Hashable]) -> Callable[[Any], Any]:
-    """Return a finishing step that builds a symmetric matrix from a single row.
+    """Return a function that builds a symmetric matrix from a one-row pandas frame.
 
     The row contains the upper triangle of the matrix.
     """

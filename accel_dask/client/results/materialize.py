@@ -20,7 +20,7 @@ from accel_dask.client.user_lines import warn
 from accel_dask.errors import UnsupportedOperation
 
 EXACT: Final = 2**53
-"""A float represents every integer exactly up to this limit."""
+"""The limit up to which a float can represent every integer exactly."""
 DIGITS: Final = 15
 """The highest precision at which decimals survive a round trip through a float."""
 _POWERS: Final = 22
@@ -58,7 +58,8 @@ def pandas_dtype(dtype: DType) -> Any:
 def expected_dtype(expr: Expr) -> Any:
     """Predict the pandas dtype of `expr` without running a query.
 
-    Missing values are known only from the statistics of a dataset's columns.
+    Missing values change the dtype of integer and boolean columns. They are taken into account only
+    if `expr` is a plain column whose statistics show them.
     """
     if isinstance(expr, Column) and isinstance(expr.source, Scan | Text):
         field = next(one for one in expr.source.fields if one.name == expr.name)
@@ -158,9 +159,11 @@ def _with_labels(frame: Any, view: View) -> Any:
 
 
 def _with_missing_keys(index: Any, keys: Any, items: Sequence[Item]) -> Any:
-    """Return `index` with each missing group key stored as the last value of its level.
+    """Return the MultiIndex `index` with missing group keys stored as pandas' `groupby` stores
+    them.
 
-    pandas stores them that way, and `unstack` depends on it.
+    A missing key becomes the last value of its level, instead of having the code -1. `unstack`
+    depends on this.
     """
     import pandas as pd
 
@@ -217,7 +220,7 @@ def _column(column: pa.ChunkedArray, dtype: DType, backend: str) -> Any:
 
 
 def _typed(column: pa.ChunkedArray, dtype: DType) -> pa.ChunkedArray:
-    """Cast `column` to the Arrow type that converts to the pandas dtype for `dtype`."""
+    """Cast `column` to the Arrow type that pandas converts to the equivalent of `dtype`."""
     kind = column.type
     if dtype.kind is Kind.DATE:
         return column.cast(pa.timestamp("us"))
@@ -281,7 +284,10 @@ def is_exact_as_float(column: pa.ChunkedArray) -> bool:
 
 
 def _integers_with_missing(column: pa.ChunkedArray) -> Any:
-    """Convert integers with missing values to floats, as pandas does, unless that loses digits."""
+    """Convert an integer column that has missing values to floats, as pandas does.
+
+    If that would lose digits, warn and return a nullable integer column instead.
+    """
     import pandas as pd
 
     bounds = pc.min_max(column).as_py()
@@ -289,8 +295,8 @@ def _integers_with_missing(column: pa.ChunkedArray) -> Any:
     if max(abs(least), abs(greatest)) <= EXACT:
         return column.cast(pa.float64()).to_pandas()
     warn(
-        "A column with missing values has integers that exceed 2**53. It is returned as Int64 "
-        "instead of float64 to keep them exact."
+        "An integer column with missing values is returned as Int64 instead of float64. It has "
+        "values above 2**53, which float64 cannot represent exactly."
     )
     return pd.Series(column.to_pandas(types_mapper=_NULLABLE.get))
 

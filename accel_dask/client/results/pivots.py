@@ -18,7 +18,7 @@ class Pivot:
     columns: Sequence[Hashable]
     values: Sequence[Hashable]
     is_one: bool
-    """Whether `values` was a single label. If so, the result's column labels omit it."""
+    """Whether `values` was a single label. If so, it is not part of the result's column labels."""
     fill_value: Any = None
     dropna: bool = True
     margins: str | None = None
@@ -26,10 +26,10 @@ class Pivot:
 
 
 def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
-    """Return a step that arranges fetched groups as pandas' `pivot_table` does.
+    """Return a function that arranges the fetched groups as pandas' `pivot_table` does.
 
-    With margins, the last column gives the kind of each group: 0 for a cell, 1 for a row total, 2
-    for a column total and 3 for the grand total.
+    If totals were requested, the last column of its input identifies each row: 0 for a cell, 1 for
+    a row total, 2 for a column total and 3 for the grand total.
     """
     rows, across = len(pivot.index), len(pivot.index) + len(pivot.columns)
     labels = (*pivot.index, *pivot.columns, *pivot.values)
@@ -53,7 +53,10 @@ def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
         names = dict(zip(places, labels, strict=True))
 
         def relabelled(index: Any) -> Any:
-            """Replace positions with labels. The unnamed level is the one that lists the values."""
+            """Replace the column positions in `index` with the original labels.
+
+            The level without a name lists the value columns, so its entries are replaced too.
+            """
             if index.names[0] is None and isinstance(index, pd.MultiIndex):
                 index = index.set_levels([names[level] for level in index.levels[0]], level=0)
             elif index.names[0] is None:
@@ -73,9 +76,10 @@ def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
 
 
 def _groups(frame: Any, kind: int, dtypes: Sequence[DType]) -> Any:
-    """Return the rows of one `kind`: cells, row totals, column totals or the grand total.
+    """Return the rows of `frame` of one `kind`: cells, row totals, column totals or grand total.
 
-    Totals have NULL keys, which make pandas widen the key columns. This restores their dtypes.
+    The totals have NULL keys, so pandas may have converted integer key columns to floats. The
+    original dtypes are restored.
     """
     result = frame[frame.iloc[:, -1] == kind].iloc[:, :-1]
     for place, dtype in enumerate(dtypes):
@@ -86,7 +90,7 @@ def _groups(frame: Any, kind: int, dtypes: Sequence[DType]) -> Any:
 
 
 def _with_margins(table: Any, margins: Sequence[Any], places: list[int], pivot: Pivot) -> Any:
-    """Add the totals to `table`: one row, and one column after each value's group of columns."""
+    """Add the totals to the pivot `table`: a final row, and one column for each value column."""
     import pandas as pd
 
     _check_is_free(pivot.margins, table)
@@ -143,7 +147,7 @@ def _typed_cell(value: Any, dtype: Any) -> Any:
 def crossed(
     row_name: Hashable, column_name: Hashable, normalize: Any, margins: str | None
 ) -> Callable[[Any], Any]:
-    """Return a step that arranges pair counts as pandas' `crosstab` does.
+    """Return a function that arranges the counts of value pairs as pandas' `crosstab` does.
 
     `margins` is the label of the totals, or None for no totals.
     """

@@ -17,7 +17,7 @@ class UsedDataset:
     shards: int = 0
     total_shards: int = 0
     same_rows_as: int | None = None
-    """If `epoch` only merged shards, the published epoch that has the same rows."""
+    """If `epoch` was created by merging shards, the earlier published epoch with the same rows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,7 +34,10 @@ class Provenance:
     """The cause of the fallback (`miss`, `breach`, `error` or `policy`), or empty if none."""
     engine: str = ""
     is_pinned: bool | None = None
-    """Whether the fallback engine read the epoch's snapshot, or None if there was no fallback."""
+    """Whether the fallback engine read the same snapshot that accel-dask serves.
+
+    The value is None if the query did not run on a fallback engine.
+    """
     datasets: tuple[UsedDataset, ...] = ()
     rows: int = 0
     server_ms: float = 0.0
@@ -82,9 +85,10 @@ _ROUTE_DESCRIPTIONS: Final = {
 
 
 def published_epoch(dataset_info: Mapping[str, Any]) -> int:
-    """Return the epoch to pin, given the gateway's description of a dataset.
+    """Return the epoch number by which to pin a dataset, from the gateway's description of it.
 
-    This epoch stays the same when the dataset's shards are merged.
+    Merging shards creates a new epoch with the same rows. The number returned is that of the
+    originally published epoch, so a merge does not change it.
     """
     return int(dataset_info.get("same_rows_as") or dataset_info["epoch"])
 

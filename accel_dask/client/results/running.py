@@ -21,9 +21,10 @@ T = TypeVar("T")
 
 
 class InterruptibleQuery:
-    """A running query that Ctrl-C also cancels on the server.
+    """A running query that the user can interrupt with Ctrl-C, which also cancels it on the server.
 
-    Flight calls cannot be interrupted, so the main thread delegates them to another thread.
+    Flight calls cannot be interrupted. They therefore run in another thread, while the main thread
+    waits and can receive the interrupt.
     """
 
     def __init__(
@@ -99,7 +100,11 @@ class InterruptibleQuery:
                     return
 
     def _end(self) -> None:
-        """Cancel the stream, and cancel the query by name in case it has no stream yet."""
+        """Cancel the query.
+
+        The result stream may not exist yet, so the query is also canceled on the server by its
+        name.
+        """
         with self._lock:
             self._is_cancelled = True
             if self._stream is not None:

@@ -1,4 +1,4 @@
-"""The open snapshots of a session, and the cache of results that are valid inside them."""
+"""The open `Session.snapshot()` blocks of a session, and the cache of their query results."""
 
 from __future__ import annotations
 
@@ -26,10 +26,13 @@ class Snapshots:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._open: list[tuple[int, Pins]] = []
-        """Each snapshot with the ID of the thread that opened it, or 0 if it was unpickled."""
+        """A (thread ID, pinned epochs) pair for each open snapshot.
+
+        The ID is that of the thread that opened the snapshot, or 0 if the snapshot was unpickled.
+        """
 
     def current(self) -> Pins | None:
-        """Return the pins for this thread's queries, or None if no snapshot is open."""
+        """Return the epochs that this thread's queries must read, or None outside a snapshot."""
         thread_id = threading.get_ident()
         with self._lock:
             own = [pins for opener, pins in self._open if opener == thread_id]
@@ -55,7 +58,7 @@ class Snapshots:
             return bool(self._open)
 
     def __reduce__(self) -> tuple[Callable[..., Snapshots], tuple[Pins | None]]:
-        """Pickle the current pins, so that another process reads the same epochs."""
+        """Pickle the currently pinned epochs, so that another process reads the same data."""
         return _unpickled, (self.current(),)
 
 
@@ -70,10 +73,11 @@ _Key = tuple[str, tuple[tuple[str, int], ...]]
 
 
 class ResultCache:
-    """A thread-safe LRU cache of results inside snapshots. A pickled copy is empty.
+    """A thread-safe LRU cache for the results of queries inside `Session.snapshot()`.
 
-    The key is the SQL and all pins, rather than only the pins of datasets that the query is known
-    to read. A query can read a dataset without naming any of its columns.
+    The key consists of the SQL and the pinned epochs of all datasets. All datasets are included
+    because the client does not always know which ones a query reads. A pickled copy of the cache is
+    empty.
     """
 
     def __init__(self) -> None:

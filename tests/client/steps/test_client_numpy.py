@@ -55,7 +55,7 @@ REFUSED = {
     'df[["i", "f"]].corr(method="spearman")': r"dropna\(\).rank\(\).corr\(\)",
     'df.describe(include="all")': "value_counts",
     'df.k.str.split("a", n=1)': "extract",
-    "df.k.str.title()": r"one.title\(",
+    "df.k.str.title()": r"\.title\(",
     "df.i.sub(df.f, fill_value=0)": r"fillna\(0\)",
 }
 
