@@ -65,28 +65,34 @@ class MasterSettings:
     load_attempts: int = 3
     """Number of attempts to load a shard on a host before the epoch fails."""
     idle_host_seconds: float = 600.0
-    """An epoch fails if a host has free threads but starts none of the epoch's loads for this
-    long."""
+    """Time limit for a host with free threads to start loading an epoch's shards. If the host
+    starts none of them within this time, the epoch fails.
+    """
     plan_seconds: float = 600.0
     """Time limit for listing and planning a source's snapshot. If it is exceeded, the publish
     fails. Database sources use their own `seconds` option instead."""
     validate_seconds: float = 60.0
     """An epoch fails if its executors do not start within this time."""
     retire_grace_seconds: float = 0.0
-    """Minimum time that a replaced epoch stays loaded after all gateways have switched from it."""
+    """Minimum time that a replaced epoch stays loaded after all gateways have switched to the new
+    epoch.
+    """
     merge_after_seconds: float = 300.0
-    """If a dataset has not been refreshed for this long, its merged shards are served as a new
-    epoch of the same snapshot. Otherwise, merged shards take effect with the next refresh.
+    """How long merged shards wait for a refresh. Normally, queries start to use merged shards at
+    the dataset's next refresh. If there is no refresh for this long, the master serves the merged
+    shards as a new epoch of the same snapshot.
     """
     keep_failed: int = 5
     """Number of FAILED epochs per dataset that are retained for troubleshooting."""
     residency_seconds: float = 30.0
-    """Interval at which the master collects access statistics from gateways, and loads or evicts
-    shards of datasets with `cold=allow`. With 0, shards stay as they were published.
+    """Interval at which the master reconsiders which shards are in memory, for datasets with
+    `cold=allow`. Each time, it collects access statistics from the gateways and then loads or
+    evicts shards. With 0, shards stay as they were published.
     """
     turnover_per_hour: float = 1.0
-    """Maximum fraction of a tenant's shard memory that is reassigned to more useful shards per
-    hour."""
+    """Limits how fast shards in memory are replaced by more useful shards. The value is the
+    fraction of a tenant's shard memory that may be replaced per hour.
+    """
     pin_snapshots: bool = True
     """Whether to tag snapshots at the source while they are in use. A tag protects the snapshot's
     files from expiry.
@@ -173,8 +179,10 @@ class GatewaySettings:
     cache_bytes_per_tenant: int = 32 * 1024 * 1024
     """Maximum estimated size of the translations and plans that a gateway caches for one tenant."""
     compile_cpu_percent: float = 5.0
-    """Maximum percentage of a gateway's time spent parsing one tenant's large new statements while
-    other tenants are active. Above this limit, the tenant's large statements wait."""
+    """Maximum percentage of a gateway's time that one tenant may use for parsing large statements
+    that are not cached. Above this limit, the tenant's large statements wait. The limit applies
+    only while other tenants are active.
+    """
     retry_seconds: float = 5.0
     """How long a gateway retries a query while the executors that it needs are unavailable."""
     token_seconds: float = 0.0
@@ -255,7 +263,7 @@ def load_settings(
 
 
 def read_file_bytes(file: str, description: str) -> bytes:
-    """Return the contents of a file that a setting names. `description` is used in errors.
+    """Read a file whose path comes from a setting. Error messages call the file `description`.
 
     Raises:
         ConfigError: If the file cannot be read.
@@ -267,7 +275,7 @@ def read_file_bytes(file: str, description: str) -> bytes:
 
 
 def read_file_text(file: str, description: str) -> str:
-    """Return the text of a file that a setting names, without surrounding whitespace.
+    """Read a text file whose path comes from a setting, and strip surrounding whitespace.
 
     Raises:
         ConfigError: If the file cannot be read or is not UTF-8 text.
@@ -279,7 +287,7 @@ def read_file_text(file: str, description: str) -> str:
 
 
 def settings_to_toml(settings: Settings) -> str:
-    """Serialize `settings` in the format of `load_settings`. The result may contain a password."""
+    """Return `settings` as TOML that `load_settings` can read. It may contain a password."""
     lines = []
     for section, values in msgspec.to_builtins(settings).items():
         lines.append(f"[{section}]")

@@ -58,7 +58,9 @@ class AccelError(Exception):
     """The remedy for errors of this class, as shown in the error reference."""
     code: ClassVar[str] = "ACCEL_ERROR"
     query_id: str = ""
-    """In a gateway, the ID of the receipt that records this error, once there is one."""
+    """The ID of the failed query. The gateway sets it after recording the error in the query's
+    receipt.
+    """
 
     def __init__(self, *args: object, **kwargs: Any) -> None:
         redacted = (without_signatures(part) if isinstance(part, str) else part for part in args)
@@ -147,7 +149,7 @@ class CommitConflict(StoreError):
 
 
 class WatchCompacted(StoreError):
-    """The requested metastore revision has been compacted."""
+    """The requested revision is no longer available, because etcd has compacted its history."""
 
     advice = "No action is needed. The process reads the current records again automatically."
     retryable = True
@@ -222,7 +224,7 @@ class SnapshotGone(LoadError):
 
 
 class NotAcceleratable(LoadError):
-    """The snapshot uses a feature that accel-dask cannot read correctly, so it is rejected."""
+    """The snapshot was rejected because it uses a feature that accel-dask cannot read correctly."""
 
     advice = "Rewrite the table as described in the message, or exclude the column with `columns`."
 
@@ -274,9 +276,7 @@ class QuotaExceeded(AdmissionError):
 
 
 class ResourceExhausted(AdmissionError):
-    """There are more concurrent queries than slots. Every kind of overload is reported with this
-    error.
-    """
+    """The tenant or the cluster is overloaded, for example by too many concurrent queries."""
 
     advice = "Retry after the delay given in the message. If the error recurs, raise `concurrency`."
     retryable = True
@@ -376,13 +376,15 @@ class CpuLimit(LimitExceeded):
 
 
 class ScanLimit(LimitExceeded):
-    """The query would exceed the tenant's limit on data scanned or moved between executors."""
+    """The query would scan too much data, or transfer too much data between executors."""
 
     advice = (
         "Filter on the dataset's sort column. An operator can raise the limit named in the message."
     )
     reads: tuple[Any, ...] = ()
-    """The query's `ShardReads`, if it was rejected for reading too many cold shards."""
+    """The shards that the query would have read, as `ShardReads`. It is set only if the query was
+    rejected for reading too many shards that are not in memory.
+    """
 
 
 class MemoryLimit(LimitExceeded):
@@ -418,14 +420,14 @@ class NotResident(RoutingError):
 
 
 class StaleEpoch(RoutingError):
-    """The ticket refers to an epoch that the executor does not serve."""
+    """The gateway sent a query for an epoch that the executor does not serve."""
 
     advice = "No action is needed. The gateway retries with its latest routing table."
     retryable = True
 
 
 class EpochRetired(RoutingError):
-    """The query is pinned to an epoch that is no longer served."""
+    """The query must read a specific epoch, but that epoch is no longer served."""
 
     advice = (
         "End the transaction or take a new snapshot (`with session.snapshot():`), then run the "
@@ -468,13 +470,13 @@ class FallbackError(AccelError):
 
 
 class NotPortable(FallbackError):
-    """The query was not sent to the fallback engine, whose result might differ from DuckDB's."""
+    """The fallback engine was not used, because its result might differ from DuckDB's."""
 
     advice = "Simplify the query, or run it when the data is in memory."
 
 
 class EngineUnavailable(FallbackError):
-    """The fallback engine did not respond, or its circuit breaker opened after failures."""
+    """The fallback engine did not respond, or is temporarily disabled after repeated failures."""
 
     advice = "Check that the fallback engine is running. The gateway reconnects automatically."
     retryable = True

@@ -35,7 +35,10 @@ FROM read_csv('{file}', nullstr='NA') ORDER BY day, sched_dep_time, carrier, fli
 
 @dataclass(frozen=True, slots=True)
 class Lakehouse:
-    """An Iceberg catalog and its tables, either in SQLite and a directory or in an object store."""
+    """The demo's Iceberg catalog and tables.
+
+    They are stored in an object store if `store` is set, and otherwise in `directory`.
+    """
 
     directory: Path
     store: SeaweedServer | None = None
@@ -67,7 +70,8 @@ class Lakehouse:
     def commit(self, name: str, change: Callable[[Any], None]) -> None:
         """Apply `change` to a table, and retry after a commit conflict.
 
-        Conflicts occur because the master tags the snapshots that it serves.
+        The master also commits to the table, to tag the snapshots that it serves. Those commits can
+        conflict with this one.
         """
         from pyiceberg.exceptions import CommitFailedException
 
@@ -78,7 +82,8 @@ class Lakehouse:
                 continue
             return
         raise SourceUnavailable(
-            f"Could not commit to {NAMESPACE}.{name} because of repeated conflicts."
+            f"Could not commit to {NAMESPACE}.{name}, because another process kept changing the "
+            "table. Try again."
         )
 
     def dataset(self, tenant: str, table: str, **fields: Any) -> Dataset:

@@ -101,7 +101,7 @@ class StepFailed(AccelError):
 
 @dataclass(slots=True)
 class _Watcher:
-    """The results that one client received during the refresh."""
+    """The query results that one demo client received while a new snapshot was published."""
 
     results: Counter[tuple[Any, ...]] = field(default_factory=Counter)
     errors: list[str] = field(default_factory=list)
@@ -239,7 +239,9 @@ class Demo:
             _expect(not watcher.errors, f"Queries failed during the refresh: {watcher.errors[:3]}")
             for result, count in watcher.results.items():
                 _expect(
-                    result in expected, f"The result {result} matches neither snapshot: {expected}"
+                    result in expected,
+                    f"A query returned {result}, which matches neither the old nor the new "
+                    f"snapshot. Expected one of: {expected}",
                 )
                 counts[expected[result]] += count
         _expect(
@@ -267,7 +269,11 @@ class Demo:
                 len(messages) == 2,
                 "A query on a missing table or on another tenant's table succeeded.",
             )
-            _expect(messages[0] == messages[1], f"The two errors differ: {messages}")
+            _expect(
+                messages[0] == messages[1],
+                "Another tenant's table and a missing table should cause the same error, but "
+                f"the errors differ: {messages}",
+            )
         self._print(
             f"{WEATHER} gets the same error for {AIRLINE}.planes as for a table that does not exist"
         )
@@ -308,7 +314,8 @@ class Demo:
         )
         _expect(rows == expected, "The fallback engine's result differs from the in-memory result.")
         _expect(
-            receipt["is_pinned"] is True, "The fallback engine did not read the served snapshot."
+            receipt["is_pinned"] is True,
+            "The fallback engine did not read the same snapshot that is served from memory.",
         )
         self._print(f"From memory: {len(expected)} rows in {memory_ms:.0f} ms")
         self._print("Repeating the query with x-accel-max-scan-rows: 100000")
@@ -358,7 +365,7 @@ class Demo:
 
     @contextmanager
     def _adbc(self, tenant: str, **limits: int) -> Iterator[Any]:
-        """Open an ADBC connection, optionally with `limits` below the tenant's quota."""
+        """Open an ADBC connection as `tenant`. `limits` sets stricter limits than its quota."""
         from adbc_driver_flightsql import dbapi
 
         headers = {
@@ -448,7 +455,10 @@ def declare(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> dict[str, str]:
 def _oracle(
     lakehouse: Lakehouse, tables: Sequence[str] = (*FLIGHTS, *DIMENSIONS)
 ) -> Iterator[Callable[[str], list[tuple[Any, ...]]]]:
-    """Yield a function that runs SQL in DuckDB on the current snapshots, as read by pyiceberg."""
+    """Yield a function that computes the expected result of a query without accel-dask.
+
+    The function runs the SQL in DuckDB, on the current snapshots as pyiceberg reads them.
+    """
     import duckdb
 
     catalog = lakehouse.catalog()

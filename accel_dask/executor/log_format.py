@@ -1,4 +1,4 @@
-"""Logging for the zygote and the executors, which write to the host's standard error."""
+"""Logging for executors and the process that forks them. Both write to the host's stderr."""
 
 from __future__ import annotations
 

@@ -165,12 +165,16 @@ class ExecutorProcess:
             case {"stop": _}:
                 os._exit(EXIT_OK)
             case _:
-                raise InvariantViolated(f"Unknown executor command: {command}.")
+                raise InvariantViolated(
+                    f"The executor received an unknown command from its host: {command}."
+                )
 
     def _check_address_space(self) -> None:
         """Exit if the address space stays nearly exhausted while the executor is idle.
 
-        An executor that cannot start a thread still responds to pings, but cannot run queries.
+        In that state, the executor cannot start threads and so cannot run queries. It would still
+        respond
+        to pings, so the host would not notice the problem and replace it.
         """
         assert self._handler is not None
         left = self._address_space_bytes - virtual_bytes()
@@ -208,7 +212,10 @@ class ExecutorProcess:
 
 
 def _confine_file_access(spec: ExecutorSpec) -> None:
-    """Apply Landlock. Call this before any thread starts, as existing threads are not confined."""
+    """Restrict the executor to reading its own data files, using Landlock.
+
+    Call this before any thread starts, because Landlock does not apply to existing threads.
+    """
     if spec.cold is not None:
         restrict_file_access(*source_paths(spec.cold))
     else:

@@ -10,8 +10,9 @@ from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import MIB, Quota
 
 HOOK_VARIABLE = "ACCEL_EXECUTOR_HOOK"
-"""The variable in a host's environment that sets `ExecutorSpec.statement_hook`. It is meant for
-fault injection. No setting, record, ticket or SQL statement can enable a hook."""
+"""The name of the environment variable that sets `ExecutorSpec.statement_hook` on a host. It is
+meant for fault injection. For security, it is the only way to enable a hook.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,21 +25,26 @@ class ColdShard:
     links: tuple[tuple[str, str], ...] = ()
     """Pairs of a file's location in an object store and its signed URL."""
     distrusted: tuple[str, ...] = ()
-    """The columns whose footer statistics must not be used."""
+    """The columns whose Parquet statistics must not be used, because they were found to be wrong.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inspection:
-    """The checks that a cold executor runs on a new epoch before the executor reports READY."""
+    """The checks that a cold executor runs at startup on the source files of a new epoch."""
 
     dataset: str
     epoch: EpochNumber
     shards: tuple[tuple[ShardId, str | None], ...]
-    """The cold shards, each with the source's upper bound for the `watermark` column."""
+    """The shards that are not in memory. Each is paired with the maximum of the `watermark` column
+    according to the source's statistics, or None if that is unknown.
+    """
     watermark: str = ""
     """The column whose maximum is to be measured, if any."""
     samples: tuple[LoadTask, ...] = ()
-    """Load tasks of one file each. The file's rows are compared with its statistics."""
+    """A sample of source files whose rows are compared with their statistics. Each task contains
+    one file.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,16 +55,18 @@ class ExecutorSpec:
     worker: WorkerId
     generation: int
     incarnation: str
-    """A random hexadecimal ID that is new at each start; see `new_incarnation`."""
+    """A random hexadecimal ID that identifies this start of the executor. See `new_incarnation`."""
     attachments: tuple[Attachment, ...]
     shard_dir: str
-    """The directory that contains `<shard id>.duckdb` for every attachment."""
+    """The directory of the shard files, which are named `<shard id>.duckdb`."""
     cold: tuple[ColdShard, ...] | None = None
     """For a cold executor, the source files of each attached shard. None for an executor that reads
     shard files in memory.
     """
     unread: tuple[tuple[str, str], ...] = ()
-    """The read failures (`Executor.unread`) inherited from the tenant's executors on this host."""
+    """The read failures that the tenant's earlier executors on this host reported
+    (`Executor.unread`). The new executor keeps reporting them until they are resolved.
+    """
     inspections: tuple[Inspection, ...] = ()
     quota: Quota
     """The tenant's quota. For a cold executor, this is the result of `Quota.for_cold`."""
@@ -73,7 +81,7 @@ class ExecutorSpec:
     stuck_seconds: float = 1.0
     """The executor exits if a query uses this much CPU time after being interrupted."""
     join_files: tuple[str, ...] = ()
-    """The `cgroup.procs` files of the control groups that the executor joins first."""
+    """The `cgroup.procs` files of the control groups that the executor joins at startup."""
     address_space_slack_bytes: int = 512 * MIB
     """Address space allowed in addition to the startup size and DuckDB's memory limit. It covers
     results, threads and allocations that DuckDB does not track.

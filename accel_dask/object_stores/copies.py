@@ -1,8 +1,9 @@
-"""Partial local copies of Parquet objects.
+"""Partial local copies of Parquet files that are in an object store.
 
-A copy is a sparse file with the object's full size. Fetched ranges are at their original offsets,
-and the rest is a hole that uses no disk space. DuckDB reads a copy like any other file, while only
-the required columns are downloaded. A hole is not a valid page, so reading one fails with an error.
+A copy is a sparse file with the same size as the object. Only the required columns are downloaded,
+and they are written at their original offsets. The rest of the file is empty and uses no disk
+space. DuckDB reads a copy like any other Parquet file. If it reads an empty region by mistake, it
+fails with an error, because zeros are not a valid Parquet page.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _TAIL_BYTES: Final = 64 * 1024
 _PIECE_BYTES: Final = 1024 * 1024
 """The maximum size of one request. Larger requests use more memory and are no faster."""
 _SMALL_HOLE_BYTES: Final = 64 * 1024
-"""A gap between two required ranges is also fetched if it is smaller than this."""
+"""Two byte ranges are downloaded as one range if the gap between them is smaller than this."""
 _MAGIC: Final = b"PAR1"
 _END_BYTES: Final = 8
 """The size of the trailer, which consists of the footer's length and the magic bytes."""
@@ -49,21 +50,23 @@ class ObjectRef:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Copy:
-    """A sparse copy of an object."""
+    """A local copy of an object, in which some byte ranges may not have been downloaded."""
 
     wanted: ObjectRef
     path: str
     version: str
     """The version of the object that was copied."""
     filled_from: int
-    """The copy has every byte from this offset to the end. It is 0 for a complete copy."""
+    """The offset from which the copy is complete up to the end of the file. 0 means that the whole
+    object has been downloaded.
+    """
 
 
 class Copies:
-    """Creates copies of one source's objects in a dedicated directory, which the caller removes."""
+    """Downloads a source's objects to a directory. The caller must remove the directory."""
 
     def __init__(self, objects: Objects, directory: Path, *, only_footers: bool = False) -> None:
-        """Pass `only_footers` if no rows will be read. Row data is then not fetched or stored."""
+        """Create a downloader. With `only_footers`, it stores only Parquet footers and no rows."""
         self._objects = objects
         self._directory = directory
         self._only_footers = only_footers
@@ -83,7 +86,7 @@ class Copies:
         )
 
     def whole(self, wanted: Sequence[ObjectRef]) -> Mapping[str, str]:
-        """Copy objects of any format completely, and return the local paths by location.
+        """Download entire objects of any format. Return a map from each location to its local path.
 
         Raises:
             SnapshotGone, ConfigError, SourceUnavailable: See `footers`.
@@ -154,10 +157,11 @@ class Copies:
 
 
 def _write(location: str, path: str, offset: int, content: memoryview) -> None:
-    """Write all of `content` at `offset`.
+    """Write all of `content` at `offset`, repeating the write until it is complete.
 
-    A nearly full disk can accept a partial write without an error, and the zeros left in the rest
-    of the range could be mistaken for data.
+    On a nearly full disk, a write can be partial without reporting an error. The unwritten bytes
+    would
+    then read as zeros and could be mistaken for data.
     """
     try:
         file = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
@@ -186,7 +190,7 @@ def _joined(parts: Iterable[Part]) -> Sequence[Part]:
 
 
 def _needed(end: int, without: Iterable[Part]) -> Iterable[Part]:
-    """Yield the ranges before `end` that are not covered by `without`."""
+    """Yield the byte ranges to download: from 0 to `end`, except for the ranges in `without`."""
     at = 0
     for start, stop in _joined(without):
         if start >= end:

@@ -27,8 +27,8 @@ _TRANSLATIONS: Final[
         _METADATA_ENDPOINTS,
         AccessRefused,
         (
-            "{location}: No credentials were found for {root}. Set {variables}, or an "
-            "equivalent, both where you run this command and where the cluster is started. "
+            "{location}: No credentials were found for {root}. Set {variables}, or provide "
+            "credentials in another way. Do this both for this command and for the cluster. "
             "Then restart the cluster with `accel-dask down` and `accel-dask up`."
         ),
     ),
@@ -108,7 +108,7 @@ _BY_FAMILY: Final = MappingProxyType(
 
 
 def store_error(location: str, text: str) -> ConfigError | SourceUnavailable:
-    """Translate the error message `text` from the object store that contains `location`."""
+    """Convert an object store's error message `text` to an error with a cause and a remedy."""
     root = "/".join(location.split("/", 3)[:3])
     details, address = _XML_ERROR.search(text), _ADDRESS.search(text)
     reason = f"{details[1]}: {unescape(details[2]).rstrip('.')}" if details else _first_line(text)
@@ -130,8 +130,9 @@ def link_error(root: str, text: str, *, has_credentials: bool) -> ConfigError | 
         return store_error(root, text)
     signers = _BY_FAMILY[family_of(root)]["signers"]
     return AccessRefused(
-        f"{root}: Cold reads use signed URLs, but these credentials cannot sign them. Use "
-        f"{signers}, or keep the whole dataset in memory with cold=refuse."
+        f"{root}: These credentials cannot create signed URLs, which are required to read "
+        f"shards that are not in memory. Use {signers}. Alternatively, keep the whole dataset "
+        "in memory with cold=refuse."
     )
 
 

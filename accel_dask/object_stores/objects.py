@@ -31,7 +31,9 @@ _REQUEST_SECONDS: Final = 60
 _RETRIES: Final = 8
 _RETRY_SECONDS: Final = 60
 _INTERACTIVE_RETRY_SECONDS: Final = 15
-"""The retry timeout for interactive calls, so that a wrong address is reported quickly."""
+"""How long to retry a request while a user is waiting. It is short so that a wrong address is
+reported quickly.
+"""
 _DEFAULT_CREDENTIAL_LIFETIME: Final = timedelta(minutes=10)
 """Credentials without an expiration time are renewed after this long."""
 _LINK_TIME: Final = timedelta(hours=12)
@@ -180,7 +182,7 @@ class Objects:
                 _library().delete(self._store(root), keys)
 
     def links(self, locations: Iterable[str]) -> Mapping[str, str]:
-        """Return signed URLs, valid for a few hours, that read the objects without credentials.
+        """Return a signed URL for each location. It grants read access for a few hours.
 
         Raises:
             ConfigError, SourceUnavailable: If no available credentials can sign URLs.
@@ -245,7 +247,7 @@ class Objects:
 
 
 class _Credential:
-    """A credential provider for obstore, which calls it again when the credentials expire."""
+    """A credential provider for obstore. obstore calls it whenever the credentials expire."""
 
     def __init__(self, first: Mapping[str, Any], renew: Callable[[], Connection] | None) -> None:
         self._first: Mapping[str, Any] | None = first
@@ -259,7 +261,10 @@ class _Credential:
         self._first = None
         known = known or self._renew().credential
         if known is None:
-            raise SourceUnavailable("The catalog no longer provides credentials.")
+            raise SourceUnavailable(
+                "The temporary object store credentials could not be renewed, because the "
+                "table's catalog no longer provides credentials."
+            )
         return {
             **known,
             "expires_at": known["expires_at"] or datetime.now(UTC) + _DEFAULT_CREDENTIAL_LIFETIME,
@@ -267,7 +272,7 @@ class _Credential:
 
 
 def _known_scheme(root: str) -> str:
-    """Replace the legacy schemes that Hive tables use, which obstore does not recognize."""
+    """Replace the legacy URL schemes `s3n` and `wasb`, which obstore does not recognize."""
     return re.sub("^s3n:", "s3:", re.sub("^wasb", "abfs", root))
 
 
@@ -315,8 +320,8 @@ def _translated_errors(location: str) -> Iterator[None]:
         if type(error).__name__ != "PanicException":
             raise
         raise ConfigError(
-            f"{location}: Cannot build a request from the address, region and credentials. "
-            "Check them for spaces and line breaks."
+            f"{location}: Cannot build a request to the object store. Check the endpoint, the "
+            "region and the credentials for spaces and line breaks."
         ) from error
 
 

@@ -36,7 +36,9 @@ _STORES: Final = MappingProxyType(
         "wasbs": "adls",
     }
 )
-"""Maps a URI scheme to the prefix of its options."""
+"""Maps a URI scheme, such as `gs`, to the prefix of that object store's option names, such as
+`gcs`.
+"""
 
 _NAMES: Final[Mapping[str, str]] = MappingProxyType(
     {
@@ -77,7 +79,9 @@ _ENDPOINTS: Final = MappingProxyType(
         "adls": ("endpoint", ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT")),
     }
 )
-"""For each option prefix, the endpoint's name in obstore and its environment variables."""
+"""Maps each kind of object store to a pair: obstore's name for the endpoint setting, and the
+environment variables that can set the endpoint.
+"""
 _PROFILE_VARIABLES: Final = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE")
 _PROFILE_SOURCES: Final = (
     "aws_access_key_id", "credential_process", "role_arn", "sso_session", "sso_start_url",
@@ -113,7 +117,8 @@ _EXPIRIES: Final = (
     "adls.sas-token-expires-at-ms",
     "gcs.oauth2.token-expires-at",
 )
-"""The prefixes of the options that contain the expiration time of a catalog's credentials."""
+"""Prefixes of the option names under which a catalog reports when its temporary credentials expire.
+"""
 
 _SECRETS: Final = ("key-id", "key", "token", "secret", "file", "anonymous", "string")
 """The suffixes of options that configure credentials."""
@@ -165,7 +170,9 @@ class Connection:
     needs_profile: bool
     """Whether the credentials come from a profile in the AWS configuration files."""
     signer: Signer | None
-    """The catalog's signer, or None if credentials are available or the catalog does not sign."""
+    """The catalog endpoint that signs requests. It is set only if the catalog offers signing and no
+    credentials are available.
+    """
 
 
 def connection(
@@ -246,7 +253,10 @@ def _with_connection_string(
 
 
 def _with_account_token(location: str, options: Mapping[str, str]) -> Mapping[str, str]:
-    """Select the account's SAS token. Catalogs append the account's host to the option name."""
+    """Set `adls.sas-token` to the SAS token for the Azure account in `location`.
+
+    Catalogs provide one token per account, in options named `adls.sas-token.<account host>`.
+    """
     host = location.partition("://")[2].partition("/")[0].rpartition("@")[2]
     account = host.partition(".")[0]
     token = next(
@@ -256,7 +266,7 @@ def _with_account_token(location: str, options: Mapping[str, str]) -> Mapping[st
 
 
 def has_credentials(names: Iterable[str], environ: Mapping[str, str] = os.environ) -> bool:
-    """Return whether the options in `names` or the environment contain object store credentials."""
+    """Return whether object store credentials are set, by an option in `names` or in `environ`."""
     return any(name.endswith(_SECRETS) for name in names) or any(
         map(environ.get, (*_KEY_VARIABLES, *_PROFILE_VARIABLES, *_OTHER_VARIABLES))
     )

@@ -38,7 +38,7 @@ class _RangeResponse:
 
 
 class SignedStore:
-    """A thread-safe client for one bucket."""
+    """A thread-safe client for one S3 bucket, whose requests are signed by an Iceberg catalog."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class SignedStore:
         signer: Signer,
         renew: Callable[[], Connection] | None,
     ) -> None:
-        """Create a client. `renew` is called for a new signer when the catalog login expires."""
+        """Create a client. It calls `renew` for new settings when the catalog login expires."""
         self._root = root
         self._region = settings.config.get("region") or "us-east-1"
         server = settings.config.get("endpoint") or f"https://s3.{self._region}.amazonaws.com"
@@ -69,7 +69,10 @@ class SignedStore:
             self._session.mount(scheme, HTTPAdapter(pool_maxsize=_CONNECTIONS, max_retries=retries))
 
     def get(self, key: str, *, options: Mapping[str, Any]) -> _RangeResponse:
-        """Read a range as obstore does. `options` contains `range` and optionally `if_match`."""
+        """Read a byte range of an object, with the same interface as obstore's `get`.
+
+        `options` contains `range` and optionally `if_match`.
+        """
         url = f"{self._url}/{quote(key)}"
         start, end = options["range"]
         signed_url, signed = self._sign(url)

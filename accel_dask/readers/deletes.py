@@ -19,12 +19,13 @@ def collect_deletes(
     deleted_rows: str = DELETED_ROWS,
     path_of: PathOf = local_path,
 ) -> int:
-    """Create the relation `deleted_rows` from the files' position deletes and return its row count.
+    """Create the relation `deleted_rows` from the position delete files, and return its row count.
 
     The relation is a temporary table if it has the default name, and a view otherwise.
 
-    A delete file applies only to the data files that the snapshot associates with it. It may also
-    mention other files, such as newer files or files of other shards. Those entries are ignored.
+    A delete file applies only to the data files that the snapshot associates with it. Its entries
+    for
+    other data files, such as newer files or files of other shards, are ignored.
     """
     pairs = [
         f"({quoted_text(path_of(delete.path))}, {quoted_text(path_of(file.path))}, "

@@ -27,7 +27,9 @@ _MAX_ARRAY_CARDINALITY: Final = 4096
 """The maximum cardinality of an array container. Larger containers are stored as bitsets."""
 _CONTAINER_BYTES: Final = 8192
 _REVERSED: Final = bytes(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
-"""Reverses the bits of a byte. DuckDB starts at the most significant bit, Roaring at the least."""
+"""A translation table that reverses the bits of a byte. DuckDB numbers bits from the most
+significant end, whereas Roaring bitmaps number them from the least significant end.
+"""
 
 
 ReadPart = Callable[[str, int, int], bytes]
@@ -52,10 +54,10 @@ def collect_vectors(
     path_of: PathOf = local_path,
     read: ReadPart = read_part,
 ) -> int:
-    """Create the table `relation` from the deletion vectors; return the number of deleted rows.
+    """Load the deletion vectors of `files` into a table, and return the number of deleted rows.
 
-    The table has one row per data file that has a vector. Its columns are `file`, the path, and
-    `deleted`, a bit string with one bit per row.
+    The table is named `relation` and has one row per data file that has a vector. The column `file`
+    contains the path. The column `deleted` contains a bit string with one bit per row of the file.
 
     Raises:
         SnapshotGone: If a vector's file is missing.
@@ -93,9 +95,9 @@ def _bitmap(vector: DeletionVector, path_of: PathOf, read: ReadPart) -> bytes:
     framed = struct.pack(">I", vector.size_bytes) + bitmap + struct.pack(">I", zlib.crc32(bitmap))
     if stored != framed:
         raise ValidationFailed(
-            f"{vector.path} is damaged: offset {vector.offset} does not contain a deletion "
-            f"vector of {vector.size_bytes} bytes with a valid checksum. Restore the file or "
-            "compact the table."
+            f"{vector.path} is damaged. The deletion vector at offset {vector.offset} should "
+            f"have {vector.size_bytes} bytes, but its length or checksum is wrong. Restore the "
+            "file or compact the table."
         )
     return bitmap
 
@@ -130,7 +132,7 @@ def deleted_bits(bitmap: bytes, file: DataFile) -> bytes:
 
 
 def _containers(bitmap: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the byte offset and the bitset of each non-empty container of 65,536 positions."""
+    """Yield `(byte offset, bitset)` for each container (65,536 positions) of a Roaring bitmap."""
     magic, count = struct.unpack_from("<IQ", bitmap)
     if magic != _MAGIC:
         raise ValueError(f"unknown format {magic}")
@@ -190,7 +192,7 @@ def _bits_from_positions(positions: Sequence[int]) -> bytes:
 
 
 def _bits_from_runs(runs: Sequence[int]) -> bytes:
-    """Return the bitset of a run container. Each run is given as (start, length - 1)."""
+    """Convert a Roaring run container to a bitset. `runs` alternates start and length - 1."""
     bits = 0
     for start, more in zip(runs[::2], runs[1::2], strict=True):
         bits |= ((2 << more) - 1) << (65535 - start - more)

@@ -38,7 +38,7 @@ _SEQUENCED = " JOIN (VALUES {}) AS s(file, partition, sequence) ON d.accel_file 
 
 @dataclass(frozen=True, slots=True)
 class _DeletedValues:
-    """The combined values of all equality deletes that use the same columns."""
+    """The key values from all equality delete files that have the same key columns."""
 
     field_ids: tuple[int, ...]
     is_global: bool
@@ -121,7 +121,7 @@ def _deleted_values(
     footers: Mapping[str, Footer],
     path_of: PathOf,
 ) -> str:
-    """Return the SELECT for `_DeletedValues.rows`."""
+    """Return a SELECT of the key values in the given delete files. See `_DeletedValues.rows`."""
     keys = [replace(column, name=f"k{index}") for index, column in enumerate(columns)]
     groups: defaultdict[tuple[Reading, ...], list[tuple[DeleteFile, EqualityDelete]]]
     groups = defaultdict(list)
@@ -129,8 +129,8 @@ def _deleted_values(
         footer = footers[path_of(delete.path)]
         if not {c.field_id for c in columns} <= {c.field_id for c in footer.columns}:
             raise NotAcceleratable(
-                f"{delete.path} does not contain the columns by which it deletes rows. Compact "
-                "the table (rewrite its data files) and publish again."
+                f"The equality delete file {delete.path} lacks the columns that identify the "
+                "deleted rows. Compact the table (rewrite its data files) and publish again."
             )
         groups[readings_of(keys, _as_data(delete), footer)].append((delete, equality))
     selects = [

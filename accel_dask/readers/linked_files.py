@@ -42,7 +42,7 @@ _LONG_AGO: Final = datetime(2000, 1, 1, tzinfo=UTC)
 
 
 class Links:
-    """The signed URL of each file, by location. Thread-safe."""
+    """A thread-safe map from each file's location to its signed URL."""
 
     def __init__(self, urls: Mapping[str, str]) -> None:
         self._urls = dict(urls)
@@ -83,7 +83,9 @@ class LinkedFiles(AbstractFileSystem):  # type: ignore[misc]
         Args:
             urls: The signed URL of every file to be read, by location.
             files: The data files that DuckDB reads, including their delete files.
-            query_seconds: The query timeout. An unresponsive object store is detected sooner.
+            query_seconds: The query timeout. Request timeouts are set lower, so that an
+                unresponsive
+                object store is reported before the query times out.
         """
         super().__init__()
         known = tuple(files)

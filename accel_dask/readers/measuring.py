@@ -23,7 +23,7 @@ class Measured(NamedTuple):
 
 
 def column_values(columns: Iterable[Column]) -> dict[Column, str]:
-    """Return the `values` argument of `measure` for top-level columns."""
+    """Map each column to its quoted name, as required for the `values` argument of `measure`."""
     return {column: quoted(column.name) for column in columns}
 
 

@@ -50,7 +50,9 @@ PathOf = Callable[[str], str]
 
 NOT_RESPONDING = "is not responding at"
 REPLACED = "was replaced or removed after the snapshot was planned"
-"""Phrases that identify an object store error in DuckDB's messages. Cold executors use them."""
+"""Fixed phrases in the messages of object store errors. DuckDB passes on only the text of such an
+error, so cold executors recognize the error by these phrases.
+"""
 
 DELETED_ROWS = "temp.main.gone_rows"
 """The table of rows removed by position deletes, as distinct (file, position) pairs."""
@@ -68,7 +70,7 @@ _CHUNKS_SQL = (
     "(stats_min IS NOT NULL AND stats_min_value IS NULL) OR "
     "(stats_max IS NOT NULL AND stats_max_value IS NULL))) FROM parquet_metadata($1) GROUP BY 1"
 )
-"""Selects the `rows` and `signed_bounds` of each file that has row groups."""
+"""Selects `Footer.rows` and `Footer.signed_bounds` for each Parquet file that has row groups."""
 
 EqualityJoins = Callable[[Mapping[int, str]], str]
 """A function that builds the SQL joins that apply equality deletes.
@@ -82,7 +84,9 @@ class Footer:
     """The relevant contents of a Parquet file's footer."""
 
     rows: int = 0
-    """The sum of the row groups' counts. Some writers record a wrong total for the file."""
+    """The number of rows, summed over the row groups. The total in the footer is not used, because
+    some writers record it incorrectly.
+    """
     columns: tuple[FileColumn, ...] = ()
     signed_bounds: frozenset[str] = frozenset()
     """The paths of the string and decimal columns whose statistics are unsafe to use.
@@ -92,7 +96,10 @@ class Footer:
     """
 
     def has_signed_bounds(self, name: str) -> bool:
-        """Return whether the column `name`, or a field of it, has bounds in signed byte order."""
+        """Return whether the column `name` or one of its fields has unsafe legacy statistics.
+
+        See `signed_bounds`.
+        """
         return any(path == name or path.startswith(f"{name}, ") for path in self.signed_bounds)
 
 
@@ -109,7 +116,7 @@ def file_list(paths: Iterable[str]) -> str:
 def read_footers(
     connection: duckdb.DuckDBPyConnection, files: Sequence[DataFile], path_of: PathOf = local_path
 ) -> Mapping[str, Footer]:
-    """Check that the files are unchanged since planning, and return their footers by path.
+    """Return the Parquet footer of each file by path, after checking that no file has changed.
 
     Raises:
         SnapshotGone: If a file is missing or was replaced.
@@ -136,7 +143,7 @@ def read_footers(
 
 
 def check_files(files: Iterable[DataFile]) -> None:
-    """Check that the size and version of each local file are unchanged since planning.
+    """Check that each local file still has the size and version that the snapshot recorded.
 
     Files in object stores are checked when they are read instead.
 
@@ -156,7 +163,7 @@ FileIdentity = tuple[int, int, int, int]
 
 
 def file_identities(files: Iterable[DataFile]) -> Mapping[str, FileIdentity]:
-    """Return the identity of each local data file and delete file, to detect later replacement."""
+    """Return a `FileIdentity` for each local data or delete file, for `check_unchanged`."""
     return {
         location: _identity(location)
         for file in files
@@ -218,7 +225,9 @@ def select_rows(
     distrusted: Container[str] = (),
     file_column: str = "",
 ) -> str:
-    """Return a SELECT of the shard's columns, in the task's order, that excludes deleted rows.
+    """Return a SELECT statement that reads a shard's rows from its files, without deleted rows.
+
+    The columns are in the order of `task.columns`.
 
     Args:
         deleted_rows: The relation of position deletes, which must exist if there are any.
@@ -270,7 +279,7 @@ def columns_read(task: LoadTask, file: DataFile, footer: Footer) -> frozenset[st
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """The source of one column's values in one file: a field ID, a column name or a constant."""
+    """How to read one column from one file: by field ID, by name, or as a constant."""
 
     field_id: int | None = None
     name: str | None = None
@@ -279,7 +288,7 @@ class Reading:
     ignores_statistics: bool = False
 
     def reads(self, stored: FileColumn) -> bool:
-        """Return whether the values come from the column `stored` of the file."""
+        """Return whether `stored` is the file column that supplies the values."""
         matches = (
             stored.field_id == self.field_id if self.name is None else stored.name == self.name
         )
@@ -323,8 +332,9 @@ def _by_field_id(file: DataFile, footer: Footer) -> Mapping[int, FileColumn]:
     columns = {c.field_id: c for c in footer.columns if c.field_id is not None}
     if not columns and footer.columns:
         raise NotAcceleratable(
-            f"{file.path} has no field IDs. Set the table's schema.name-mapping.default "
-            "property, or rewrite the file."
+            f"The Parquet file {file.path} has no field IDs, so its columns cannot be matched "
+            "to the table's columns. Set the table's schema.name-mapping.default property, or "
+            "rewrite the file."
         )
     if len(columns) < sum(c.field_id is not None for c in footer.columns):
         raise NotAcceleratable(
@@ -334,7 +344,10 @@ def _by_field_id(file: DataFile, footer: Footer) -> Mapping[int, FileColumn]:
 
 
 def _by_name(columns: Sequence[Column], file: DataFile, footer: Footer) -> Mapping[str, FileColumn]:
-    """Index the file's columns by case-folded name, as imported files may use another case."""
+    """Index the file's columns by case-folded name.
+
+    Files that were imported into a table may capitalize the column names differently.
+    """
     stored_column = [folded(column.name) for column in footer.columns]
     if len(set(stored_column)) < len(stored_column):
         names = (_name_in_file(column, file) for column in columns)
@@ -346,7 +359,7 @@ def _by_name(columns: Sequence[Column], file: DataFile, footer: Footer) -> Mappi
 
 
 def _part_finder(file: DataFile) -> Find:
-    """Return the function that locates the fields of a struct in `file`."""
+    """Return a function that finds a struct's field in `file`, by field ID or by name."""
     names = dict(file.part_names or ())
 
     def by_id(stored_column: Sequence[FileColumn], wanted: Column) -> FileColumn | None:
@@ -378,7 +391,7 @@ def _conversion(column: Column, file_column: FileColumn, path: str, find: Find) 
     if exact is None:
         raise SchemaUnsupported(
             f"{path}: column {file_column.name!r} is "
-            f"{file_column.type or 'of an unknown type'}, which cannot be stored as "
+            f"{file_column.type or 'of an unknown type'}, which cannot be converted to "
             f"{column.type} without loss. Exclude {column.name!r} from the dataset's columns, "
             "or rewrite the file."
         )
@@ -412,13 +425,13 @@ def select_group(
     joins: str,
     more: str = "",
 ) -> str:
-    """Return a SELECT with a single scan, aliased `d`, over files that are read in the same way.
+    """Return a SELECT that reads several Parquet files with the same layout in one scan.
 
-    Inside the scan, columns have generated names, so that they cannot collide with DuckDB's
-    `filename` and `file_row_number` columns.
+    The scan has the alias `d`. Inside the scan, columns have generated names, so that they cannot
+    collide with DuckDB's `filename` and `file_row_number` columns.
 
     Args:
-        readings: The readings of `columns`, followed by those of columns that only `joins` uses.
+        readings: How to read each of `columns`, followed by any columns that only `joins` uses.
         joins: SQL to append to the scan. It can refer to `accel_file` and `file_row_number`.
         more: Additional expressions to select.
     """
@@ -450,7 +463,7 @@ def select_group(
 
 
 def _is_missing(column: Column, constant: Reading) -> bool:
-    """Return whether a constant is NULL. NaN counts as NULL, as it does in the files."""
+    """Return whether a column's constant value is NULL or NaN. Both are loaded as NULL."""
     text = constant.constant
     return text is None or (column.type in FLOATS and math.isnan(float(text)))
 

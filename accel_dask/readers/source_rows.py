@@ -26,14 +26,19 @@ from accel_dask.readers.source_files import (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceRows:
-    """The files of a shard, with their footers read and their deletes collected."""
+    """A shard's source files, ready to be queried. Their footers and deletes have been read."""
 
     task: LoadTask
-    """The task, with its row counts replaced by those in the footers."""
+    """The load task. Its row counts come from the Parquet footers, not from the table's metadata.
+    """
     count: int | None
-    """The number of rows before the row filter, or None if there are equality deletes."""
+    """The number of rows before the dataset's row filter is applied. None if there are equality
+    deletes, because the number is then not known in advance.
+    """
     contradictions: tuple[Contradiction, ...]
-    """The first mismatch between the row counts in the table's metadata and a footer, if any."""
+    """The first file whose row count differs between the table's metadata and its Parquet footer.
+    Empty if all counts match.
+    """
     footers: Mapping[str, Footer]
     path_of: PathOf
     deleted_rows: str
@@ -41,7 +46,7 @@ class SourceRows:
     equality_joins: EqualityJoins | None
 
     def select(self, distrusted: Container[str] = (), file_column: str = "") -> str:
-        """Return the query for the rows before the row filter; see `select_rows`."""
+        """Return a SELECT of the shard's rows, without applying the dataset's row filter."""
         return select_rows(
             self.task,
             self.footers,
@@ -63,7 +68,9 @@ def open_rows(
     vectors: str = VECTORS,
     read: ReadPart = read_part,
 ) -> SourceRows:
-    """Read the footers of the task's files, and create `deleted_rows` and `vectors` if needed.
+    """Prepare the task's files for querying: read their footers and collect their deletes.
+
+    If there are deletes, they are stored in the relations named `deleted_rows` and `vectors`.
 
     Raises:
         LoadError: If a file is missing, was replaced or cannot be read.

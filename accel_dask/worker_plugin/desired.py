@@ -28,7 +28,7 @@ class ShardFileState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalExecutor:
-    """An executor generation that this host manages, in any state."""
+    """An executor that this host manages, whether it is starting, running or shutting down."""
 
     tenant: TenantId
     generation: int
@@ -39,12 +39,14 @@ class LocalExecutor:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalFacts:
-    """A snapshot of the host's local state, taken after the view that it is used with."""
+    """A snapshot of the host's local state. Take it after reading the `ClusterView`."""
 
     incarnation: Revision
     """The creation revision of this host's `Worker` record, or 0 if the host is not registered."""
     is_view_fresh: bool
-    """Whether the view is up to date. This is False while the metastore is unreachable."""
+    """Whether the host's copy of the cluster state is current. It is False while the metastore is
+    unreachable.
+    """
     files: tuple[tuple[ShardId, ShardFileState], ...]
     loads: frozenset[ShardId]
     """The shards that are being loaded."""
@@ -53,14 +55,17 @@ class LocalFacts:
 
 @dataclass(frozen=True, slots=True)
 class StartExecutor:
-    """Start the executor of a plan whose required shard files are all present."""
+    """An instruction to start an executor. All of its shard files are present."""
 
     plan: ExecutorPlan
 
 
 @dataclass(frozen=True, slots=True)
 class DrainExecutor:
-    """Drain an executor whose plan was removed, or was replaced by a metastore restore."""
+    """An instruction to shut down an executor after its running queries have finished.
+
+    It is issued if the executor's plan was removed, or was changed by a restore of the metastore.
+    """
 
     tenant: TenantId
     generation: int
@@ -89,23 +94,23 @@ class RegisterReplica:
 
 @dataclass(frozen=True, slots=True)
 class FailReplica:
-    """Mark a replica as failed because this host has neither its file nor a running load for it."""
+    """An instruction to mark a replica as failed, because its file is missing and not loading."""
 
     shard_id: ShardId
     error: LoadError
-    """The error to record if the host has no more specific one."""
+    """The error to record if the host does not know a more specific cause."""
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveReplica:
-    """Delete the record of a replica that has no file and is not needed."""
+    """An instruction to delete the record of an unneeded replica that has no file."""
 
     shard_id: ShardId
 
 
 @dataclass(frozen=True, slots=True)
 class BuildMerge:
-    """Build a merged shard that is assigned to this host and has not been attempted yet."""
+    """An instruction to merge small shards into a larger shard on this host."""
 
     merge: Merge
 
@@ -136,10 +141,10 @@ def decide(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> tuple[Inst
 
 
 def _can_write(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> bool:
-    """Return whether the view is recent enough for destructive actions.
+    """Return whether `view` is recent enough to justify deleting files or stopping executors.
 
-    The view must contain this host's current registration. An older view, or one from a metastore
-    that has lost its data, must never cause a file to be deleted or an executor to be drained.
+    `view` must contain this host's current registration. If it does not, it is either outdated or
+    comes from a metastore that has lost its data.
     """
     registered = view.workers.get(worker)
     return (
@@ -156,7 +161,8 @@ def _plans(view: ClusterView, worker: WorkerId) -> Iterator[ExecutorPlan]:
 def _start(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
     """Yield an instruction to start each planned executor whose shard files are ready.
 
-    The view may be out of date, so that executors can start while the metastore is unreachable.
+    An outdated `view` is accepted here, so that executors can start while the metastore is
+    unreachable.
     """
     verified = {shard for shard, state in facts.files if state is ShardFileState.VERIFIED}
     known = {(e.tenant, e.generation) for e in facts.executors}
@@ -238,7 +244,12 @@ def _merges(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[
 
 
 def _wanted(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> frozenset[ShardId]:
-    """Return the shards that are placed, planned, attached or being loaded on this host."""
+    """Return the shards whose files this host must keep.
+
+    These are the shards that are assigned to the host, are being loaded, or are used by a planned
+    or
+    running executor.
+    """
     wanted = set(view.wanted_shards.get(worker, frozenset())) | facts.loads
     hot = [p.attachments for p in _plans(view, worker) if p.kind is ExecutorKind.HOT]
     hot += [tuple(e.attachments) for e in facts.executors if e.kind is ExecutorKind.HOT]

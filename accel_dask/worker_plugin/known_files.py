@@ -20,7 +20,7 @@ class _File:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostFiles:
-    """A consistent snapshot of the files and loads."""
+    """A consistent snapshot of a host's shard files and running loads."""
 
     files: tuple[tuple[ShardId, ShardFileState], ...]
     loads: frozenset[ShardId]
@@ -28,7 +28,10 @@ class HostFiles:
 
 @dataclass(slots=True)
 class ShardFiles:
-    """The state of every shard file, guarded by one lock. It never accesses the metastore."""
+    """Tracks the state of a host's shard files in memory. Thread-safe.
+
+    This class never accesses the metastore.
+    """
 
     shard_dir: ShardDir
     _lock: threading.Condition = field(default_factory=threading.Condition)
@@ -37,7 +40,7 @@ class ShardFiles:
     _failures: dict[ShardId, AccelError] = field(default_factory=dict)
 
     def scan(self) -> HostFiles:
-        """Synchronize the state with the shard directory and return a snapshot."""
+        """Scan the shard directory for new and deleted files, and return the state of all files."""
         with self._lock:
             on_disk = set(self.shard_dir.list_ids())
             for shard_id in on_disk - self._files.keys():
@@ -57,7 +60,7 @@ class ShardFiles:
             return known.manifest if known and known.state is ShardFileState.VERIFIED else None
 
     def failure(self, shard_id: ShardId) -> AccelError | None:
-        """Return the error that explains a missing file: either damage or a failed load."""
+        """Return why a shard's file is missing (it was damaged, or its load failed), if known."""
         with self._lock:
             return self._failures.get(shard_id)
 
@@ -127,9 +130,11 @@ class ShardFiles:
     # Loads
 
     def begin_load(self, shard_id: ShardId) -> None:
-        """Claim a shard for a load, so that its file is neither verified nor removed meanwhile.
+        """Mark a shard as loading, so that its file is not verified or removed during the load.
 
-        This waits for any other load of the same shard, because two epochs can share a shard.
+        Two epochs can share a shard, so another load of the same shard may be running. In that
+        case, wait
+        for it to end.
         """
         with self._lock:
             self._lock.wait_for(lambda: shard_id not in self._loads)
@@ -142,7 +147,7 @@ class ShardFiles:
             self._failures.pop(manifest.shard_id, None)
 
     def load_failed(self, shard_id: ShardId, failure: AccelError) -> None:
-        """Record a failed load. If the file exists anyway, its verification decides the outcome."""
+        """Record that a load failed. If its file exists anyway, the file is verified again."""
         with self._lock:
             self._failures[shard_id] = failure
             self.recheck(shard_id)

@@ -52,8 +52,8 @@ SCHEDULER_LOST: Final = frozenset(
         "worker-heartbeat-missing",
     }
 )
-"""The reasons that a Dask worker gives for closing when it loses its scheduler. By default, the
-nanny would close with it.
+"""The close reasons that a Dask worker reports when it loses its scheduler. By default, Dask would
+then also close the nanny, which would stop the executors.
 """
 
 _SCHEDULER_RETRY_SECONDS: Final = 1.0
@@ -94,8 +94,8 @@ class _Host:
         self.agent.start()
         thread = self._executors.starting_thread
         if self._lowers_priority and thread is not None:
-            # Lower the priority of the thread that starts executors, so that they inherit its nice
-            # value.
+            # The thread that starts executors keeps its normal priority, because executors inherit
+            # its nice value.
             run_at_low_priority((thread,), weigh_agent)
 
     def stop(self) -> None:
@@ -254,10 +254,11 @@ def _outlive_scheduler(nanny: HostNanny) -> None:
 
 
 def _keep_no_samples(nanny: HostNanny) -> None:
-    """Discard the nanny's resource and stack samples, which nothing can read.
+    """Stop the nanny from accumulating monitoring and profiling samples, which are never read.
 
-    They cannot be disabled in the configuration, because the nanny reads it before any preload
-    runs.
+    The samples cannot be disabled in Dask's configuration, because the nanny reads the
+    configuration
+    before any preload script runs.
     """
     nanny.periodic_callbacks.pop("monitor").stop()
     forget = PeriodicCallback(nanny.loop.profile.clear, FORGET_MS)
@@ -265,11 +266,14 @@ def _keep_no_samples(nanny: HostNanny) -> None:
 
 
 def tolerate_scheduler_restart(nanny: HostNanny) -> None:
-    """Keep the nanny alive if the scheduler restarts during the nanny's registration.
+    """Keep the nanny alive if the scheduler restarts while the nanny is registering.
 
-    The nanny registers on its next connection, and seconds later confirms on the same connection
-    that its first worker has started. If that scheduler has gone by then, the nanny would exit,
-    even though the worker has connected to the new scheduler.
+    Registration has two steps on one connection. The nanny first announces itself, and seconds
+    later
+    confirms that its worker has started. If the scheduler restarts in between, the confirmation
+    fails,
+    and Dask would stop the nanny. The failure is harmless, because the worker connects to the new
+    scheduler, so it is ignored.
     """
     connect = nanny.rpc.connect
 
@@ -294,7 +298,7 @@ def tolerate_scheduler_restart(nanny: HostNanny) -> None:
 
 
 async def _keep_worker(nanny: HostNanny) -> None:
-    """Restart the Dask worker if Dask has given up on it, for example after a failed spawn.
+    """Start a new Dask worker if Dask has stopped restarting it, such as after a failed spawn.
 
     Without a Dask worker, the host cannot load any shards.
     """
@@ -316,7 +320,7 @@ async def _keep_worker(nanny: HostNanny) -> None:
 async def _wait_for_scheduler(nanny: HostNanny) -> None:
     """Wait until the Dask scheduler responds, however long that takes.
 
-    The nanny's own wait would time out and exit. The host keeps serving queries in the meantime.
+    Without this, the nanny would time out and exit. The host keeps serving queries in the meantime.
     """
     has_warned = False
     while True:

@@ -1,4 +1,6 @@
-"""The preload script that turns a Dask nanny into a host, or exits if it cannot.
+"""The Dask preload script that starts the host agent in a nanny process.
+
+If the agent cannot start, the process exits.
 
 Usage: `dask worker --preload-nanny accel_dask.worker_plugin.preload_nanny`.
 """

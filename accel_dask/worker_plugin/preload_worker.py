@@ -1,10 +1,10 @@
-"""The preload script with all the code that runs in a Dask worker.
+"""The Dask preload script for a worker. It contains all code that runs in the worker process.
 
 Usage: `dask worker --preload accel_dask.worker_plugin.preload_worker`.
 
-It defines the load task, which forwards loads to the host agent in the nanny, so that the task is
-imported before the first load arrives. It also gives the worker a lower CPU priority than the
-executors.
+The script defines the Dask task that forwards shard loads to the host agent in the nanny. Defining
+the task here means that it is already imported when the first load arrives. The script also gives
+the worker a lower CPU priority than the executors.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 
 async def dask_setup(worker: Any) -> None:
-    """Set up the worker, or exit if it has no nanny to run its loads."""
+    """Set up the Dask worker. Exit if it has no nanny, because shard loads run in the nanny."""
     if not worker.nanny:
         sys.stderr.write("accel-dask: a worker needs its nanny; do not use --no-nanny\n")
         sys.stderr.flush()

@@ -415,7 +415,7 @@ def test_schemas_differ_by_duckdb_type_metadata(world: World) -> None:
     ids=["another tenant's", "no part", "another key", "empty", "a part with inputs"],
 )
 def test_invalid_part_ticket_is_never_sent(world: World, source: Source) -> None:
-    with pytest.raises(InvariantViolated, match="valid part"):
+    with pytest.raises(InvariantViolated, match="tenant"):
         world.rows(source)
     assert world.engine.peers.connections._open == 0
 

@@ -427,7 +427,7 @@ def test_parts_with_different_schemas_are_rejected(site: Site) -> None:
 def test_both_sides_reject_a_part_of_another_tenant(site: Site) -> None:
     rival = TenantId("rival")
     theirs = site.launch(1, tenant=rival)
-    with pytest.raises(InvariantViolated, match="valid part"):
+    with pytest.raises(InvariantViolated, match="tenant"):
         site.ask(COUNT, SUM_COUNT, pieces=[site.source(1, COUNT, theirs, tenant=rival)])
     with pytest.raises(StaleEpoch, match="does not serve tenant acme"):
         site.ask(COUNT, SUM_COUNT, pieces=[site.source(1, COUNT, theirs)])

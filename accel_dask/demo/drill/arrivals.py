@@ -1,4 +1,4 @@
-"""Generate the arrival times and statements of an open-loop load."""
+"""Generate the send times and SQL for a load test that sends queries on a fixed schedule."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ def arrivals(rate: float, seconds: float, rng: random.Random) -> Iterator[float]
 
 
 def fill_template(statements: Sequence[str], number: int, rng: random.Random) -> str:
-    """Return the SQL for request `number`, cycling through `statements` with random values."""
+    """Return the SQL for the request with the given number.
+
+    The templates in `statements` are used in rotation, and their placeholders get random values.
+    """
     return statements[number % len(statements)].format(
         day=rng.randrange(_LAST_DAY), store=rng.randrange(STORES), n=rng.randrange(1000, 1_000_000)
     )

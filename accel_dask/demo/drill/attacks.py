@@ -1,4 +1,4 @@
-"""Run the victim's load and the noisy tenant's attacks."""
+"""Run the two sides of the drill: one tenant's dashboard queries and the other's overload."""
 
 from __future__ import annotations
 
@@ -23,19 +23,22 @@ from accel_dask.demo.drill.workload import (
 from accel_dask.errors import AccelError
 
 _SPARE_SECONDS = 3.0
-"""Extra duration of the Python attack, in case the victim's clients start late."""
+"""How much longer the CPU-bound Python tasks run, in case the measured clients start late."""
 
 
 @dataclass(slots=True)
 class AttackResult:
-    """The work that an attack completed. Filled in when the attack ends."""
+    """The work that the noisy tenant completed during one attack. Set when the attack ends."""
 
     load: LoadResult | None = None
     refreshes: int = 0
 
 
 def dashboards(site: DrillSite, seconds: float, rate: float) -> RunningLoad:
-    """Start the victim's dashboard queries, which arrive at random times regardless of latency."""
+    """Start sending the dashboard queries whose latency the drill measures.
+
+    Queries are sent at random times, without waiting for earlier queries to finish.
+    """
     return RunningLoad(
         Load(
             url=site.target.gateway,
@@ -53,9 +56,10 @@ def dashboards(site: DrillSite, seconds: float, rate: float) -> RunningLoad:
 
 @contextmanager
 def running_attack(site: DrillSite, attack: Attack, seconds: float) -> Iterator[AttackResult]:
-    """Run `attack` for `seconds` while the block executes, then wait for the attack to end.
+    """Overload the cluster for `seconds` while the `with` block runs.
 
-    The refresh attack ignores `seconds` and ends with the block.
+    On exit, wait for the overload to end. `Attack.REFRESH` ignores `seconds` and ends with the
+    block.
     """
     outcome = AttackResult()
     if attack is Attack.PYTHON:

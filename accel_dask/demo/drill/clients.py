@@ -35,7 +35,9 @@ from accel_dask.system.launch import dying_with_parent
 
 _CALL_MS = 120_000
 _HIGH_PRIORITY = -10
-"""Nice value for clients that simulate running on another machine."""
+"""Nice value of the measured clients. With a high priority, the load on this machine barely delays
+them, as if they ran on another machine.
+"""
 
 
 class Shape(StrEnum):
@@ -48,7 +50,7 @@ class Shape(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """The specification of a load on a gateway."""
+    """The parameters of a load test: which queries are sent to a gateway, and how often."""
 
     url: str
     user: str
@@ -58,16 +60,18 @@ class Load:
     seconds: float
     shape: Shape = Shape.CLOSED
     rate: float = 30.0
-    """Queries per second of an open loop."""
+    """Queries per second. Used only with `Shape.OPEN`."""
     clients: int = 8
     seed: int = 1
     has_high_priority: bool = False
-    """Raise the clients' CPU priority, if permitted, to simulate running on another machine."""
+    """Whether to raise the clients' CPU priority, if permitted. The load on this machine then
+    barely delays them, as if they ran on another machine.
+    """
 
 
 @dataclass(slots=True, kw_only=True)
 class LoadResult:
-    """The latencies and failures that the clients of a load measured."""
+    """The latencies and failures that were measured during a load test."""
 
     started: float = 0.0
     """Start time on the monotonic clock, which all processes on a machine share."""
@@ -97,9 +101,11 @@ class LoadResult:
 
 
 class RunningLoad:
-    """A load that runs in a child process.
+    """A load test that runs in a child process.
 
-    The child exits with the thread that started it, so that thread must outlive the load.
+    The child process is killed when the thread that started it exits. That thread must therefore
+    keep
+    running until the test has finished.
     """
 
     def __init__(self, load: Load) -> None:

@@ -1,4 +1,4 @@
-"""Measure the victim's dashboard queries alone, and then during each attack."""
+"""Measure one tenant's query latency, first alone and then while another tenant adds load."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from accel_dask.demo.drill.verdicts import Measurement
 from accel_dask.demo.drill.workload import Attack
 
 _LEAD_SECONDS = 2.0
-"""How long an attack runs before the victim's queries begin. The victim's clients use about one
+"""How long the overload runs before the measured queries begin. The measured clients need about one
 second of this time to start.
 """
 _WARM_SECONDS = 2.0
@@ -32,11 +32,11 @@ class Plan:
     seconds: float = 15.0
     """Duration of each measurement."""
     rate: float = 30.0
-    """The victim's queries per second."""
+    """Queries per second that the measured tenant (the victim) sends."""
 
 
 def drill(site: DrillSite, plan: Plan, on_step: OnStep = lambda *_: None) -> Iterator[Measurement]:
-    """Yield the baseline measurement, and then one measurement per attack.
+    """Yield a measurement without overload, and then one for each kind of overload in `plan`.
 
     Raises:
         AccelError: If the cluster is unreachable or an attack cannot be run.

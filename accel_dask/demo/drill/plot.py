@@ -32,7 +32,7 @@ def check_can_plot(file: Path) -> None:
 
 
 def plot(measured: Sequence[Measurement], limits: Limits, file: Path, caption: str = "") -> None:
-    """Write the chart in the format that the extension of `file` selects."""
+    """Save a chart of the measurements to `file`. The file extension determines the format."""
     check_can_plot(file)
     from matplotlib.backends.backend_agg import FigureCanvasAgg
     from matplotlib.figure import Figure

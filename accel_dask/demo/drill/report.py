@@ -43,7 +43,7 @@ def table(measured: Sequence[Measurement], limits: Limits) -> Table:
 
 
 def attack_summary(step: Measurement) -> str:
-    """Describe the work that the attack completed."""
+    """Describe the work that the noisy tenant completed, such as its queries per second."""
     if step.refreshes:
         return f"{step.refreshes} refreshes"
     if step.noisy is None:

@@ -19,7 +19,9 @@ import psutil
 from accel_dask.worker_plugin.enforcement.kernel_files import PROC, idle_seconds
 
 _SAMPLE_SECONDS: Final = 0.2
-"""Sampling interval. A thread that exits between two samples loses its last interval."""
+"""Sampling interval. If a thread exits between two samples, its time since the last sample is not
+counted.
+"""
 _CLIENTS: Final = "clients"
 _ROLES: Final = (
     ("accel_dask.demo.drill.clients", _CLIENTS),
@@ -53,7 +55,7 @@ class Waits:
     """Average cores used by unrelated processes. A high value makes the measurement unreliable."""
 
     def text(self, limit: int = 4) -> str:
-        """Describe the `limit` roles that waited longest."""
+        """Describe the processes that waited longest for a CPU, in at most `limit` entries."""
         longest = sorted(self.by_role.items(), key=lambda item: -item[1].waited)[:limit]
         parts = (
             f"{role} {1000 * wait.waited / self.seconds:.0f} ms/s ({wait.cpu / self.seconds:.2f} "

@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 VICTIM: Final = "drill_victim"
 NOISY: Final = "drill_noisy"
 _BYTES_PER_ROW: Final = 256
-"""Memory quota per row, which covers the shard file and a self-join of the whole table."""
+"""Memory quota per row of test data. It is enough to store the table and to join it with itself."""
 _MIN_BYTES: Final = 768 * MIB
 _ROUTED_SECONDS: Final = 60.0
 _GONE_SECONDS: Final = 60.0
@@ -66,7 +66,11 @@ class Target:
 
     @property
     def scheduler(self) -> str:
-        """The leading master's Dask scheduler address. Raises ConfigError if no master leads."""
+        """The address of the Dask scheduler in which the leading master runs.
+
+        Raises:
+            ConfigError: If the cluster has no leading master.
+        """
         leader = self.mirror.view.leader
         if leader is None:
             raise ConfigError(
@@ -85,7 +89,10 @@ class Target:
 
 
 class DrillSite:
-    """A context manager for the victim and noisy tenants, which have identical data."""
+    """A context manager that creates the drill's two tenants and removes them on exit.
+
+    Both tenants have identical data.
+    """
 
     def __init__(
         self,
@@ -96,13 +103,13 @@ class DrillSite:
         shares_one_tenant: bool = False,
         on_progress: OnProgress = lambda _: None,
     ) -> None:
-        """Prepare the site without creating anything.
+        """Store the arguments. The tenants and their data are created later, by `set_up`.
 
         Args:
             target: The cluster on which to create the tenants.
             rows: The number of rows per tenant.
-            directory: A directory for the data that all hosts can read. Defaults to a temporary
-                one.
+            directory: A directory for the data. All hosts must be able to read it. Defaults to a
+                temporary directory.
             shares_one_tenant: Run the victim and the attacks as one tenant, to show the effect of
                 having no isolation.
             on_progress: Called with progress messages.
@@ -184,9 +191,10 @@ class DrillSite:
         self._publish(self.noisy, timeout_seconds=300.0)
 
     def _place(self, tenant: str, generation: int) -> None:
-        """Link the next version of the data under a new name, so that no shard can be reused.
+        """Replace the tenant's source file with a hard link to the next version of the data.
 
-        The files are written in advance, so that generating them does not affect the measurement.
+        The link has a new name, so the next publish cannot reuse any shard. The data is written in
+        advance, so that generating it does not affect the measurement.
         """
         assert self._directory is not None
         prepared = self._directory / "prepared" / f"facts-{generation % 2}.parquet"
@@ -207,7 +215,7 @@ class DrillSite:
         admin.wait_published(self.target.mirror, requested, timeout_seconds)
 
     def executors(self) -> Mapping[int, str]:
-        """Return the role name of every executor by process ID, for all tenants of the cluster."""
+        """Map the process ID of every executor in the cluster to its label in the report."""
         names = {VICTIM: "victim's executor", NOISY: "noisy executor"}
         return {
             executor.pid: names.get(executor.tenant, "other executors")

@@ -11,7 +11,7 @@ from accel_dask.demo.drill.run_delay import Waits
 from accel_dask.demo.drill.workload import Attack
 
 MAX_UNRELATED_CORES: Final = 0.25
-"""Maximum number of cores that unrelated processes may use for the results to be reliable."""
+"""If unrelated processes use more than this many cores, the drill's results are unreliable."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,15 +19,18 @@ class Limits:
     """The limits that a drill must meet."""
 
     ratio: float | None = 1.3
-    """Maximum ratio of the victim's p99 during an attack to its baseline, or None for no limit."""
+    """Maximum factor by which overload may increase the measured tenant's p99 latency. None means
+    no limit.
+    """
     throughput_ratio: float = 0.8
-    """Minimum throughput of the noisy tenant, as a fraction of its throughput without the victim.
+    """Minimum throughput of the noisy tenant while both tenants run, as a fraction of its
+    throughput when it runs alone.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Measurement:
-    """A measurement of the victim during one attack, or alone if `attack` is None."""
+    """The results of one step of the drill. `attack` is None for the step without overload."""
 
     attack: Attack | None
     victim: LoadResult
@@ -43,7 +46,7 @@ class Measurement:
 
     @property
     def ratio(self) -> float:
-        """The victim's p99 latency divided by its baseline."""
+        """The measured p99 latency, divided by the p99 latency without overload."""
         return self.victim.percentile(0.99) / max(self.alone.percentile(0.99), 0.001)
 
     @property
@@ -67,7 +70,7 @@ class Verdict:
 
 
 def noise_warning(measured: Iterable[Measurement]) -> str:
-    """Return a warning if unrelated load makes the verdicts unreliable, or else an empty string."""
+    """Return a warning if other processes used too much CPU during the drill, or else ""."""
     others = max((step.waits.others_cores for step in measured if step.waits), default=0.0)
     if others <= MAX_UNRELATED_CORES:
         return ""
@@ -78,7 +81,7 @@ def noise_warning(measured: Iterable[Measurement]) -> str:
 
 
 def verdicts(measured: Iterable[Measurement], limits: Limits) -> Iterator[Verdict]:
-    """Yield a verdict for each limit, in the order of the attacks."""
+    """Check each measurement against `limits`, and yield the result of every check."""
     for step in measured:
         if step.attack is None:
             continue

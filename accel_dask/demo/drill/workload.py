@@ -33,7 +33,7 @@ class Attack(StrEnum):
 
     @property
     def is_measured_alone(self) -> bool:
-        """Whether the attack is also run without the victim, to compare its throughput.
+        """Whether the drill also runs this attack alone, to measure its undisturbed throughput.
 
         This is useful only for attacks whose queries mostly succeed.
         """
@@ -99,7 +99,9 @@ HUGE_STATEMENTS: Final = (
     + ", ".join(f"store * {number} + quantity" for number in range(1600))
     + ")",
 )
-"""The alias makes each statement new to the gateway's caches."""
+"""A very long statement. Its column alias changes each time, so the gateway cannot use a cached
+plan.
+"""
 HUGE_RESULTS: Final = ("SELECT * FROM facts WHERE day >= {day} LIMIT 100000",)
 LOOKUPS: Final = ("SELECT count(*) FROM facts WHERE day = {day} AND store = {store}",)
 

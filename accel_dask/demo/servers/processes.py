@@ -53,7 +53,7 @@ class ServerProcess:
         return self._supervisor.pids()[self.name]
 
     def start(self, argv: Sequence[str], is_ready: Callable[[], bool]) -> None:
-        """Start the server and poll `is_ready`. An exception from `is_ready` means not ready.
+        """Start the server and wait until `is_ready` returns True. Its exceptions count as False.
 
         Raises:
             EngineUnavailable: If the server exits or is not ready within `READY_SECONDS`.
@@ -81,7 +81,9 @@ class ServerProcess:
         problem = "the readiness check failed"
         while time.monotonic() < deadline:
             if self._supervisor.has_given_up(self.name):
-                raise EngineUnavailable(f"The process exited. Last log lines: {self._log_tail()}")
+                raise EngineUnavailable(
+                    f"The server process exited during startup. Last log lines: {self._log_tail()}"
+                )
             try:
                 if is_ready():
                     return
@@ -89,8 +91,8 @@ class ServerProcess:
                 problem = str(error).splitlines()[0] if str(error) else type(error).__name__
             time.sleep(0.05)
         raise EngineUnavailable(
-            f"Not ready after {READY_SECONDS} s: {problem[:200]}. Last log lines: "
-            f"{self._log_tail()}"
+            f"The server was not ready after {READY_SECONDS} s: {problem[:200]}. Last log "
+            f"lines: {self._log_tail()}"
         )
 
     def _log_tail(self) -> str:

@@ -56,7 +56,9 @@ class SeaweedServer:
         self.warehouse = f"s3://{_TABLE_BUCKET}"
         self._master = f"127.0.0.1:{ports['master.port']}"
         self.credential = ""
-        """The catalog's OAuth credential, or empty for older versions, which reject credentials."""
+        """The OAuth credential for the Iceberg catalog. It is empty for older SeaweedFS versions,
+        which reject credentials.
+        """
 
     def start(self) -> None:
         """Start the server and wait until it accepts files, which takes up to 17 seconds.
@@ -107,7 +109,9 @@ class SeaweedServer:
             )
         except (subprocess.SubprocessError, EngineUnavailable) as error:
             self.close()
-            raise EngineUnavailable(f"weed did not start: {error}") from error
+            raise EngineUnavailable(
+                f"The SeaweedFS server (weed) did not start: {error}"
+            ) from error
 
     @property
     def catalog_options(self) -> dict[str, str]:
@@ -117,7 +121,7 @@ class SeaweedServer:
 
     @property
     def environment(self) -> Mapping[str, str]:
-        """The standard S3 environment variables, and the secret named in `catalog_options`."""
+        """The environment variables with which clients access this server's S3 API and catalog."""
         return {
             "AWS_REGION": "us-east-1",
             "AWS_ALLOW_HTTP": "true",  # Required by Sail.
@@ -161,12 +165,12 @@ class SeaweedServer:
         return True
 
     def _wait_for_volumes(self) -> None:
-        """Wait for storage volumes, which some versions cannot allocate in the first 15 s."""
+        """Wait until SeaweedFS can store files, which takes 15 seconds in some versions."""
         deadline = time.monotonic() + _VOLUME_SECONDS
         while not all(map(self._has_volume, (BUCKET, _TABLE_BUCKET))):
             if time.monotonic() > deadline:
                 raise EngineUnavailable(
-                    f"No storage volume was available after {_VOLUME_SECONDS:g} s."
+                    f"SeaweedFS did not allocate a storage volume within {_VOLUME_SECONDS:g} s."
                 )
             time.sleep(0.1)
 

@@ -31,15 +31,16 @@ _TABLE_FUNCTIONS: Final = re.compile(
     r"(?:duckdb|pragma)_\w+|generate_series|range|unnest|json_each|json_tree|pg_timezone_names"
     r"|icu_calendar_names|seq_scan"
 )
-"""The permitted table functions. Other table functions could run SQL that does not appear in the
-plan, or leave changes in DuckDB that affect the tenant's next user.
+"""The table functions that catalog queries may call. Other table functions are unsafe: some run SQL
+that does not appear in the query plan, and others change DuckDB's state for the tenant's next user.
 """
 
 
 class CatalogDatabase:
-    """A catalog database that runs one request at a time.
+    """A DuckDB database for queries on table metadata. It runs one request at a time.
 
-    The setup statements must leave the tenant's schema as the current schema.
+    The statements in `CatalogRequest.setup` must end with the tenant's schema as the current
+    schema.
     """
 
     def __init__(self, tenant: str) -> None:
@@ -90,7 +91,9 @@ class CatalogDatabase:
         if len(statements) != 1:
             raise InvalidQuery(f"Expected one statement, but received {len(statements)}.")
         if statements[0].type != duckdb.StatementType.SELECT:
-            raise ReadOnly("The catalog supports only SELECT, SHOW and DESCRIBE.")
+            raise ReadOnly(
+                "Catalog queries are read-only. Only SELECT, SHOW and DESCRIBE are supported."
+            )
         sql, count = statements[0].query, len(statements[0].named_parameters)
         values = bind_values(request.parameters)
         if values is None and request.describe_only:
@@ -103,8 +106,9 @@ class CatalogDatabase:
     def _check_sources(self, sql: str, values: list[Any] | None) -> None:
         """Reject a statement that scans a dataset or calls a table function that is not permitted.
 
-        Datasets would appear empty here. The check uses the unoptimized plan, because the optimizer
-        removes scans of empty tables.
+        This database has no rows, so a scan would wrongly find the dataset empty. The check uses
+        the
+        unoptimized plan, because the optimizer removes scans of empty tables.
         """
         plans = dict(self._engine.execute(f"EXPLAIN (FORMAT json) {sql}", values).fetchall())
         for function, table in _scans(json.loads(plans["logical_plan"])):
@@ -115,13 +119,13 @@ class CatalogDatabase:
                 )
             if table.startswith(self._datasets_prefix):
                 raise UnsupportedQuery(
-                    f"A statement cannot read both the catalog and the rows of {table}. Use two "
-                    "separate statements."
+                    f"A statement cannot read both table metadata and the rows of {table}. Use "
+                    "two separate statements."
                 )
 
 
 def _scans(operators: list[dict[str, Any]]) -> Iterator[tuple[str, str]]:
-    """Yield the table function of each scan, and the table name if the scan has one."""
+    """Yield `(function, table)` for each scan in a query plan. `table` may be empty."""
     while operators:
         operator = operators.pop()
         operators += operator["children"]

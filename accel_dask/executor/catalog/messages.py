@@ -18,8 +18,8 @@ class CatalogRequest:
     """An Arrow IPC stream with one row, or empty if there are no parameters."""
     describe_only: bool = False
     setup: tuple[str, ...] | None = None
-    """The statements with which to fill a new database before the request runs, or None to reuse
-    the current database.
+    """If set, the catalog process creates a new database and runs these statements in it before the
+    request. If None, it reuses the current database.
     """
 
 

@@ -44,7 +44,7 @@ _SYSTEM: Final = (
     "/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/ssl/openssl.cnf", "/etc/pki/tls/certs",
 )  # fmt: skip
 _OWN: Final = ("/proc/self", "/dev/null")
-"""Paths that are also writable."""
+"""The paths that a confined process may write as well as read."""
 
 
 def landlock_version() -> int:
@@ -111,7 +111,7 @@ def restrict_file_access(
 
 
 def _module_directories() -> set[str]:
-    """Return the directories from which modules may be imported after confinement."""
+    """Return the directories that must stay readable so that Python can import modules."""
     packages = [
         path
         for path in sys.path

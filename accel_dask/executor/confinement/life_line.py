@@ -2,8 +2,10 @@
 
 Only the parent has the pipe's write end, and the kernel sends SIGKILL to the child when that end
 closes. This works regardless of how the parent exited or which of its threads started the child,
-and even if the child is stopped. For an executor, the host has the write end, so the executor can
-outlive the zygote that forked it.
+and even if the child is stopped.
+
+For an executor, the write end belongs to the host agent, not to the process that forked the
+executor (the zygote). The executor therefore keeps running if the zygote exits.
 """
 
 from __future__ import annotations
@@ -20,8 +22,9 @@ log = logging.getLogger(__name__)
 def die_with(read_end: int) -> int:
     """Arrange for this process to be killed when the pipe's write end closes.
 
-    Return the descriptor that must stay open. If the system does not support this, the process
-    relies on noticing that its control socket has closed.
+    Return a file descriptor, which the caller must keep open. If the system cannot send the signal,
+    only a warning is logged. The process then exits when it notices that its control socket has
+    closed.
     """
     try:
         # The kernel stores the signal and its recipient per open file, and forked processes share

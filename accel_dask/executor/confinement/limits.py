@@ -21,7 +21,9 @@ ENGINE_STACK_BYTES = 16 * MIB
 but not in 2 MiB.
 """
 CONNECTION_STACK_BYTES = MIB // 2
-"""Connection threads have small stacks: there can be hundreds, and they run no deep recursion."""
+"""The stack size of threads that handle connections. It is small because there can be hundreds of
+these threads, and they do not recurse deeply.
+"""
 _PTHREAD_ATTR_BYTES = 256
 
 
@@ -48,8 +50,9 @@ class Limits:
 def apply_limits(memory_bytes: int, slack_bytes: int) -> Limits:
     """Limit the address space to its current size plus `memory_bytes` and `slack_bytes`.
 
-    DuckDB's own memory limit does not cover string functions, lists or plans. If they use too much
-    memory, this limit makes the query fail, so that the kernel does not kill the process.
+    DuckDB's own memory limit does not cover string functions, lists or plans. With an address space
+    limit, a query that uses too much of such memory fails with an error. Without it, the kernel
+    would kill the whole process.
     """
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     wanted = virtual_bytes() + memory_bytes + slack_bytes
@@ -70,7 +73,9 @@ def join_groups(files: Iterable[str]) -> None:
         try:
             Path(file).write_text("0", encoding="ascii")
         except OSError as error:
-            raise ExecutorUnavailable(f"Could not join the control group of {file}.") from error
+            raise ExecutorUnavailable(
+                f"The executor could not join its control group, because writing to {file} failed."
+            ) from error
 
 
 def virtual_bytes() -> int:

@@ -20,9 +20,9 @@ from accel_dask.errors import UnsupportedQuery, integer_too_wide
 READ_ROWS: Final = 4096
 """The number of rows to fetch from DuckDB at a time."""
 READ_ELEMENTS: Final = 256
-"""The number of rows to fetch at a time for queries that use `unnest`. It is lower than
-`READ_ROWS`, because each row can contain an entire list, which DuckDB's memory limit does not
-cover.
+"""The number of rows to fetch at a time for queries that use `unnest`. Each row of such a query can
+contain an entire list, and DuckDB's memory limit does not cover lists. The value is therefore lower
+than `READ_ROWS`.
 """
 _MAX_ROWS: Final = 64 * 1024
 _MAX_CACHED: Final = 256
@@ -49,19 +49,23 @@ class SentSchema:
 class SentSchemas:
     """A thread-safe cache that converts DuckDB's result schemas to `SentSchema`.
 
-    The same schemas recur constantly, and it would be wasteful to search each of them for
-    dictionary types again. That search takes as long as verifying a ticket.
+    Converting a schema requires a search for dictionary types. Most queries repeat an earlier
+    schema,
+    so the cache usually avoids that search.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._cache: dict[tuple[bytes, tuple[int, ...]], SentSchema] = {}
-        """Keyed by the serialized source schema and the positions of its 128-bit columns."""
+        """The converted schemas. Each key consists of DuckDB's serialized schema and the positions
+        of its 128-bit integer columns.
+        """
 
     def of(self, schema: pa.Schema, wide: tuple[int, ...] = ()) -> SentSchema:
-        """Return the schema to send in place of `schema`.
+        """Convert DuckDB's result schema to the schema that is sent to the caller.
 
-        `wide` contains the positions of the 128-bit integer columns.
+        `wide` contains the positions of the 128-bit integer columns, which are sent as 64-bit
+        integers.
 
         Raises:
             UnsupportedQuery: If the schema cannot be sent.
@@ -90,10 +94,11 @@ class SentSchemas:
 def read_some(
     reader: pa.RecordBatchReader, sent: SentSchema, max_bytes: int
 ) -> tuple[pa.RecordBatch | None, int, bool]:
-    """Read about `max_bytes` from `reader` and convert the rows to the schema of `sent`.
+    """Read about `max_bytes` from `reader` and convert the rows to `sent.schema`.
 
-    Return the rows as one batch (or None if there were none), the size of that batch in bytes, and
-    whether the reader is exhausted.
+    Returns:
+        A tuple of one batch with the rows, its size in bytes, and whether the reader is exhausted.
+        The batch is None if there were no rows.
     """
     batches: list[pa.RecordBatch] = []
     rows = size = 0
@@ -124,8 +129,8 @@ def _has_interval(kind: pa.DataType) -> bool:
 def _has_overflowed(column: pa.Array) -> bool:
     """Return whether an interval overflowed in the conversion to Arrow's nanoseconds.
 
-    DuckDB stores microseconds, so a correct value is a multiple of 1,000 nanoseconds. An overflowed
-    value is never such a multiple, provided that the interval is at most 72,000 years.
+    DuckDB stores microseconds, so a correct value is a multiple of 1,000 nanoseconds. An overflow
+    breaks this property, for any interval of up to 72,000 years.
     """
     if pa.types.is_interval(column.type):
         valid = column.drop_null()
@@ -148,7 +153,7 @@ def _joined(batches: list[pa.RecordBatch], size: int) -> tuple[pa.RecordBatch | 
 
 
 def slices(batch: pa.RecordBatch, max_bytes: int) -> Iterator[pa.RecordBatch]:
-    """Yield slices of `batch` that each have at most about `max_bytes`, or a single row."""
+    """Split `batch` into slices of at most about `max_bytes`. A single row may be larger."""
     if not batch.num_rows:
         return
     size = batch.nbytes
@@ -170,7 +175,7 @@ def plain_schema(schema: pa.Schema) -> pa.Schema:
 
 
 def plain_batch(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
-    """Convert `batch` to `schema`, which `plain_schema` derived from the batch's own schema."""
+    """Cast the columns of `batch` to the types in `schema`, which removes dictionary encoding."""
     if batch.schema.equals(schema):
         return batch
     try:
@@ -197,7 +202,8 @@ def _cast(column: pa.Array, field: pa.Field) -> pa.Array:
 def _has_dictionary(kind: pa.DataType, depth: int = 0) -> bool:
     if depth > _MAX_DEPTH:
         raise UnsupportedQuery(
-            f"Values nested more than {_MAX_DEPTH} levels deep cannot be returned."
+            f"The result contains a value that is nested more than {_MAX_DEPTH} levels deep, "
+            "which is not supported. Flatten the value in the query."
         )
     # Visit every child without short-circuiting, so that the depth of each is checked.
     parts = [_has_dictionary(kind.field(i).type, depth + 1) for i in range(kind.num_fields)]
@@ -219,4 +225,7 @@ def _plain(kind: pa.DataType) -> pa.DataType:
         return pa.list_(_plain(kind.value_type))
     if pa.types.is_large_list(kind):
         return pa.large_list(_plain(kind.value_type))
-    raise UnsupportedQuery(f"A value of type {kind} cannot be returned. Cast its ENUM to VARCHAR.")
+    raise UnsupportedQuery(
+        f"The result type {kind} is not supported, because it contains an ENUM. Cast the ENUM "
+        "to VARCHAR."
+    )

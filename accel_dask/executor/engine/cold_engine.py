@@ -1,8 +1,8 @@
 """The DuckDB instance of a cold executor, which reads shards that are not in memory.
 
-Each shard is a view over its source files. The view has the name that the shard's table would have
-in memory, and selects exactly the rows that the loader would store, so the same SQL runs on both.
-DuckDB can access only the shards' files. Each view is created when a query first needs it.
+Each shard is a view over its source files. The view has the same name and the same rows as the
+shard's table would have in memory. The same SQL therefore works whether or not a shard is in
+memory. Each view is created when a query first needs it. DuckDB can access only the shards' files.
 """
 
 from __future__ import annotations
@@ -62,13 +62,21 @@ log = logging.getLogger(__name__)
 
 _LOCK_POLL_SECONDS: Final = 0.02
 _REHEARSAL_SECONDS: Final = 10.0
-"""The time allowed for reading footers at startup. An executor must be READY within 30 seconds."""
+"""The time allowed for reading Parquet footers at startup. It must be well below the 30 seconds
+within which an executor must be READY.
+"""
 _SAMPLING_SECONDS: Final = 3.0
-"""An inspection opens no more sample files after this time."""
+"""The time limit for sampling source files to verify their statistics. No further file is opened
+after this time.
+"""
 _CHECKING_SECONDS: Final = 8.0
-"""After this time, an inspection trusts statistics instead of reading data to verify them."""
+"""The time limit for verifying the statistics of source files against their rows. After this time,
+the statistics are trusted.
+"""
 _INSPECTION_SECONDS: Final = 25.0
-"""The time allowed from the creation of the `ColdEngine` until all inspections have finished."""
+"""The total time limit for inspecting source files at startup. It starts when the `ColdEngine` is
+created.
+"""
 _MAY_BE_FILE: Final = re.compile(
     r"""(?:\b(?:FROM|JOIN|TABLE|DESC|DESCRIBE|SHOW|SUMMARIZE|PIVOT|UNPIVOT)|,|\()\s*"""
     r"""(?:'((?:[^']|'')*)'|"((?:[^"]|"")*)")""",
@@ -87,10 +95,15 @@ _FILE_SCHEME: Final = re.compile(r"^file:(//(localhost)?)?(?=/)")
 
 
 class ColdEngine(Engine):
-    """An `Engine` that reads source files and checks them for changes around each query."""
+    """An `Engine` that reads source files directly.
+
+    Before and after each query, it checks that the files have not changed.
+    """
 
     _store: LinkedFiles | None = None
-    """The files that are in an object store, or None if there are none."""
+    """The file system through which DuckDB reads from an object store. None if all source files are
+    local.
+    """
 
     def _attach_all(self) -> None:
         assert self.spec.cold is not None
@@ -136,10 +149,12 @@ class ColdEngine(Engine):
         return read_part(path, start, end)
 
     def rehearse(self) -> int:
-        """Read the footers of the required shards and return the total row count of their files.
+        """Check that the shards marked `is_needed` can be read, and return their files' row count.
+
+        The check reads the Parquet footers of the shards' source files.
 
         Raises:
-            ColdReadFailed: If a required shard cannot be read.
+            ColdReadFailed: If one of these shards cannot be read.
         """
         assert self.spec.cold is not None
         tasks = [shard.task for shard in self.spec.cold if shard.is_needed]
@@ -153,11 +168,15 @@ class ColdEngine(Engine):
                         check_files(task.files)
                 except (LoadError, duckdb.Error) as error:
                     unavailable = self._store_unavailable_error(str(error))
-                    raise unavailable or ColdReadFailed(f"{self._owners(task)}: {error}") from error
+                    raise unavailable or ColdReadFailed(
+                        f"Could not read the source files of {self._owners(task)}: {error}"
+                    ) from error
         return sum(file.record_count for task in tasks for file in task.files)
 
     def inspect(self) -> tuple[InspectionResult, ...]:
-        """Run the inspections listed in the spec. Call this before any query runs.
+        """Verify the statistics of the source files and measure watermarks.
+
+        `spec.inspections` lists the epochs to inspect. Call this before any query runs.
 
         Raises:
             ColdReadFailed: If a shard cannot be read to measure the watermark.
@@ -211,7 +230,10 @@ class ColdEngine(Engine):
                 if unavailable := self._store_unavailable_error(str(error)):
                     raise unavailable from error
                 if time.monotonic() < self._inspections_end:
-                    raise ColdReadFailed(f"{self._owners(shards[0][0])}: {error}") from error
+                    raise ColdReadFailed(
+                        f"Could not read the source files of {self._owners(shards[0][0])} to "
+                        f"measure the watermark: {error}"
+                    ) from error
         problem = (
             f"its cold shards could not be read within {_INSPECTION_SECONDS:g} seconds; use a "
             "column that has statistics in all files, or load more shards into memory"
@@ -228,7 +250,7 @@ class ColdEngine(Engine):
     def prepare(
         self, ticket: Ticket, cursor: duckdb.DuckDBPyConnection, check_stopped: Callable[[], None]
     ) -> None:
-        """Check the files of all shards of `ticket`, and create any missing views.
+        """Check the source files that the query reads, and create any missing views over them.
 
         Raises:
             ColdReadFailed: If a file is missing, was replaced or cannot be read.
@@ -266,7 +288,7 @@ class ColdEngine(Engine):
                 self.read_failures.succeeded(token, ticket.sql)
 
     def _is_readable(self, shard_id: ShardId) -> bool:
-        """Return whether every file of a shard is unchanged since planning and can be opened."""
+        """Return whether all source files of a shard are unchanged and can be opened."""
         task = self._tasks[shard_id]
         try:
             check_files(task.files)
@@ -290,19 +312,21 @@ class ColdEngine(Engine):
         translated = super().translate(error)
         if isinstance(translated, MemoryLimit):
             return MemoryLimit(
-                f"The query exceeded the {self.spec.quota.executor_memory_bytes // MIB} MiB of "
-                f"memory available in tenant {self.spec.tenant}'s cold executor. Filter or "
-                "aggregate more, load more shards into memory, or raise cold_memory_bytes (now "
-                f"{self.spec.quota.cold_memory_bytes // MIB} MiB, which includes the process "
-                "overhead)."
+                "The query exceeded the memory limit of "
+                f"{self.spec.quota.executor_memory_bytes // MIB} MiB in tenant "
+                f"{self.spec.tenant}'s cold executor, which reads data that is not in memory. "
+                "Make the query more selective, load more shards into memory, or raise "
+                f"cold_memory_bytes (now {self.spec.quota.cold_memory_bytes // MIB} MiB, "
+                "including process overhead)."
             )
         return translated
 
     def _exit_if_remounted(self) -> None:
         """Exit the executor if a source file has a new device or inode number.
 
-        Landlock allows only the files that existed at startup. After a file system is remounted,
-        the kernel treats them as different files, which only a new executor can read.
+        This happens when a file system is remounted. The executor's Landlock sandbox allows only
+        the
+        inodes that existed at startup, so only a new executor can read the files again.
         """
         if any(_file_id(path) not in (None, original) for path, original in self._file_ids.items()):
             self._on_stuck("the files of its snapshot have new inodes, for example after a remount")
@@ -366,7 +390,7 @@ class ColdEngine(Engine):
         cursor.execute(f"CREATE OR REPLACE VIEW {shard_relation(task.shard_id)} AS {rows}")
 
     def _read_error(self, task: LoadTask, error: LoadError) -> ColdReadFailed:
-        """Log `error` and return an error for the client. Only the log reveals the file's path."""
+        """Log `error`, and return an error for the client that omits the file's path."""
         owners = self._owners(task)
         log.error("Could not read shard %s of %s: %s", task.shard_id, owners, error)
         if (unavailable := self._store_unavailable_error(str(error))) is not None:
@@ -374,8 +398,8 @@ class ColdEngine(Engine):
         is_gone = isinstance(error, SnapshotGone)
         problem = "was removed or replaced" if is_gone else f"became unreadable ({error.code})"
         return ColdReadFailed(
-            f"A source file of {owners} {problem} after the snapshot was planned, and the query "
-            "needs it for a cold read. Publish the newest snapshot."
+            f"The query needs a source file of {owners}, but the file {problem} after the "
+            "snapshot was planned. Publish the newest snapshot."
         )
 
     def _store_unavailable_error(self, text: str) -> ColdStoreUnavailable | None:
@@ -403,8 +427,11 @@ class ColdEngine(Engine):
     def _refuse_files(self, sql: str) -> None:
         """Reject SQL that refers to a source file by name.
 
-        DuckDB is allowed to read these files, and they contain more data than the shards expose.
-        The gateway already rejects such queries; this is a second line of defense.
+        A source file can contain rows and columns that the dataset excludes. DuckDB must be allowed
+        to open
+        the file, so it would not reject such a query itself. The gateway already rejects these
+        queries;
+        this is a second line of defense.
         """
         for match in _MAY_BE_FILE.finditer(sql):
             quoted = match[1] if match[1] is not None else match[2]
@@ -413,7 +440,9 @@ class ColdEngine(Engine):
             # Symbolic links are not followed.
             path = name if is_remote(name) else os.path.abspath(name)  # noqa: PTH100
             if path in self._paths or re.sub(r"\[([*?\[])\]", r"\1", path) in self._paths:
-                raise UnsupportedQuery("Queries cannot read files directly.")
+                raise UnsupportedQuery(
+                    "Queries cannot read files directly. Query a dataset by its name instead."
+                )
 
 
 def _reason(text: str) -> str:

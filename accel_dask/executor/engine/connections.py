@@ -1,10 +1,11 @@
 """A pool of DuckDB connections, with a query's inputs registered as views.
 
-The inputs are the tables that a query has fetched from other executors. Opening and closing a
-connection costs about 0.14 ms, and creating a view 0.4 ms, which is half of a small query. A
-connection is therefore reused by the next query whose inputs have the same names, columns and
-types; only the tables behind the views change. Most queries have no inputs, and can all reuse each
-other's connections.
+A query's *inputs* are the tables that it has fetched from other executors. Opening and closing a
+connection takes about 0.14 ms, and creating a view takes 0.4 ms. That is about half the time of a
+small query, so connections are reused.
+
+A query can reuse a connection whose views have the right names, columns and types. Only the tables
+behind the views are replaced. Most queries have no inputs, so they can all share connections.
 """
 
 from __future__ import annotations
@@ -23,17 +24,20 @@ from accel_dask.errors import InvariantViolated
 from accel_dask.executor.parts.part_types import typed_columns, types_to_cast
 
 SMALL_ROWS: Final = 10_000
-"""A connection is reusable only if its inputs have at most this many rows. DuckDB needs row counts
-to plan queries over larger inputs, and a reusable view does not provide them.
+"""The maximum number of rows that a query may fetch from other executors and still use a pooled
+connection. For more rows, DuckDB needs row counts to choose a good plan, and the views of a pooled
+connection do not provide them.
 """
 _MAX_IDLE: Final = 32
 
 _Key = tuple[tuple[str, bytes], ...]
-"""The name and the serialized schema of each input."""
+"""The key of a pooled connection: the name and serialized schema of each table that is registered
+in it.
+"""
 
 
 class _TableSlot:
-    """The table behind a view. It can be replaced by another table with the same schema."""
+    """A replaceable Arrow table that DuckDB reads through a view. Its schema never changes."""
 
     def __init__(self, schema: pa.Schema) -> None:
         self.table: pa.Table | None = None
@@ -44,17 +48,20 @@ class _TableSlot:
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
         if self.table is None:  # A missing input must never look like an empty one.
-            raise InvariantViolated("A statement read an input that its query does not have.")
+            raise InvariantViolated(
+                "A statement read a table of partial results that was not fetched for its "
+                "query. This is a bug."
+            )
         return self.table.__arrow_c_stream__(requested_schema)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PooledConnection:
-    """A connection in which the inputs of one query are visible."""
+    """A DuckDB connection with views of the tables that a query fetched from other executors."""
 
     cursor: duckdb.DuckDBPyConnection
     key: _Key | None
-    """The key under which the connection is reused, or None if it cannot be reused."""
+    """The connection's key in the pool. None if the connection cannot be reused."""
     slots: Mapping[str, _TableSlot]
 
     def close(self) -> None:

@@ -22,7 +22,10 @@ def enable_profiling(cursor: duckdb.DuckDBPyConnection) -> None:
 
 
 def read_profile(cursor: duckdb.DuckDBPyConnection) -> tuple[int | None, int | None]:
-    """Return the last statement's rows scanned and peak memory in bytes, or None if unavailable."""
+    """Return the number of rows that the last statement scanned, and its peak memory in bytes.
+
+    Both values are None if DuckDB did not report them.
+    """
     try:
         profile = json.loads(cursor.get_profiling_information())
         return int(profile["query"]["total_rows_scanned"]), int(

@@ -1,8 +1,8 @@
 """Attribute CPU time to individual queries, although they share DuckDB's worker threads.
 
-A query is charged for all CPU time of the thread that drives it. The rest of the process's CPU
-time, mostly that of DuckDB's worker threads, is divided evenly among the queries that are running.
-Accounts are updated whenever a query starts or stops running, and on every watchdog tick.
+Each query has a dedicated thread that calls DuckDB, and is charged for all CPU time of that thread.
+The rest of the process's CPU time, mostly from DuckDB's worker threads, is divided evenly among the
+running queries. The totals are updated whenever a query starts or stops, and on each watchdog tick.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ class CpuAccount:
     def __init__(self) -> None:
         self.ns = 0
         self.clock: int | None = None
-        """The CPU clock of the thread that currently drives the query."""
+        """The CPU clock ID of the thread that currently runs the query."""
         self.seen_ns = 0
-        """The value of that clock at the last update."""
+        """The reading of `clock` at the last update, in nanoseconds."""
 
     @property
     def ms(self) -> float:
@@ -30,23 +30,23 @@ class CpuAccount:
 
 
 class CpuMeter:
-    """A thread-safe meter that distributes the process's CPU time among open accounts."""
+    """A thread-safe meter that divides the process's CPU time among the running queries."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._open: list[CpuAccount] = []
         self._seen_ns = time.process_time_ns()
         self._ahead_ns = 0
-        """A correction, zero or negative, that the next update adds to the shared CPU time. It is
-        needed because the thread clocks are read after the process clock, so they can include time
+        """CPU time that was charged to queries too early, as a negative number. The next update
+        deducts it. The thread clocks are read after the process clock, so they can include time
         that the process clock has not counted yet.
         """
 
     def begin(self, account: CpuAccount, clock: int | None) -> None:
-        """Start charging `account`.
+        """Start adding a query's CPU time to `account`.
 
-        `clock` is the CPU clock of the thread that is dedicated to the query, or None if there is
-        no such thread.
+        `clock` is the CPU clock ID of the query's dedicated thread. Pass None if the query has no
+        dedicated thread.
         """
         with self._lock:
             self._settle()
@@ -60,7 +60,7 @@ class CpuMeter:
             self._open.remove(account)
 
     def settle(self) -> None:
-        """Bring all accounts up to date."""
+        """Add the CPU time used since the last update to the totals of the running queries."""
         with self._lock:
             self._settle()
 

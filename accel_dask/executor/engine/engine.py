@@ -51,7 +51,7 @@ LOCK: Final = (
 
 
 class Engine:
-    """An in-memory DuckDB instance with the shard files of a spec attached. Thread-safe."""
+    """An in-memory DuckDB instance with an executor's shard files attached. Thread-safe."""
 
     def __init__(
         self,
@@ -114,15 +114,21 @@ class Engine:
         cursor: duckdb.DuckDBPyConnection,  # noqa: ARG002
         check_stopped: Callable[[], None],  # noqa: ARG002
     ) -> None:
-        """Prepare `cursor` for `ticket`. Shard files need no preparation."""
+        """Prepare `cursor` to run the query in `ticket`.
+
+        Shard files need no preparation. `ColdEngine` overrides this method to create its views.
+        """
         if self._hook is not None:
             self._hook(ticket.sql)
 
     def verify(self, ticket: Ticket) -> None:
-        """Check that the data did not change during the query. Shard files need no check."""
+        """Check that the data did not change during the query.
+
+        This does nothing here, because shard files are immutable. `ColdEngine` overrides it.
+        """
 
     def ended(self, ticket: Ticket, error: BaseException | None) -> None:
-        """Record that `ticket` has produced its entire result, or has failed with `error`."""
+        """Record that a query has finished or failed with `error`. Subclasses override this."""
 
     def rehearse(self) -> int:
         """Scan every attached table once, as a query would, and return the total row count.
@@ -167,7 +173,7 @@ class Engine:
         is_cancelled: Callable[[], bool] = lambda: False,
         started_at: float | None = None,
     ) -> RunningQuery:
-        """Start the query of `ticket`, and return it once its first batch has been computed.
+        """Start the query in `ticket`, and return a `RunningQuery` once the first batch is ready.
 
         The caller must close the query or read it to the end. Until then, another thread polls
         `is_cancelled`.
@@ -176,8 +182,8 @@ class Engine:
             QueryError: If the query is invalid or exceeds a limit.
             ResourceExhausted: If no thread is available.
             QueryCancelled: If the query was canceled.
-            ExecutorUnavailable: If a peer that provides an input is unavailable.
-            StaleEpoch: If a peer no longer serves the epoch of an input.
+            ExecutorUnavailable: If another executor that the query needs is unavailable.
+            StaleEpoch: If another executor no longer serves an epoch that the query reads.
         """
         started_at = time.monotonic() if started_at is None else started_at
         query = RunningQuery(self, ticket, started_at, is_cancelled)

@@ -58,7 +58,8 @@ _PATH = re.compile(
 _COLUMN_PREFIX = re.compile(r"\baccel_c\d+:")
 """Matches the prefix that the planner adds to columns gathered from several executors."""
 _PART_COLUMN = re.compile(r'"?\baccel_[ckop]\d+(?:_\d+)?\b"?')
-"""Matches the planner's name for an expression that other executors compute."""
+"""Matches the column names that the planner generates for the partial results of other executors.
+"""
 _READ_ONLY = re.compile(r"read-only mode")
 
 
@@ -73,7 +74,7 @@ def clean_text(text: str) -> str:
 
 
 def kind_of(error: BaseException) -> tuple[str, str]:
-    """Return DuckDB's kind of `error` in lowercase, and the rest of the message."""
+    """Split a DuckDB error message into its lowercase category, such as "binder", and the rest."""
     match = _KIND.match(str(error))
     return (match[1].lower(), match[2]) if match else ("", str(error))
 
@@ -117,7 +118,7 @@ def translate(error: BaseException, tenant: str, quota: Quota) -> AccelError:
 
 def memory_limit(tenant: str, quota: Quota) -> MemoryLimit:
     return MemoryLimit(
-        f"The query exceeded the {quota.executor_memory_bytes // MIB} MiB of memory available "
-        f"in tenant {tenant}'s executor. Filter or aggregate more, or raise "
+        f"The query exceeded the memory limit of {quota.executor_memory_bytes // MIB} MiB in "
+        f"tenant {tenant}'s executor. Make the query more selective, or raise "
         "executor_memory_bytes."
     )

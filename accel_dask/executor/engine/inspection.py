@@ -39,7 +39,9 @@ from accel_dask.readers.source_rows import SourceRows, open_rows
 log = logging.getLogger(__name__)
 
 ROWS_READ_REGARDLESS: Final = 20_000_000
-"""The number of rows to read for the watermark before using statistics to skip shards."""
+"""The number of rows that are read to find a column's maximum without relying on statistics. After
+this many rows, shards are skipped if their statistics rule out a greater value.
+"""
 _INTERRUPT_SECONDS: Final = 0.05
 _GROUPS_SQL: Final = (
     "SELECT path_in_schema, row_group_num_rows, stats_null_count, "
@@ -47,7 +49,9 @@ _GROUPS_SQL: Final = (
     "CASE WHEN NOT contains(stats_max_value, '\\') THEN stats_max_value END "
     "FROM parquet_metadata($1)"
 )
-"""A backslash in a bound may be DuckDB's escape for bytes that are not valid UTF-8."""
+"""Reads the statistics of each row group. A minimum or maximum that contains a backslash is
+ignored, because DuckDB uses backslashes to escape bytes that are not valid UTF-8.
+"""
 
 
 @contextmanager
@@ -72,7 +76,11 @@ def interrupted_from(cursor: duckdb.DuckDBPyConnection, deadline: float) -> Iter
 def check_sample(
     cursor: duckdb.DuckDBPyConnection, sample: LoadTask, read: ReadPart
 ) -> tuple[Contradiction, ...]:
-    """Compare the rows of the single file in `sample` with its table statistics and its footer."""
+    """Return the statistics of a source file that do not match the file's actual rows.
+
+    `sample` contains exactly one file. Both the table format's statistics and the Parquet footer's
+    statistics are checked.
+    """
     try:
         source = open_rows(cursor, sample, read=read)
         select = source.select({column.name for column in sample.columns})
@@ -90,7 +98,10 @@ def check_sample(
 
 
 def _check_footer(cursor: duckdb.DuckDBPyConnection, source: SourceRows) -> Iterator[Contradiction]:
-    """Compare the stored values with the statistics that DuckDB uses to skip row groups."""
+    """Yield the statistics in a Parquet footer that do not match the file's actual values.
+
+    DuckDB relies on these statistics to skip row groups.
+    """
     (file,) = source.task.files
     path = source.path_of(file.path)
     footer, columns = source.footers[path], source.task.columns
@@ -124,10 +135,12 @@ def measure_watermark(
 ) -> Watermark:
     """Return the maximum of `column`. `shards` contains pairs of a shard and its upper bound.
 
-    Shards are read in descending order of their upper bounds. Once `ROWS_READ_REGARDLESS` rows have
-    been read or the monotonic clock has passed `skip_from`, shards that cannot contain a greater
-    value are skipped.
-    The result is always a value that was read, never a bound.
+    Shards are read in descending order of their upper bounds. At first, no shard is skipped.
+    Skipping
+    starts after `ROWS_READ_REGARDLESS` rows, or at the monotonic time `skip_from`. From then on, a
+    shard is skipped if its upper bound does not exceed the maximum so far.
+
+    The result is always a value that was read from a row, never a bound from the statistics.
     """
 
     def key_of(text: str | None) -> Any:

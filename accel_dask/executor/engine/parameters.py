@@ -1,4 +1,4 @@
-"""Convert a ticket's parameters to values that DuckDB can bind."""
+"""Convert a query's parameters from Arrow to values that DuckDB can bind."""
 
 from __future__ import annotations
 
@@ -38,7 +38,9 @@ _INTERVAL: Final = pa.month_day_nano_interval()
 
 
 def _interval(value: pa.MonthDayNano) -> duckdb.Value:
-    """Return an interval as a DuckDB value, because Python's `timedelta` has no months.
+    """Convert an Arrow interval to a DuckDB value.
+
+    Python's `timedelta` is not used, because it cannot represent months.
 
     Raises:
         ValueError: If the interval has nanosecond precision, which DuckDB does not support.
@@ -51,7 +53,10 @@ def _interval(value: pa.MonthDayNano) -> duckdb.Value:
 
 
 def _value(scalar: pa.Scalar, position: int) -> Any:
-    """Convert one parameter, with an explicit type where a Python value would lose precision."""
+    """Convert one Arrow parameter to a Python value that DuckDB can bind.
+
+    If a plain Python value would lose precision, return a typed `duckdb.Value` instead.
+    """
     kind = scalar.type
     if not scalar.is_valid:
         return None

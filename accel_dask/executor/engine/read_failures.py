@@ -1,6 +1,6 @@
 """Track the epochs that a cold executor cannot read, for `accel-dask status`.
 
-A failure is cleared when the query that failed succeeds. The success of another query proves
+A failure is cleared when the same query later succeeds. The success of another query proves
 nothing, because that query may have skipped the broken file. A background check (a *probe*) also
 clears the failure once the files are readable again.
 """
@@ -30,8 +30,9 @@ class _Failure:
     failed_at: float
     is_probed: bool = False
     broken_shard: ShardId | None = None
-    """The shard whose files the last probe could not open. If this is None after a probe, all files
-    could be opened, so either the problem is gone or a file's contents are damaged.
+    """The shard whose files could not be opened in the last background check. None after a check
+    means that all files could be opened. In that case, either the problem is gone or a file's
+    contents are damaged.
     """
 
 
@@ -54,13 +55,16 @@ class ReadFailures:
             return {key: failure.reason for key, failure in self._failures.items()}
 
     def inherit(self, reasons: Mapping[str, str], attachments: Sequence[Attachment]) -> None:
-        """Adopt the failures of a previous executor until a probe finds the files readable."""
+        """Take over the read failures that the previous executor reported.
+
+        Each failure is reported until a background check finds that the files are readable.
+        """
         for key, reason in reasons.items():
             if shards := frozenset(a.shard_id for a in attachments if _key(a) == key):
                 self._failures[key] = _Failure(reason, "", shards, -math.inf)
 
     def failed(self, token: EpochToken, sql: str, reason: str) -> None:
-        """Record that `sql` could not read the shards of `token`."""
+        """Record that the query `sql` failed to read the epoch that `token` identifies."""
         with self._lock:
             known = self._failures.get(_key(token))
             if known is None or known.broken_shard is None:
@@ -68,14 +72,17 @@ class ReadFailures:
                 self._failures[_key(token)] = _Failure(reason, sql, shards, self._clock())
 
     def succeeded(self, token: EpochToken, sql: str) -> None:
-        """Record that `sql` successfully read the shards of `token`."""
+        """Clear the recorded failure of an epoch if the same query has now read the same shards."""
         with self._lock:
             known = self._failures.get(_key(token))
             if known is not None and known.sql == sql and known.shards.issubset(token.shards):
                 del self._failures[_key(token)]
 
     def probe_in_background(self) -> None:
-        """Start `probe` in a thread if there are failures, unless it is running or ran recently."""
+        """Start a thread that checks whether the files that failed are readable again.
+
+        Do nothing if there are no failures, or if a check is running or ran recently.
+        """
         is_probing = self._prober is not None and self._prober.is_alive()
         if self._failures and not is_probing and self._clock() >= self._next_probe_at:
             self._next_probe_at = self._clock() + _PROBE_SECONDS

@@ -49,7 +49,7 @@ from accel_dask.model.serving.ticket import Ticket
 
 
 class QueryEngine(Protocol):
-    """The resources and callbacks that a running query uses. `Engine` documents the methods."""
+    """The part of `Engine` that a running query uses. The methods are documented in `Engine`."""
 
     spec: ExecutorSpec
     threads: EngineThreads
@@ -86,12 +86,14 @@ class RunningQuery:
         self._ticket: Final = ticket
         self._is_cancelled: Final = is_cancelled
         self.deadline = started_at + ticket.timeout_ms / 1000
-        """The current deadline in monotonic seconds. Normally this is the query's timeout. While a
-        batch is waiting to be read, that timeout is paused, and this is the time by which the
-        client must read the batch.
+        """The monotonic time at which the query is stopped. Normally this is the end of the query's
+        timeout. The timeout is paused while a batch waits for the client. During that wait, this is
+        the time by which the client must read the batch.
         """
         self._seconds_left: float | None = None
-        """The remainder of the query's timeout while it is paused."""
+        """The seconds that remain of the query's timeout. Set only while the query waits for its
+        client to read a batch.
+        """
         self.stopped_at: float | None = None
         self._stop_reason: StopReason | None = None
         self._cpu_ms_at_stop = 0.0
@@ -159,7 +161,7 @@ class RunningQuery:
             self.stopped_at = time.monotonic()
 
     def _release_and_unlock(self) -> None:
-        """Release all resources, and then `_lock`, which the caller acquired."""
+        """Release the query's resources and then unlock `_lock`, which the caller must hold."""
         try:
             self._run_metered(self._free_result, None)
             self._release_thread()
@@ -168,7 +170,7 @@ class RunningQuery:
             self._lock.release()
 
     def check_stopped(self) -> None:
-        """Raise the corresponding error if the query has been stopped."""
+        """Raise an error if the query was canceled or has exceeded its time or CPU limit."""
         if self._stop_reason is not None:
             raise self._stopped_error()
 
@@ -187,7 +189,10 @@ class RunningQuery:
         return self._sent.message
 
     def start(self) -> None:
-        """Acquire a query thread, fetch the inputs, run the query and compute its first batch.
+        """Run the query until its first batch is ready.
+
+        This first waits for a free query thread and fetches any partial results from other
+        executors.
 
         Raises:
             AccelError: See `Engine.run`.
@@ -232,10 +237,11 @@ class RunningQuery:
         return time.monotonic() - started_at
 
     def _gather(self) -> None:
-        """Fetch the inputs from other executors.
+        """Fetch the partial results that this query needs from other executors.
 
-        The query thread is acquired first, so that the concurrency limit also bounds the number of
-        queries whose inputs are in memory.
+        The caller must already have acquired a query thread. As a result, the concurrency limit
+        also
+        limits how many queries keep partial results in memory.
         """
         fetch = self._fetch = Fetch(self._engine.peers, self._ticket)
         try:
@@ -319,17 +325,20 @@ class RunningQuery:
         if self._stop_reason is StopReason.DEADLINE and self._seconds_left is not None:
             return DeadlineExceeded(
                 f"The query of tenant {self._ticket.tenant} was stopped because its client did "
-                f"not read the result for {self._ticket.client_idle_ms} ms (client_idle_ms)."
+                f"not read the result for {self._ticket.client_idle_ms} ms. Read the result "
+                "without long pauses, or raise client_idle_ms."
             )
         if self._stop_reason is StopReason.DEADLINE:
             return DeadlineExceeded(
                 f"The query of tenant {self._ticket.tenant} exceeded its time limit of "
-                f"{self._ticket.timeout_ms} ms (deadline_ms)."
+                f"{self._ticket.timeout_ms} ms (deadline_ms). Make the query more selective, or "
+                "raise the limit."
             )
         if self._stop_reason is StopReason.CPU:
             return CpuLimit(
                 f"The query of tenant {self._ticket.tenant} exceeded its limit of "
-                f"{self._max_cpu_ms:,} ms of CPU time (max_cpu_ms). Filter or aggregate more."
+                f"{self._max_cpu_ms:,} ms of CPU time (max_cpu_ms). Make the query more "
+                "selective, or raise the limit."
             )
         return QueryCancelled(f"The query of tenant {self._ticket.tenant} was canceled.")
 
@@ -395,7 +404,7 @@ class RunningQuery:
         return SentSchema(typed, typed.serialize(), sent.is_unchanged, sent.intervals)
 
     def _compute(self) -> None:
-        """Compute the next rows and queue them in batches that respect the ticket's size limit."""
+        """Compute the next rows of the result and queue them in batches of limited size."""
         assert self._reader is not None
         assert self._sent is not None
         batch, size, is_last = read_some(self._reader, self._sent, self._ticket.max_batch_bytes)
@@ -416,18 +425,18 @@ class RunningQuery:
         if self._rows > self._max_rows:
             raise RowLimit(
                 f"The result exceeds the limit of {self._max_rows} rows for this query of "
-                f"tenant {self._ticket.tenant} (max_result_rows). Add a LIMIT, filter or "
-                "aggregate."
+                f"tenant {self._ticket.tenant} (max_result_rows). Add a LIMIT clause, a filter "
+                "or an aggregation."
             )
         if self._bytes > self._max_bytes:
             raise ByteLimit(
                 f"The result exceeds the limit of {self._max_bytes:,} bytes for this query of "
-                f"tenant {self._ticket.tenant} (max_result_bytes). Add a LIMIT, select fewer "
-                "columns or aggregate."
+                f"tenant {self._ticket.tenant} (max_result_bytes). Add a LIMIT clause, select "
+                "fewer columns, or aggregate the rows."
             )
 
     def _free_result(self, *, succeeded: bool = False) -> None:
-        """Free the result, the connection and the inputs."""
+        """Free the query's result, its DuckDB connection and any tables from other executors."""
         reader, self._reader = self._reader, None
         connection, self._connection = self._connection, None
         if reader is not None:

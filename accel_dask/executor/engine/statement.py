@@ -13,9 +13,9 @@ from accel_dask.errors import AccelError, InvalidQuery, ReadOnly, TextLimit, Uns
 from accel_dask.model.tenant import MIB
 
 MAX_TEXT: Final = MIB // 2
-"""The maximum length of the SQL in a ticket. It is much higher than the limit on a user's
-statement, because the planner lists every shard in the SQL. Parsing SQL of this length holds the
-GIL for a quarter of a second, which must stay below the ping timeout.
+"""The maximum length of the SQL that an executor accepts. It is much higher than the limit on a
+user's statement, because the planner lists every shard in the SQL. Parsing this much SQL holds the
+GIL for a quarter of a second. That time must stay below the timeout of the host's health checks.
 """
 
 # Functions and views that expose the process's internals or read files. DuckDB itself denies access
@@ -44,17 +44,20 @@ _WRITES: Final = frozenset(
 
 _ZEROS: Final = bytes.maketrans(b"123456789", b"000000000")
 _MAX_CACHED_LENGTH: Final = 16 * 1024
-"""The maximum length of a statement whose check is cached. Dashboards repeat their statements."""
+"""The validation result is cached for statements up to this length. Caching helps because
+dashboards repeat their statements.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Select:
-    """The properties of a statement that has passed the check."""
+    """The properties of a SELECT statement that `check_select` has accepted."""
 
     parameters: int
     """The number of parameters to bind."""
     changes_connection: bool
-    """Whether the statement may change the connection's state, which prevents its reuse."""
+    """Whether the statement may change the connection's state. If so, the connection is not reused.
+    """
 
 
 def check_select(sql: str) -> Select:
@@ -96,8 +99,8 @@ def _without_strings(sql: str) -> str:
 def _check(sql: str) -> Select:
     if len(sql) > MAX_TEXT:
         raise TextLimit(
-            f"The query has {len(sql)} characters, which exceeds the executor's limit of "
-            f"{MAX_TEXT}."
+            f"The SQL generated for this query has {len(sql)} characters, which exceeds the "
+            f"executor's limit of {MAX_TEXT}. Simplify the query."
         )
     statements = duckdb.extract_statements(sql)
     if len(statements) != 1:
@@ -115,12 +118,14 @@ def _check(sql: str) -> Select:
 
 
 _check_cached: Final = lru_cache(maxsize=1000)(_check)
-"""Caches accepted statements only, because `lru_cache` does not cache exceptions."""
+"""A cached version of `_check`. Rejections are not cached, because `lru_cache` does not cache
+exceptions.
+"""
 
 
 @lru_cache(maxsize=1000)
 def _check_form(sql: bytes) -> Select | None:
-    """Return the result of the check, or None if the statement is rejected or cannot be parsed."""
+    """Validate a statement whose literals were normalized. Return None if it is not accepted."""
     try:
         return _check(sql.decode())
     except (AccelError, duckdb.Error):
@@ -130,14 +135,20 @@ def _check_form(sql: bytes) -> Select | None:
 def _reject_internals(sql: str, code: str) -> None:
     if _has_comment(sql):  # A comment could hide a name from the patterns below.
         raise UnsupportedQuery(
-            "Executors do not accept SQL comments. The gateway should have removed them."
+            "The executor received SQL that contains a comment. This is a bug, because the "
+            "gateway should have removed all comments."
         )
     if _SHARD_FILE.search(sql):
-        raise UnsupportedQuery("Queries cannot read files directly.")
+        raise UnsupportedQuery(
+            "Queries cannot read files directly. Query a dataset by its name instead."
+        )
     internal = _INTERNALS.search(code)
     if internal:
         name = internal[0].rstrip('( "').lower()
-        raise UnsupportedQuery(f"{name} is not available in queries.")
+        raise UnsupportedQuery(
+            f"{name} is not available in queries, because it accesses files or DuckDB's "
+            "internal state."
+        )
 
 
 def _has_comment(sql: str) -> bool:

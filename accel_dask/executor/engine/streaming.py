@@ -1,7 +1,7 @@
 """Run a statement as a stream of Arrow batches, binding it only once.
 
-DuckDB's public Python API binds a streamed statement twice: in `con.sql`, to determine the columns,
-and again to run it. The extra binding is a third of a short query's time.
+DuckDB's public Python API binds a streamed statement twice: once in `con.sql` to determine the
+columns, and again to run it. The extra binding takes a third of a short query's time.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ def open_stream(
     values: list[Any] | None,
     batch_rows: int,
 ) -> tuple[pa.RecordBatchReader, Sequence[object]]:
-    """Run `sql` until its first row, and return a reader and DuckDB's types of the columns.
+    """Start running `sql`, and return a reader for its result and the DuckDB column types.
 
     Raises:
         duckdb.Error: If the statement cannot be bound, or fails.

@@ -38,7 +38,7 @@ class Waiting(Protocol):
     deadline: float
 
     def check_stopped(self) -> None:
-        """Raise the corresponding error if the query has been stopped."""
+        """Raise an error if the query was canceled or has exceeded its time or CPU limit."""
 
 
 _Done = SimpleQueue[BaseException | None]
@@ -73,7 +73,7 @@ class EngineThread:
     def wait_for(self, connection: socket.socket) -> None:
         """Block until `connection` is readable or `wake` is called.
 
-        Only work that runs on this object's thread may call this method.
+        This method must be called on the query thread itself.
         """
         poller = select.poll()
         poller.register(connection, select.POLLIN)
@@ -106,9 +106,10 @@ class EngineThread:
 
 
 class Reservation:
-    """A claim on a query thread, which lets the thread run a query that it starts itself.
+    """A claim on a query thread that is about to read a request and run its query.
 
-    When the reserved thread next calls `acquire`, it receives itself rather than another thread.
+    When the reserved thread calls `EngineThreads.acquire` for that query, the pool returns the same
+    thread. This avoids a switch between threads.
     """
 
     def __init__(self, thread: EngineThread) -> None:
@@ -139,7 +140,9 @@ class EngineThreads:
         self._by_ident = {thread.ident: thread for thread in self._all}
         self._lock = threading.Lock()
         self.free = list(self._all)
-        """The free threads. Threads are taken from the end, and parked threads are at the front."""
+        """The free threads. Threads that are waiting on a connection are at the front. Threads are
+        taken from the end, so those threads are taken last.
+        """
         self._queue: deque[_Waiter] = deque()
         self._is_closed = False
         self._can_park: Final = is_on(Speedup.PARKED_THREADS)
@@ -188,7 +191,7 @@ class EngineThreads:
     # Parking threads on connections
 
     def reserve(self) -> Reservation | None:
-        """Reserve a free thread for the next task that runs on it. Return None if all are busy."""
+        """Reserve a free thread for the next query. Return None if no thread is free."""
         with self._lock:
             if not self.free or self._is_closed or not self._can_park:
                 return None
@@ -203,7 +206,9 @@ class EngineThreads:
     def park(self, thread: EngineThread, connection: socket.socket) -> Reservation | None:
         """Make the idle `thread` wait for data on `connection`. Call this from that thread.
 
-        Return a reservation once data has arrived, or None if the thread is needed elsewhere.
+        Return a reservation of the thread once data has arrived. Return None if another query took
+        the
+        thread in the meantime.
         """
         with self._lock:
             if self._is_closed or thread not in self.free:
@@ -222,7 +227,7 @@ class EngineThreads:
         return None
 
     def _take_free(self) -> EngineThread:
-        """Take a free thread, waking it if it is parked. The caller must hold the lock."""
+        """Take a free thread, and wake it if it is waiting on a connection. Requires the lock."""
         thread = self.free.pop()
         if thread.is_parked:
             thread.is_parked = False
@@ -233,7 +238,7 @@ class EngineThreads:
         try:
             while not waiter.is_assigned.wait(_CLIENT_POLL_SECONDS):
                 if time.monotonic() >= query.deadline:
-                    raise self._limit_error("none finished before this query's deadline")
+                    raise self._limit_error("none of them finished before this query's deadline")
                 query.check_stopped()
         except BaseException:
             self._leave(waiter)
@@ -270,9 +275,11 @@ def _run_catching(work: Callable[[], None]) -> BaseException | None:
 
 
 def _without_frames(error: BaseException) -> BaseException:
-    """Strip the tracebacks from `error`, so that the query plans they refer to are freed now.
+    """Remove the tracebacks from `error` and its causes.
 
-    Freeing a deeply nested plan needs the large stack of a query thread.
+    A traceback keeps the query's plan alive. Freeing a deeply nested plan needs a large stack, so
+    it
+    must happen now, on the query thread, and not later on a thread with a small stack.
     """
     if not isinstance(error, AccelError):
         log.error("A task on a query thread failed unexpectedly", exc_info=error)

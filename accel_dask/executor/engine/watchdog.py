@@ -13,14 +13,17 @@ from accel_dask.executor.engine.cpu_time import CpuMeter
 
 TICK_SECONDS = 0.01
 LINGER_SECONDS = 1.0
-"""How long the watchdog keeps ticking after the last query, so that new queries need not wake it.
+"""How long the watchdog keeps polling after the last query has ended. A query that starts within
+this time does not have to wake the watchdog thread.
 """
 FROZEN_SECONDS = 5
 """The kernel terminates the process if the watchdog thread cannot run for this long."""
 
 
 STARVED_TIMES = 10
-"""An interrupted query that gets little CPU time may take this many times longer to stop."""
+"""Multiplier for `stuck_seconds`. An interrupted query that gets little CPU time is considered
+stuck only after this longer time.
+"""
 
 
 class StopReason(Enum):

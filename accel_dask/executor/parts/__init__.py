@@ -1,4 +1,4 @@
-"""Fetching the parts of a query from the tenant's other executors.
+"""Fetch a query's partial results (*parts*) from the tenant's other executors.
 
 Start reading at `inputs`.
 """

@@ -1,4 +1,4 @@
-"""The fetched inputs of queries, and the memory budget that they share within an executor."""
+"""The tables that queries fetch from other executors (*inputs*), and their memory budget."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from accel_dask.model.tenant import MIB, Quota
 
 
 def input_memory_bytes(quota: Quota) -> int:
-    """Return the budget, in Arrow bytes, for the inputs of all queries of one executor.
+    """Return how many bytes an executor may use for data fetched from other executors.
 
-    DuckDB's own memory limit does not cover these inputs.
+    All of its queries share this budget. DuckDB's own memory limit does not cover this data.
     """
     return quota.executor_memory_bytes // 2
 
 
 class InputMemory:
-    """The memory budget shared by the inputs of all queries of an executor. Thread-safe."""
+    """An executor's memory budget for data fetched from other executors. Thread-safe."""
 
     def __init__(self, tenant: str, max_bytes: int) -> None:
         self._tenant = tenant
@@ -39,9 +39,9 @@ class InputMemory:
         """
         if self.used_bytes + size > self._max_bytes:
             raise MemoryLimit(
-                f"The queries of tenant {self._tenant} exceed the limit of "
-                f"{self._max_bytes // MIB} MiB for data gathered from other executors. Filter "
-                "or aggregate more, or raise executor_memory_bytes."
+                f"The running queries of tenant {self._tenant} together exceed the limit of "
+                f"{self._max_bytes // MIB} MiB for data gathered from other executors. Make the "
+                "queries more selective, or raise executor_memory_bytes."
             )
 
     def reserve(self, size: int) -> None:
@@ -57,7 +57,7 @@ class InputMemory:
 
 @dataclass(frozen=True, slots=True)
 class InputStats:
-    """Statistics about the inputs that were fetched for one query."""
+    """Statistics about the data that one query fetched from other executors."""
 
     rows: int
     bytes: int
@@ -66,7 +66,7 @@ class InputStats:
 
 
 class Inputs:
-    """The complete inputs of one query."""
+    """All tables that one query has fetched from other executors."""
 
     def __init__(
         self, tables: dict[str, pa.Table], stats: InputStats, release: Callable[[], None]
@@ -81,7 +81,7 @@ class Inputs:
         return tables
 
     def release(self) -> None:
-        """Return the inputs' memory to the budget. This may be called repeatedly."""
+        """Free the tables and return their memory to the budget. Repeated calls are harmless."""
         release, self._release = self._release, None
         self._tables = {}
         if release is not None:

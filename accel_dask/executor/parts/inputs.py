@@ -6,9 +6,10 @@ result of a partial query (a *part*) that another executor runs.
 Either an input is complete or the query fails. If a part's stream breaks, its rows are discarded
 and the entire part is requested from another executor that has the same data.
 
-For a LIMIT without ORDER BY, any rows will do. Such an input is complete once its finished parts
-have `enough_rows`, and the other parts are then canceled. Rows of unfinished parts never count,
-because an executor checks only at the end that the files it read were unchanged.
+A LIMIT without ORDER BY can return any rows. In that case, the input is complete as soon as the
+finished parts have returned `enough_rows` rows, and the other parts are canceled. Rows of
+unfinished parts are never used. They may be wrong, because an executor checks its source files for
+changes only when a part finishes.
 
 The query's own thread sends the tickets and polls all responses. Blocking operations, such as
 connecting and pinging, run on helper threads that report back through a mailbox.
@@ -52,13 +53,16 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.1
 _GRACE_SECONDS: Final = 0.02
-"""How long an unneeded part may keep running before it is canceled. Canceling a part closes its
-connection, whereas the connection of a finished part can be reused.
+"""How long to wait for a request to another executor whose result is no longer needed. Canceling
+the request would close its connection. If the request finishes instead, the connection can be
+reused.
 """
 _THREADS_PER_QUERY: Final = 16
 _SPARE_THREADS: Final = 16
 _FRAME_SPARE_BYTES: Final = MIB
-"""The allowance for framing overhead when a frame's size is checked against a limit."""
+"""The number of bytes that are deducted from a frame's size, as protocol overhead, before the size
+is compared with a memory limit.
+"""
 
 _RETRYABLE_ERRORS: Final = (
     ExecutorUnavailable,
@@ -67,11 +71,11 @@ _RETRYABLE_ERRORS: Final = (
     ResourceExhausted,
     ColdReadFailed,
 )
-"""The errors after which a part is retried on another executor that has the same data."""
+"""The errors after which a request is retried on another executor that has the same data."""
 
 
 class Peers:
-    """The resources that an executor uses to request parts from its peers. Thread-safe."""
+    """The connections, threads and memory budget for requests to other executors. Thread-safe."""
 
     def __init__(self, tenant: str, quota: Quota, key: bytes) -> None:
         self.connections: Final = Connections()
@@ -92,7 +96,7 @@ class Peers:
             self._threads.submit(work)
         except RuntimeError as error:
             raise ExecutorUnavailable(
-                "The executor could not start a thread to contact its peers."
+                "The executor could not start a thread to contact other executors. Retry the query."
             ) from error
 
     def close(self) -> None:
@@ -101,7 +105,7 @@ class Peers:
 
 
 class _PieceFetch:
-    """The state of fetching one piece: the current request and the rows received so far."""
+    """The state of fetching one partial result: the current request and the rows so far."""
 
     def __init__(self, target: Input, piece: Piece, connections: Connections) -> None:
         self.target: Final = target
@@ -120,11 +124,12 @@ class _PieceFetch:
         self.attempts = 0
         """The number of executors that have been tried."""
         self.hung_up: Source | None = None
-        """The peer that is being retried once because it closed its connection without responding.
+        """The executor that closed its connection without responding, if any. Such an executor is
+        retried only once.
         """
 
     def measured(self, call: PartCall) -> MeasuredPart:
-        """Return the measurements of the call that delivered the complete part."""
+        """Return the rows, bytes and timings of `call`, which has delivered its entire result."""
         measured = call.measured()
         return MeasuredPart(
             address=call.source.address,
@@ -139,7 +144,7 @@ class _PieceFetch:
 
 @dataclass(frozen=True, slots=True)
 class _Sent:
-    """A helper thread's report that it has sent a ticket, or has failed to."""
+    """A message from a helper thread that reports whether it could send a request."""
 
     piece_fetch: _PieceFetch
     call: PartCall
@@ -152,7 +157,10 @@ class _Stop:
 
 
 class Fetch:
-    """The fetch of one query's inputs. One thread calls `run`; any thread may call `stop`."""
+    """Fetches the partial results that one query needs from other executors.
+
+    One thread calls `run`. Any thread may call `stop`.
+    """
 
     def __init__(self, peers: Peers, ticket: Ticket) -> None:
         self._peers: Final = peers
@@ -196,14 +204,14 @@ class Fetch:
             raise
 
     def close(self) -> None:
-        """Close the mailbox. Every `Fetch` must be closed, even if it was never run."""
+        """Release the message queue. Every `Fetch` must be closed, even if it was never run."""
         self._mail.close()
 
     def _is_awaited(self, source: Input) -> bool:
-        """Return whether `source` still needs any of the parts that are running.
+        """Return whether the table `source` is still waiting for rows from other executors.
 
         Raises:
-            AccelError: If it needs a part that no executor could provide.
+            AccelError: If no executor could provide some of the required rows.
         """
         pieces = [piece_fetch for piece_fetch in self._pieces if piece_fetch.target is source]
         complete = [piece_fetch for piece_fetch in pieces if piece_fetch.is_complete]
@@ -220,7 +228,7 @@ class Fetch:
         return False
 
     def _end_unneeded(self) -> None:
-        """Give the remaining parts a moment to finish, then cancel them and discard their rows."""
+        """Wait briefly for the requests that are no longer needed, and then cancel them."""
         for piece_fetch in self._pieces:
             piece_fetch.sources.clear()
         until = time.monotonic() + _GRACE_SECONDS
@@ -236,10 +244,12 @@ class Fetch:
                 self._discard(piece_fetch)
 
     def _request_next(self, piece_fetch: _PieceFetch) -> None:
-        """Request the piece from the next executor that can provide it.
+        """Request a partial result from the next executor that has the data.
 
         Raises:
-            AccelError: The last failure, if no executor is left and the input needs every piece.
+            AccelError: If all executors have failed and the query cannot finish without this
+                result.
+                The error is that of the last executor.
         """
         while piece_fetch.sources:
             piece_fetch.attempts += 1
@@ -374,7 +384,7 @@ class Fetch:
                 self._close_call(call)
 
     def _discard(self, piece_fetch: _PieceFetch) -> None:
-        """Discard all rows received for the piece so far."""
+        """Discard the rows received so far for one partial result, and free their memory."""
         batches, piece_fetch.batches, piece_fetch.schema = piece_fetch.batches, [], None
         size = sum(batch.nbytes for batch in batches)
         self._rows[piece_fetch.target.name] -= sum(batch.num_rows for batch in batches)
@@ -388,7 +398,10 @@ class Fetch:
         self._peers.memory.check(content)
 
     def _take_schema(self, piece_fetch: _PieceFetch, schema: pa.Schema) -> bool:
-        """Record and verify a part's schema, and return whether its rows are needed."""
+        """Check that a partial result has the same schema as the other results for its table.
+
+        Return whether the query needs the rows as well as the schema.
+        """
         piece_fetch.schema = schema
         others = [
             s.schema
@@ -404,8 +417,8 @@ class Fetch:
             )
             raise InvariantViolated(
                 f"Query {self._ticket.query_id} failed because the executors of tenant "
-                f"{self._ticket.tenant} returned parts with different schemas "
-                f"({_difference(others)})."
+                f"{self._ticket.tenant} returned partial results with different schemas "
+                f"({_difference(others)}). This is a bug."
             )
         return not self._ticket.describe_only
 
@@ -424,13 +437,14 @@ class Fetch:
         if rows > source.max_rows:
             raise RowLimit(
                 f"The query exceeds tenant {tenant}'s limit of {source.max_rows} rows gathered "
-                "from other executors. Filter or aggregate more."
+                "from other executors. Add a filter or an aggregation to reduce the number of "
+                "rows."
             )
         if size > source.max_bytes:
             raise MemoryLimit(
                 f"The query exceeds tenant {tenant}'s limit of {source.max_bytes} bytes "
-                "gathered from other executors. Filter or aggregate more, or select fewer "
-                "columns."
+                "gathered from other executors. Select fewer columns, or add a filter or an "
+                "aggregation."
             )
 
     # Methods that run on helper threads
@@ -445,7 +459,10 @@ class Fetch:
 
 
 def _pieces_to_request(source: Input, ticket: Ticket) -> tuple[Piece, ...]:
-    """Return the pieces to request. The first piece is enough if only the schema is needed."""
+    """Return the partial results to request for the table `source`.
+
+    If the query needs only the schema, one partial result is enough.
+    """
     return source.pieces[:1] if ticket.describe_only else source.pieces
 
 

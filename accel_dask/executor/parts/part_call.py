@@ -1,4 +1,4 @@
-"""A single request for one part of a query from another executor; see `wire.frames`."""
+"""A request to another executor for a partial result. `wire.frames` defines the protocol."""
 
 from __future__ import annotations
 
@@ -31,13 +31,17 @@ from accel_dask.wire.ticket_calls import Connections, TicketCall
 log = logging.getLogger(__name__)
 
 _QUERY_ERRORS: Final = (QueryError, StaleEpoch, ResourceExhausted, NotResident)
-"""The errors that are caused by the query or its plan, and are passed on unchanged."""
+"""The errors from another executor that are passed to the client unchanged, because the query or
+its plan caused them.
+"""
 _FRAMES_AT_ONCE: Final = 64
-"""The maximum number of frames to read in one turn, so that other calls are not starved."""
+"""The maximum number of frames that one call of `advance` reads. The limit keeps a fast response
+from delaying the other responses.
+"""
 
 
 class PartCall:
-    """A non-blocking request for a part, used by one thread.
+    """A non-blocking request to another executor for a partial result, used by one thread.
 
     Only `send` blocks, and it may be called on another thread.
     """
@@ -45,10 +49,10 @@ class PartCall:
     def __init__(
         self, connections: Connections, source: Source, tenant: TenantId, key: bytes
     ) -> None:
-        """Verify the ticket in `source`, which names a peer executor, and prepare to send it.
+        """Verify the signed request in `source`, and prepare to send it to `source.address`.
 
         Raises:
-            InvariantViolated: If the ticket is not a part ticket, or belongs to another tenant.
+            InvariantViolated: If the ticket does not request a partial result for this tenant.
         """
         self.source: Final = source
         self.part: Final = _verified_part(source, tenant, key)
@@ -119,7 +123,10 @@ class PartCall:
         return self._call.fileno()
 
     def admit_by(self, admit: Callable[[int], None]) -> None:
-        """Set the size check for large frames (see `TicketCall`). Send the ticket first."""
+        """Set the function that checks the size of a large frame before the frame is read.
+
+        Call this only after the request has been sent. See `TicketCall`.
+        """
         assert self._call is not None
         self._call.admit_by(admit)
 
@@ -164,7 +171,7 @@ class PartCall:
         return False
 
     def _failed(self, error: AccelError) -> AccelError:
-        """Log `error`, and return a version without the peer's address for the client."""
+        """Log `error`, and return an error for the client that omits the executor's address."""
         if not self._response.has_error_frame:  # The connection cannot be reused.
             assert self._call is not None
             self._call.cancel()
@@ -172,7 +179,7 @@ class PartCall:
         return self.unavailable()
 
     def measured(self) -> Measured | None:
-        """Return the peer's measurements from the complete response, or None if it sent none."""
+        """Return the query metrics that the other executor sent, or None if it sent none."""
         return self._response.measured()
 
     def unavailable(self) -> ExecutorUnavailable:
@@ -183,7 +190,7 @@ class PartCall:
         )
 
     def close(self) -> None:
-        """Close the call. If the response is incomplete, the peer cancels its query."""
+        """Close the request. If it is unfinished, the other executor cancels its query."""
         with self._lock:
             self._is_closed = True
             if self._call is None:
@@ -207,5 +214,6 @@ def _verified_part(source: Source, tenant: TenantId, key: bytes) -> Ticket:
 
 def _invalid_part_error(tenant: TenantId) -> InvariantViolated:
     return InvariantViolated(
-        f"A query of tenant {tenant} has an input whose ticket is not a valid part."
+        f"A query of tenant {tenant} contains an invalid request for a partial result from "
+        "another executor. This is a bug."
     )

@@ -1,9 +1,9 @@
-"""Preserve DuckDB's column types when a part is transferred as Arrow.
+"""Preserve DuckDB's column types when a partial result is sent to another executor as Arrow.
 
 Arrow only approximates some types: HUGEINT becomes DECIMAL, UUID becomes a string, and TUPLE
-becomes a STRUCT with generated field names. A part's schema records the original types in its
-metadata, and the coordinator casts the columns back. A part from a peer therefore has exactly the
-types that it would have had if it had been computed locally.
+becomes a STRUCT with generated field names. The sender records the original types in the schema's
+metadata, and the receiver casts the columns back. The result therefore has the same types as if it
+had been computed locally.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ def with_types(schema: pa.Schema, types: Sequence[object]) -> pa.Schema:
         lost = _LOST.search(text)
         if lost:
             raise UnsupportedQuery(
-                f"Column {name} of type {lost[0]} cannot be gathered from several executors. "
-                "Cast it to VARCHAR."
+                f"Column {name} has type {lost[0]}, which cannot be transferred between "
+                "executors. Cast it to VARCHAR."
             )
     if not any(map(_CAST_BACK.search, bare)):
         return schema
@@ -48,9 +48,9 @@ def with_types(schema: pa.Schema, types: Sequence[object]) -> pa.Schema:
 
 
 def types_to_cast(schema: pa.Schema) -> list[str] | None:
-    """Return the type to cast each column to, or None if no column needs a cast.
+    """Return the original DuckDB type of each column, as recorded in the schema's metadata.
 
-    The type is an empty string for a column that needs no cast.
+    A column that needs no cast has an empty string. Return None if no column needs a cast.
     """
     original_types = (schema.metadata or {}).get(_KEY)
     return None if original_types is None else decode(original_types, list[str])

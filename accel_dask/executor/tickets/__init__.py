@@ -1,4 +1,4 @@
-"""The network server through which an executor receives tickets.
+"""The network server through which an executor receives signed query requests (*tickets*).
 
 Start reading at `server`.
 """

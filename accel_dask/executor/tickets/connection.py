@@ -1,11 +1,11 @@
-"""A connection from a gateway or a peer executor, which carries one ticket at a time.
+"""A connection from a gateway or another executor, which carries one request at a time.
 
-Passing work between two threads costs as much as a small query. A free query thread therefore
-handles a ticket from start to finish. That thread then waits for the connection's next ticket,
-unless it is needed elsewhere.
+Passing work between two threads takes as long as a small query. To avoid this, one query thread
+handles a request (a *ticket*) from start to finish. It then waits for the connection's next
+request, unless another query needs the thread.
 
-The connection's own thread, which has a small stack, handles only the slow cases that do not
-involve DuckDB: waiting for a query thread, and sending to a caller that reads slowly.
+Each connection also has its own thread, with a small stack. That thread never calls DuckDB. It
+handles only the slow cases: waiting for a free query thread, and sending to a slow reader.
 """
 
 from __future__ import annotations
@@ -52,11 +52,11 @@ class ClientDisconnected(Exception):
 
 
 StartQuery = Callable[[bytes, Callable[[], bool], float], tuple[RunningQuery, Callable[[], None]]]
-"""The signature of `TicketHandler.start_query`."""
+"""The type of `TicketHandler.start_query`."""
 
 
 Check = Callable[[memoryview, int], None]
-"""The signature of `TicketHandler.check`, which verifies a ticket's signature."""
+"""The type of `TicketHandler.check`, which verifies the signature of a request."""
 
 
 class ConnectionTracker(Protocol):
@@ -84,7 +84,7 @@ class _Reply:
 
 
 Threads = Mapping[FrameKind, EngineThreads]
-"""The pool of query threads for each kind of ticket."""
+"""Maps each kind of request, whole query or partial result, to the thread pool that runs it."""
 
 
 class TicketConnection:
@@ -126,11 +126,16 @@ class TicketConnection:
                 continue
             threads = self._threads.get(received.kind)
             if threads is None:
-                raise InvariantViolated(f"Unexpected {received.kind.name} frame.")
+                raise InvariantViolated(
+                    "The executor expected a query request, but received a "
+                    f"{received.kind.name} frame."
+                )
             if not self._is_authenticated:
                 self._authenticate(received.payload)
             if not self._tracker.try_mark_busy(self._connection):
-                raise ClientDisconnected("The connection was evicted to make room for another.")
+                raise ClientDisconnected(
+                    "The executor closed this idle connection to make room for a new connection."
+                )
             kind, ticket = received.kind, bytes(received.payload)
             del received
             reservation = threads.reserve()
@@ -145,14 +150,16 @@ class TicketConnection:
                     self._finish(unsent)
 
     def _respond_to_ping(self) -> None:
-        """Respond to a ping. This needs no authentication, as it reveals only liveness."""
+        """Respond to a ping. Pings are not authenticated, because the response contains no data."""
         if send_now(self._connection, frame(FrameKind.PING, b"")):
-            raise ClientDisconnected("The caller does not read the responses to its pings.")
+            raise ClientDisconnected(
+                "The caller keeps sending pings without reading the responses."
+            )
 
     def _authenticate_large(self, header: memoryview, size: int) -> None:
-        """Authenticate a large ticket as soon as its header has arrived.
+        """Authenticate the connection from the header of a large request.
 
-        The rest of the ticket may arrive after the time limit for authentication.
+        Waiting for the whole request could exceed the time limit for authentication.
         """
         self._check(header, size)
         self._is_authenticated = True
@@ -172,9 +179,11 @@ class TicketConnection:
     def _serve_on_query_thread(
         self, kind: FrameKind, reservation: Reservation, ticket: bytes
     ) -> None:
-        """Serve `ticket` and later tickets of the same kind on this thread.
+        """Run the request `ticket` on this query thread, and then the connection's later requests.
 
-        Return when a response cannot be sent without blocking, or the thread is needed elsewhere.
+        Return when a response cannot be sent without blocking, when another kind of request
+        arrives, or
+        when another query needs the thread.
         """
         threads = self._threads[kind]
         following: tuple[Reservation, bytes] | None = (reservation, ticket)
@@ -202,10 +211,11 @@ class TicketConnection:
     def _next_ticket(
         self, kind: FrameKind, thread: EngineThread
     ) -> tuple[Reservation, bytes] | None:
-        """Wait on this query thread for the next ticket of `kind`.
+        """Wait on this query thread for the connection's next request of type `kind`.
 
-        Return the thread's reservation and the ticket, or None if the connection's own thread must
-        take over.
+        Return the thread's reservation and the request. Return None if the connection's own thread
+        must
+        handle the next request instead.
         """
         threads = self._threads[kind]
         reservation = threads.park(thread, self._connection)
@@ -225,7 +235,9 @@ class TicketConnection:
     # Methods that run on either thread
 
     def _begin(self, signed: bytes) -> _Reply:
-        """Start the query, and return the frames that are ready or an error frame."""
+        """Start the query and return the beginning of its response. Errors become an error
+        response.
+        """
         try:
             query, close = self._start_query(signed, self._has_ended, time.monotonic())
             try:
@@ -268,7 +280,7 @@ class TicketConnection:
 
 
 def _initial_reply(query: RunningQuery, close: Callable[[], None]) -> _Reply:
-    """Return a reply with the frames of the query that have already been computed."""
+    """Build the beginning of a query's response: its schema and the batches that are ready."""
     rest = iter(query)
     pending = frame(FrameKind.SCHEMA, query.schema_message)
     for batch in rest:

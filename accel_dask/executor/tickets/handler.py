@@ -1,4 +1,4 @@
-"""Validate tickets, start their queries and count the queries in flight."""
+"""Validate signed query requests (tickets), start their queries and count running queries."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from accel_dask.model.serving.ticket import Ticket, check_inputs, fence, verify,
 
 
 class LeaseStatus:
-    """Whether this executor may still accept tickets.
+    """Tracks whether this executor may still accept new queries.
 
-    An executor stops accepting tickets when it is being replaced, or when its host's metastore
-    lease has been expired for longer than the grace period.
+    The executor stops accepting queries when it is being replaced. It also stops if its host's
+    metastore lease expired more than the grace period ago.
     """
 
     def __init__(self, lease_deadline: float, grace_seconds: float) -> None:
@@ -37,11 +37,13 @@ class LeaseStatus:
             self._extended_at = time.monotonic()
 
     def check_metastore_lost(self) -> None:
-        """Check a ticket from a gateway that has lost its connection to the metastore.
+        """Decide whether to accept a query from a gateway that cannot reach the metastore.
 
-        The ticket is accepted only if this host has lost its connection too. The host counts as
-        disconnected if half of its lease has elapsed, because it normally renews the lease much
-        earlier.
+        Such a gateway may have outdated information. Its query is accepted only if this host cannot
+        reach
+        the metastore either. The host normally renews its lease early, so it counts as disconnected
+        once
+        half of the lease time has passed.
 
         Raises:
             StoreUnavailable: If this host can reach the metastore.
@@ -57,11 +59,14 @@ class LeaseStatus:
         if self.is_draining:
             raise StaleEpoch("This executor is being replaced. Retry the query.")
         if time.monotonic() > self.lease_deadline + self._grace_seconds:
-            raise StaleEpoch("This executor has lost its lease. Retry the query.")
+            raise StaleEpoch(
+                "This executor no longer accepts queries, because its host's lease in the "
+                "metastore has expired. Retry the query."
+            )
 
 
 class TicketHandler:
-    """The entry point for the tickets of an executor. Thread-safe."""
+    """Validates an executor's incoming requests and starts their queries. Thread-safe."""
 
     def __init__(self, engine: Engine, lease_status: LeaseStatus) -> None:
         self._engine = engine
@@ -122,9 +127,14 @@ class TicketHandler:
             ticket = decode(verify(signed, self._key), Ticket)
             check_inputs(ticket)
         except InvariantViolated as error:
-            raise Unauthenticated("The executor could not decode the ticket.") from error
+            raise Unauthenticated(
+                "The executor could not decode the query request (ticket) that it received."
+            ) from error
         if ticket.expires_at_ms < time.time() * 1000:
-            raise StaleEpoch("The ticket has expired. Retry the query.")
+            raise StaleEpoch(
+                "The gateway's signed request (ticket) expired before it reached the executor. "
+                "Retry the query."
+            )
         fence(ticket, self._engine.spec.tenant, self._attached)
         if ticket.store_unreachable:
             self._lease_status.check_metastore_lost()

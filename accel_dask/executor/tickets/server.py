@@ -21,14 +21,14 @@ from accel_dask.wire.frames import end, prepare
 log = logging.getLogger(__name__)
 
 MAX_CONNECTIONS: Final = 192
-"""The maximum number of connections, each of which has a thread. Gateways use one connection per
-concurrent query, and peer executors one per part.
+"""The maximum number of connections. Each connection has its own thread. A gateway uses one
+connection per concurrent query, and another executor uses one per partial result that it requests.
 """
 MAX_UNAUTHENTICATED: Final = 64
 """The maximum number of connections that have not yet sent a validly signed ticket."""
 AUTHENTICATION_SECONDS: Final = 5.0
-"""The time within which a new connection must send a validly signed ticket. Gateways connect only
-when they have a ticket to send.
+"""The time within which a new connection must send a validly signed request. It can be short,
+because gateways connect only when they have a request to send.
 """
 _SPARE_SECONDS: Final = 1.0
 _BACKLOG: Final = 128
@@ -50,7 +50,8 @@ class TicketServer:
         self._idle: dict[socket.socket, None] = {}
         """The open connections that are waiting for a ticket, longest idle first."""
         self._unauthenticated: dict[socket.socket, float] = {}
-        """The unauthenticated connections and their deadlines in monotonic seconds, earliest first.
+        """Maps each unauthenticated connection to the monotonic time by which it must authenticate.
+        The earliest deadline comes first.
         """
         threading.Thread(target=self._accept, name="tickets", daemon=True).start()
 
@@ -84,7 +85,10 @@ class TicketServer:
                 connection.close()
 
     def _end_overdue(self) -> float | None:
-        """Close overdue unauthenticated connections; return the seconds until the next is due."""
+        """Close the connections that did not authenticate in time.
+
+        Return the seconds until the next authentication deadline, or None if there is none.
+        """
         now = time.monotonic()
         with self._lock:
             for connection, until in tuple(self._unauthenticated.items()):
@@ -116,10 +120,9 @@ class TicketServer:
         return True
 
     def _end_one_idle(self) -> bool:
-        """Close the longest-idle connection, or return False if all connections are busy.
+        """Close the connection that has been idle longest, to make room for a new connection.
 
-        This keeps pooled and unauthenticated connections from blocking new ones. The caller must
-        hold the lock.
+        Return False if all connections are busy. The caller must hold the lock.
         """
         longest = next(iter(self._idle), None)
         if longest is None:

@@ -1,9 +1,9 @@
-"""The host agent, which reconciles a host with the cluster's records and reports its state.
+"""The host agent, which makes a host's shards and executors match the metastore's records.
 
-The agent runs on its own threads inside the Dask nanny. One thread follows the cluster view and
-carries out the instructions from `desired.decide`. Shard file checks and executor keepers have
-separate threads. While the metastore is unreachable, the host keeps serving; it reconciles when the
-metastore returns.
+The agent runs on its own threads inside the Dask nanny. One thread watches the metastore, carries
+out the instructions from `desired.decide`, and reports the host's state. Other threads verify shard
+files and supervise executors. While the metastore is unreachable, the host keeps serving queries.
+The agent catches up when the metastore is reachable again.
 """
 
 from __future__ import annotations
@@ -154,7 +154,10 @@ class HostAgent:
         self._thread.start()
 
     def stop(self) -> None:
-        """Deregister the host, drain its executors and stop, even after a failed `start`."""
+        """Deregister the host, let its executors finish their queries, and stop the agent.
+
+        This is safe to call even if `start` failed.
+        """
         if self._stopping.is_set():
             return
         self._stopping.set()
@@ -195,9 +198,9 @@ class HostAgent:
         }
 
     def _file_changed(self) -> None:
-        """Tell each executor's supervisor (keeper) that a load has ended.
+        """Notify each `ExecutorKeeper` that a shard load has ended.
 
-        An executor that lacked the shard's file may now be able to start.
+        An executor that was waiting for the shard's file may now be able to start.
         """
         for keeper in self._all_keepers():
             keeper.file_arrived()
@@ -214,7 +217,10 @@ class HostAgent:
     def launch(self, plan: ExecutorPlan) -> RunningExecutor:
         meta = self._mirror.view.meta
         if meta is None:
-            raise InvariantViolated("The cluster has no meta record, so there is no ticket key.")
+            raise InvariantViolated(
+                "Cannot start an executor, because the metastore lacks the cluster's meta "
+                "record. That record contains the key for verifying query requests."
+            )
         is_cold = plan.kind is ExecutorKind.COLD
         earlier = self._mirror.view.records(Executor, self.worker, plan.tenant)
         spec = ExecutorSpec(
@@ -239,7 +245,7 @@ class HostAgent:
         return running
 
     def executor_ended(self, spec: ExecutorSpec) -> None:
-        """Handle an executor's exit. Its keeper restarts it unless it was being drained."""
+        """Handle an executor's exit. The executor is restarted unless it was being shut down."""
         self._confined.ended(spec)
         keeper = self._keepers.get((spec.tenant, spec.generation))
         if keeper is not None:

@@ -1,4 +1,4 @@
-"""Derive the shard sources of cold executors from the load plans of their epochs."""
+"""Look up the source files that a cold executor needs, in the load plans of its epochs."""
 
 from __future__ import annotations
 
@@ -29,14 +29,17 @@ _Tasks = Mapping[ShardId, LoadTask]
 
 _SAMPLE_FILES: Final = 16
 _SAMPLE_BYTES: Final = 32 * MIB
-"""The maximum number of files and bytes sampled to verify the statistics of an epoch's cold shards.
+"""Limits on the number and total size of the files that are sampled to verify an epoch's
+statistics.
 """
 
 
 class ColdSources:
-    """A thread-safe cache of the load plans in use.
+    """Provides the source files of the shards that cold executors read. Thread-safe.
 
-    The cache allows cold executors to restart while the metastore is unreachable.
+    The files are listed in each epoch's load plan. The plans are cached, so that a cold executor
+    can
+    restart while the metastore is unreachable.
     """
 
     def __init__(self, store: StateStore) -> None:
@@ -46,10 +49,10 @@ class ColdSources:
         """The digest and the tasks of each epoch's load plan."""
 
     def shards(self, view: ClusterView, plan: ExecutorPlan) -> tuple[ColdShard, ...]:
-        """Return the sources of all shards of `plan`.
+        """Return the source files and signed URLs for every shard that an executor will read.
 
         Raises:
-            ExecutorUnavailable: If one of its epochs no longer exists.
+            ExecutorUnavailable: If an epoch in `plan` no longer exists.
             StoreError: If a load plan cannot be read.
             ConfigError: If the object store's settings do not allow URLs to be signed.
             SourceUnavailable: If the object store is unavailable.
@@ -79,7 +82,9 @@ class ColdSources:
         return tuple(shards)
 
     def inspections(self, view: ClusterView, plan: ExecutorPlan) -> tuple[Inspection, ...]:
-        """Return an inspection for each validating epoch of `plan` that has cold shards.
+        """Return the checks that an executor must run on source files at startup.
+
+        There is one `Inspection` for each epoch in `plan` that is VALIDATING and has cold shards.
 
         Raises:
             StoreError: If a load plan cannot be read.
@@ -97,9 +102,9 @@ class ColdSources:
         return tuple(found)
 
     def link(self, view: ClusterView, plan: ExecutorPlan, location: str) -> str | None:
-        """Sign a new URL for a file of `plan`, or return None if the plan has no such file.
+        """Return a new signed URL for `location`, or None if the executor does not read that file.
 
-        Signing can fail in the same ways as in `shards`.
+        Signing can raise the same errors as `shards`.
         """
         for name, number in sorted({(a.dataset, a.epoch) for a in plan.attachments}):
             dataset = DatasetId(plan.tenant, name)
@@ -131,7 +136,7 @@ class ColdSources:
 
 
 def plan_inspection(epoch: Epoch, cold: Sequence[LoadTask], watermark: str) -> Inspection:
-    """Return the inspection of the `cold` shards of `epoch`."""
+    """Plan the startup checks for the shards of `epoch` that are not in memory (`cold`)."""
     return Inspection(
         dataset=epoch.dataset,
         epoch=epoch.number,
@@ -145,7 +150,10 @@ def plan_inspection(epoch: Epoch, cold: Sequence[LoadTask], watermark: str) -> I
 
 
 def _samples(tasks: Sequence[LoadTask]) -> Iterator[LoadTask]:
-    """Yield single-file tasks that are spread evenly over `tasks`, starting with the last file."""
+    """Yield an evenly spaced sample of the files in `tasks`, each as a task with one file.
+
+    The sample starts with the last file.
+    """
     files = [(task, f) for task in tasks for f in task.files if f.size_bytes <= _SAMPLE_BYTES]
     count, left = min(len(files), _SAMPLE_FILES), _SAMPLE_BYTES
     for number in range(count):

@@ -1,8 +1,8 @@
-"""The part of the host agent that runs shard loads.
+"""The part of the host agent that loads shards.
 
-A load is a single blocking call, made on behalf of the master's Dask task, that runs a loader
-process. Its outcome is stored in the agent's state of the shard files, from which the agent updates
-the metastore in its next round.
+The master requests a load with a Dask task. The task makes one blocking call to the agent, which
+runs a loader process. The agent records the outcome in memory, and writes it to the metastore in
+the next iteration of its loop.
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ from accel_dask.worker_plugin.loader.run import clean_spill, run_loader
 logger = logging.getLogger(__name__)
 
 _IDLE_CORES: Final = 0.0005
-"""A loader that uses less CPU than this is idle. Even an idle loader's threads wake occasionally.
+"""A loader that uses fewer cores than this is considered idle. The threshold is above zero, because
+the threads of an idle loader still wake occasionally.
 """
 _END_SECONDS: Final = 10.0
 _REPORT_SECONDS: Final = 5.0
@@ -50,7 +51,7 @@ _REPORT_SECONDS: Final = 5.0
 
 
 class HostLoads:
-    """The loads of one host. Each call of `load` runs on its own thread."""
+    """Runs the shard loads of one host. Each call of `load` runs on its own thread."""
 
     def __init__(
         self,
@@ -85,8 +86,8 @@ class HostLoads:
             make_own_directory(self._spill_dir)
         except (OSError, ConfigError) as error:
             raise ConfigError(
-                f"Loaders cannot spill to {self._spill_dir}: {str(error).rstrip('.')}. Set "
-                "[host] spill_dir to another directory."
+                f"Cannot use {self._spill_dir} for the temporary files of loaders: "
+                f"{str(error).rstrip('.')}. Set [host] spill_dir to another directory."
             ) from error
         clean_spill(self._spill_dir)
 
@@ -158,10 +159,11 @@ class HostLoads:
             self._enforcer.release(confinement)
 
     def _is_wanted(self, order: LoadOrder, placement: Unchanged) -> bool:
-        """Return whether the shard is still needed on this host.
+        """Return whether the shard that is being loaded is still needed on this host.
 
-        The shard counts as needed while the view is older than the placement that requested the
-        load. While the metastore is unreachable, the result does not change.
+        The host's copy of the cluster state may not yet include the placement that requested the
+        load. In
+        that case, return True. While the metastore is unreachable, the result does not change.
         """
         view = self._view()
         return (
@@ -170,7 +172,9 @@ class HostLoads:
         )
 
     def _merge_of(self, order: LoadOrder) -> Unchanged:
-        """Return a commit requirement that the merge that requested this load is unchanged.
+        """Check that a merge still needs this load.
+
+        Return a transaction precondition that fails if the merge's record changes.
 
         Raises:
             LoadError: If no merge needs the shard any longer.
@@ -179,11 +183,15 @@ class HostLoads:
         found = get_record(self._store, path)
         merge = found.record if found else None
         if found is None or not isinstance(merge, Merge) or merge.shard_id != order.task.shard_id:
-            raise LoadError(f"No merge needs {order} any longer.")
+            raise LoadError(
+                f"The load of {order} was skipped, because no merge needs the shard any longer."
+            )
         return Unchanged(path, found.mod_revision)
 
     def _placement_of(self, order: LoadOrder) -> Unchanged:
-        """Return a commit requirement that the placement that requested this load is unchanged.
+        """Check that the epoch's placement assigns the shard to this host.
+
+        Return a transaction precondition that fails if the placement changes.
 
         Raises:
             LoadError: If no placement assigns the shard to this host.
@@ -196,7 +204,10 @@ class HostLoads:
             or not isinstance(placement, Placement)
             or self._worker not in placement.workers_of(order.task.shard_id)
         ):
-            raise LoadError(f"No placement assigns {order} to worker {self._worker}.")
+            raise LoadError(
+                f"The load of {order} was skipped, because the epoch's placement does not assign "
+                f"the shard to worker {self._worker}."
+            )
         return Unchanged(path, found.mod_revision)
 
 
@@ -239,7 +250,7 @@ class ProgressReporter:
 
 
 class StallDetector:
-    """A detector for a loader that neither uses CPU time nor writes to its file."""
+    """Detects a stalled loader: a process that neither uses CPU time nor writes to its file."""
 
     def __init__(self, stall_seconds: float, clock: Callable[[], float] = time.monotonic) -> None:
         self._stall_seconds = stall_seconds

@@ -1,7 +1,7 @@
-"""The part of the host agent that builds the merged shards that the master has requested.
+"""The part of the host agent that merges small shards into larger ones for the master.
 
-Merges do not run as Dask tasks, because they would take threads from loads that epochs are waiting
-for.
+Merges do not run as Dask tasks. They would occupy the Dask threads that load new epochs, and so
+delay publishing.
 """
 
 from __future__ import annotations

@@ -18,10 +18,12 @@ logger = logging.getLogger(__name__)
 
 
 class HostRegistration:
-    """The registration of a host, which is recreated with a new incarnation whenever it is lost.
+    """A host's `Worker` record in the metastore. If the record is lost, it is created again.
 
-    The caller holds the lock on the host's shard directory. An existing record with the same host
-    and directory therefore belongs to a process that has exited, and can be replaced immediately.
+    The caller must hold the lock on the host's shard directory. The lock proves that no other
+    running
+    process uses the directory. An existing record with the same address and directory is therefore
+    stale, and is replaced immediately.
     """
 
     def __init__(
@@ -74,7 +76,10 @@ class HostRegistration:
         return True
 
     def forget(self) -> None:
-        """Reset the registration after its record was deleted while its lease was still valid."""
+        """Mark the host as unregistered, so that `ensure` registers it again.
+
+        Call this if the host's record was deleted although its lease is still valid.
+        """
         self._incarnation = Revision(0)
 
     def close(self) -> None:

@@ -37,15 +37,18 @@ logger = logging.getLogger(__name__)
 
 _TRIES: Final = 5
 _MAX_STATS_BYTES: Final = 500_000
-"""The maximum size of the statistics in a record, which is a third of the transaction size limit.
+"""The maximum size of the column statistics in a replica record. It is a third of etcd's size limit
+for a transaction.
 """
 
 Change = Callable[[Replica | None], Replica | None]
-"""A function from the current record to the new record. It returns None to make no change."""
+"""A function that takes the current replica record and returns the updated record, or None to leave
+it unchanged.
+"""
 
 
 def loading(new: Replica) -> Change:
-    """Return a change that marks the replica as LOADING and counts the attempt.
+    """Return an update function that marks a replica as LOADING and increments its attempts.
 
     A replica that is already READY is left as it is.
     """
@@ -71,7 +74,7 @@ def loading(new: Replica) -> Change:
 
 
 def ready(new: Replica) -> Change:
-    """Return the change for a replica whose file is present and verified."""
+    """Return an update function that marks a replica as READY, once its file is verified."""
 
     def change(current: Replica | None) -> Replica | None:
         if current is None:
@@ -101,7 +104,10 @@ def ready(new: Replica) -> Change:
 
 
 def failed(new: Replica) -> Change:
-    """Return the change for a replica whose load failed, or whose file is damaged or missing."""
+    """Return an update function that marks a replica as FAILED.
+
+    A replica fails if its load fails, or if its file is damaged or missing.
+    """
 
     def change(current: Replica | None) -> Replica | None:
         if current is None:
@@ -140,7 +146,7 @@ def with_manifest(replica: Replica, manifest: ShardManifest) -> Replica:
 
 
 def _fitting(stats: tuple[ColumnStats, ...]) -> tuple[ColumnStats, ...]:
-    """Return the statistics of as many leading columns as fit into a record."""
+    """Truncate the list of column statistics so that it fits into a metastore record."""
     sizes = accumulate(len(encode(column)) for column in stats)
     return stats[: sum(size <= _MAX_STATS_BYTES for size in sizes)]
 
@@ -186,10 +192,12 @@ class ReplicaRecords:
         self._change(shard_id, failed(new), reason)
 
     def remove(self, shard_id: ShardId, view: ClusterView) -> None:
-        """Delete the record of a shard that, according to `view`, is not needed on this host.
+        """Delete the replica record of a shard that this host no longer needs.
 
         Raises:
-            CommitConflict: If a placement or executor plan was written after `view`.
+            CommitConflict: If a placement or executor plan has changed since `view` was read. The
+                shard
+                may then be needed again.
         """
         commit = Commit(
             requirements=(

@@ -1,8 +1,8 @@
 """The control groups for background work: the loaders and the Dask worker.
 
-As long as this work gets its minimum CPU rate (its pace, see `pace.py`), its groups are in the
-kernel's idle class and any query preempts them immediately. A low weight is not enough, because the
-kernel lets a running task finish its time slice.
+Background work has a minimum CPU rate (see `pace.py`). While it gets that rate, its groups are in
+the kernel's idle scheduling class, so any query preempts it immediately. A low weight would not be
+enough, because the kernel lets a running task finish its time slice.
 """
 
 from __future__ import annotations
@@ -18,14 +18,19 @@ from accel_dask.worker_plugin.enforcement.pace import DEFAULT_WEIGHT, Pace
 
 DASK_WORKER: Final = "dask-worker"
 LOADERS: Final = "loaders-of-all"
-"""The group that all loaders share, so that together they get no more CPU than one tenant."""
+"""The name of the control group that contains all loaders. Because they share one group, all
+loaders together get no more CPU time than one tenant.
+"""
 
 
 class BackgroundGroups:
-    """The CPU settings of the background groups. Not thread-safe."""
+    """Sets the CPU priority of the loaders and the Dask worker. Not thread-safe."""
 
     def __init__(self, tree: Tree, group_cpu: GroupCpu, *, yields_cpu: bool) -> None:
-        """Create the controller. `yields_cpu` enables use of the kernel's idle class."""
+        """Create the controller.
+
+        If `yields_cpu` is true, background work may be put in the kernel's idle scheduling class.
+        """
         self._tree = tree
         self._group_cpu = group_cpu
         self._yields_cpu = yields_cpu
@@ -33,7 +38,7 @@ class BackgroundGroups:
         self._cpu_seconds: dict[int, float] = {}
 
     def weigh_loaders(self, loaders: Collection[Confinement]) -> None:
-        """Set each loader's weight, and give their shared group the highest of those weights."""
+        """Set the CPU weight of each loader. Their shared parent group gets the highest weight."""
         for loader in loaders:
             self._group_cpu.apply(loader.path, GroupShare(weight=loader.weight, limit_percent=0))
         if paces := [loader.pace for loader in loaders if loader.parent_group == LOADERS]:

@@ -1,10 +1,11 @@
 """A common interface to versions 1 and 2 of Linux control groups.
 
 A `Tree` contains the groups of one host agent, which share a parent directory and a name prefix.
-They deliberately have no enclosing group of their own: in competition with other processes on the
-machine, one tenant's weight must not depend on another's. Groups are identified by relative paths
-whose first component represents the tenant. In version 1, each controller has its own hierarchy, so
-each group is one directory per controller.
+The groups are deliberately not nested in one common group. Tenants would share that group's weight
+when they compete with other processes on the machine, so one tenant would affect another.
+
+A group is identified by a relative path whose first component represents the tenant. In version 1,
+each controller has its own hierarchy, so a group consists of one directory per controller.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ GROUP_PREFIX: Final = "accel-"
 this prefix, the agent's name, a dot and the group's path.
 """
 PROBE: Final = "probe-0"
-"""The temporary group with which an agent tests its permissions."""
+"""The name of a temporary control group that a host agent creates to test its permissions."""
 _PREFIX: Final = re.compile(rf"{GROUP_PREFIX}[A-Za-z0-9_-]+\.")
 PERIOD_US: Final = 100_000
 _MAX_WEIGHT: Final = 10_000
@@ -53,7 +54,7 @@ class Tree(Protocol):
     capabilities: CgroupCapabilities
 
     def siblings(self) -> tuple[Tree, ...]:
-        """Return the trees of the other host agents that use the same parent directory."""
+        """Return the control groups of the other host agents under the same parent directory."""
 
     def lock(self, path: str) -> int | None:
         """Lock a group, and return a descriptor that holds the lock until it is closed.
@@ -68,7 +69,7 @@ class Tree(Protocol):
         """Remove a group recursively, or all groups if `path` is empty. Return True on success."""
 
     def join_files(self, path: str) -> tuple[str, ...]:
-        """Return the files to which a process writes `0` to join the group."""
+        """Return the group's `cgroup.procs` files. A process joins by writing `0` to each file."""
 
     def processes(self, path: str) -> frozenset[int]: ...
 
@@ -110,7 +111,7 @@ class CgroupV2Tree:
     version = 2
 
     def __init__(self, base: Path, prefix: str = "") -> None:
-        """Create groups in `base`, with names that start with `prefix`.
+        """Manage the groups in `base` whose names start with `prefix`.
 
         The controllers must already be enabled for the children of `base`; see `find_cgroups.py`.
         """
@@ -184,7 +185,7 @@ class CgroupV1Tree:
     version = 1
 
     def __init__(self, bases: Mapping[str, Path], prefix: str = "") -> None:
-        """Create groups in `bases`, with names that start with `prefix`.
+        """Manage the groups in `bases` whose names start with `prefix`.
 
         `bases` maps each usable controller (`cpu`, `memory`, `pids`) to its directory.
         """
@@ -318,7 +319,7 @@ def _lock(directory: Path) -> int | None:
 
 
 def _remove_directory(directory: Path) -> bool:
-    """Remove a group depth first. Return False if a process, even an exiting one, remains in it."""
+    """Remove a control group and its children. Return False if they still contain a process."""
     remaining = [
         name for name in _subdirectories(directory) if not _remove_directory(directory / name)
     ]

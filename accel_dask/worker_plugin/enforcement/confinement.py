@@ -21,7 +21,9 @@ from accel_dask.worker_plugin.enforcement.pace import Pace
 log = logging.getLogger(__name__)
 
 _NAMING_KEY: Final = secrets.token_bytes(16)
-"""A random key per process, so that group names cannot be matched to guessed tenant names."""
+"""The random key with which tenant names are hashed into control group names. Without a key, anyone
+could identify a tenant's group by hashing likely names.
+"""
 _MAX_THREADS: Final = 4096
 """The maximum number of threads in one process. A busy executor has hundreds."""
 
@@ -43,8 +45,8 @@ class Role(StrEnum):
 def group_of(tenant: TenantId) -> str:
     """Return the name of the tenant's control group.
 
-    The name does not reveal the tenant, because every user of the machine can see a process's
-    groups.
+    The name is a hash, because every user of the machine can see control group names and must not
+    learn the tenants' names.
     """
     return hashlib.blake2b(tenant.encode(), key=_NAMING_KEY, digest_size=6).hexdigest()
 
@@ -64,8 +66,7 @@ class Confinement:
     ) -> None:
         """Create the process's control group.
 
-        `name` must be unique to the process. `parent_group` defaults to the
-        tenant's group.
+        `name` must be unique to the process. `parent_group` defaults to the tenant's group.
         """
         self.tenant: Final = tenant
         self.role: Final = role
@@ -75,11 +76,13 @@ class Confinement:
         """The name that is shown to operators."""
         self.limit_bytes = limit_bytes
         self.join_files: tuple[str, ...] = ()
-        """The files to which the process must write `0` before it does anything else."""
+        """The `cgroup.procs` files of the control group. The process must join the group, by
+        writing `0` to each file, before it does anything else.
+        """
         self.pid = 0
         self.pace: Final = Pace()
-        """For a loader, how far it is ahead of or behind its minimum CPU rate. This determines its
-        CPU weight.
+        """Tracks whether a loader gets its minimum CPU rate. A loader that falls behind gets a
+        higher CPU weight.
         """
         self.is_closed = False
         self._tree = tree
@@ -156,7 +159,7 @@ class Confinement:
                 )
 
     def check_memory(self) -> None:
-        """Kill the process if it exceeds its memory limit and the kernel does not enforce it."""
+        """Kill the process if it exceeds its memory limit. Do nothing if a cgroup enforces it."""
         if self.bounds_memory or self._kill is None or not self.pid or self.is_closed:
             return
         used = private_bytes(self.pid)

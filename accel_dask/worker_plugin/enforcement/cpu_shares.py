@@ -1,8 +1,9 @@
 """Pure functions that divide a host's CPU time among tenants.
 
-A tenant is entitled to its guarantee plus a weighted share of the remaining cores. Any tenant may
-use idle cores. A tenant that exceeds its entitlement while others are competing for the CPU
-accumulates debt, and has a low weight until it has repaid the debt by using less.
+A tenant's *entitlement* is its guaranteed cores plus a weighted share of the remaining cores. Any
+tenant may use idle cores. CPU time that a tenant uses beyond its entitlement, while other tenants
+need the CPU, counts as *debt*. A tenant with too much debt is *demoted* to a low weight until it
+has repaid the debt by using less than its entitlement.
 """
 
 from __future__ import annotations
@@ -19,22 +20,26 @@ ACTIVE_CORES: Final = 0.02
 AVERAGE_SECONDS: Final = 2.0
 """The approximate window of the moving average."""
 TOLERANCE: Final = 1.2
-"""A tenant may use up to this multiple of its CPU entitlement without accumulating debt."""
+"""A tenant may use up to this multiple of its CPU share before the excess counts against it."""
 BURST_SECONDS: Final = 0.1
-"""A tenant is demoted once its debt exceeds the CPU time to which it is entitled in this many
-seconds.
+"""How much excess CPU use is tolerated before a tenant's priority is lowered. The unit is seconds
+of the tenant's own CPU share.
 """
 MAX_DEBT_SECONDS: Final = 2.0
-"""A tenant's debt is capped at the CPU time to which it is entitled in this many seconds. Being
-idle for this long therefore repays any debt.
+"""The maximum excess CPU use that is remembered for a tenant, in seconds of its own CPU share. A
+tenant that is idle for this long therefore always regains its normal priority.
 """
 FULL_WEIGHT: Final = 200
-"""The weight of the tenant with the largest entitlement. Other processes on the host have 100."""
+"""The CPU weight of the tenant with the largest share. Unrelated processes on the host have a
+weight of 100.
+"""
 DEMOTION: Final = 16
-"""The factor by which a demoted tenant's weight is reduced."""
+"""The factor by which a tenant's CPU weight is divided while the tenant is demoted for exceeding
+its share.
+"""
 STARVED: Final = 0.1
-"""A demoted tenant that has just received less than this fraction of its entitlement leaves the
-idle class, so that it is never starved completely.
+"""The fraction of its CPU share below which a demoted tenant counts as starved. A starved tenant is
+taken out of the kernel's idle scheduling class, so that it still makes progress.
 """
 
 
@@ -51,17 +56,18 @@ class CpuAccount:
     """One tenant's recent CPU usage on one host."""
 
     used_cores: float = 0.0
-    """A moving average over the last few seconds."""
+    """The number of cores that the tenant uses, averaged over the last few seconds."""
     debt: float = 0.0
-    """The CPU seconds used in excess of the entitlement while other tenants were competing."""
+    """The CPU seconds that the tenant used beyond its share while other tenants needed the CPU."""
     is_demoted: bool = False
     yields_cpu: bool = False
-    """Whether the tenant is demoted and not starved, so that it runs only on otherwise idle cores.
+    """Whether the tenant runs only on otherwise idle cores. This applies to a demoted tenant,
+    unless it is getting almost no CPU time.
     """
 
 
 def entitlements(shares: Mapping[TenantId, CpuShare], cores: float) -> dict[TenantId, float]:
-    """Divide `cores` among the tenants of `shares`, assuming that all of them are busy."""
+    """Return how many cores each tenant is entitled to if all tenants in `shares` are busy."""
     guaranteed = sum(share.guarantee_cores for share in shares.values())
     scale = min(1.0, cores / guaranteed) if guaranteed > 0 else 1.0
     rest = max(0.0, cores - guaranteed * scale)
@@ -82,12 +88,12 @@ def settle(
     cores: float,
     is_contended: bool,
 ) -> dict[TenantId, CpuAccount]:
-    """Return the accounts of the tenants in `shares` after an interval of `seconds`.
+    """Return each tenant's updated `CpuAccount` after an interval of `seconds`.
 
     Args:
         used: The CPU seconds that each tenant used during the interval.
-        loading: The CPU seconds used by each tenant's low-weight loaders. They make the tenant
-            count as active, but incur no debt.
+        loading: The CPU seconds used by each tenant's low-priority loaders. They make the tenant
+            count as active, but do not count against its share.
         cores: The cores that were available to tenants, whether used or idle. This excludes the
             cores used by other processes on the host.
         is_contended: Whether any task on the host had to wait for a core.

@@ -44,15 +44,17 @@ _TICK_SECONDS: Final = 0.1
 _WATCH_SECONDS: Final = 0.02
 """The interval for polling the memory use of processes that have no control group."""
 _CONTENDED: Final = 0.1
-"""The CPU counts as contended if some task waited for a core for this fraction of an interval."""
+"""The CPU counts as contended if tasks had to wait for a core during more than this fraction of the
+sampling interval.
+"""
 
 
 class CpuPolicy(StrEnum):
     """The policy for sharing the CPU among tenants."""
 
     ADAPTIVE = "adaptive"
-    """Share by weight, and temporarily demote tenants that exceed their entitlement under
-    contention.
+    """Share the CPU by weight. In addition, temporarily lower the priority of a tenant that exceeds
+    its share while other tenants need the CPU.
     """
     FIXED = "fixed"
     """Share by weight only."""
@@ -98,7 +100,7 @@ def make_enforcer(
     policy: str = "adaptive",
     parent: str = "",
 ) -> Enforcer:
-    """Return an enforcer that uses the facilities available on this host.
+    """Create an `Enforcer` that uses control groups or nice values, as available on this host.
 
     See `find_tree` for `name` and `parent`.
 
@@ -114,7 +116,8 @@ def make_enforcer(
         tree, why = find_tree(name, parent)
         if tree is None and wanted is Enforcement.CGROUP:
             raise ConfigError(
-                f"[host] enforcement is 'cgroup', but control groups are unavailable: {why}."
+                f"[host] enforcement is 'cgroup', but control groups are unavailable: {why}. "
+                "Set it to 'auto' to run without them."
             )
     return Enforcer(tree, cores, policy=mode, uses_nice=wanted is not Enforcement.NONE, why=why)
 
@@ -147,7 +150,9 @@ class Enforcer:
         self._confinements: list[Confinement] = []
         self._exited: list[Confinement] = []
         self._leftover_groups: set[str] = set()
-        """Groups from a previous run that still contained processes when this agent started."""
+        """Control groups from a previous run that could not be removed yet, because they still
+        contained processes.
+        """
         self._groups: set[str] = set()
         self._lifetime = Lifetime(tree) if tree is not None else None
         self._limits: dict[TenantId, TenantLimits] = {}
@@ -220,7 +225,7 @@ class Enforcer:
     def pace_load(self, loader: Confinement, pid: int, urgency: float | None) -> None:
         """Set how urgent a loader's work is, which determines its CPU weight (see `Pace`).
 
-        `pid` is the loader's process, which must run in a session of its own.
+        `pid` is the loader's process ID. The process must run in its own session (see `setsid`).
         """
         loader.pace.urgency = urgency
         if loader.pid != pid:
@@ -228,10 +233,10 @@ class Enforcer:
             self._apply_weights()
 
     def _group_for(self, tenant: TenantId, role: Role) -> str:
-        """Return the parent group for a new process, or an empty string for the tenant's group.
+        """Return the parent control group for a new process. "" means the tenant's own group.
 
-        Loaders normally share one group. If the tenant has a hard CPU limit, its loaders stay in
-        its own group so that the limit covers them.
+        The loaders of all tenants normally share one group. If a tenant has a hard CPU limit, its
+        loaders stay in the tenant's group so that the limit covers them.
         """
         is_limited = self._tree is not None and self._limits_of(tenant).limit_percent > 0
         if self._policy is CpuPolicy.NONE or is_limited:
@@ -260,7 +265,10 @@ class Enforcer:
         self._apply_weights()
 
     def background_files(self) -> tuple[str, ...]:
-        """Return the files to which the Dask worker writes `0` to join its background group."""
+        """Create the Dask worker's low-priority control group, and return its `cgroup.procs` files.
+
+        The worker joins the group by writing `0` to each file.
+        """
         if self._tree is None:
             return ()
         assert self._background is not None

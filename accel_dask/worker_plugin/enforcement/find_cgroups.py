@@ -37,17 +37,22 @@ log = logging.getLogger(__name__)
 CONTROLLERS: Final = ("cpu", "memory", "pids")
 _AGENT_LEAF: Final = "accel-agent"
 _AGENT_WEIGHT: Final = 11
-"""The weight of the host agent's group, equivalent to `system.priority.BACKGROUND_NICE`."""
+"""The CPU weight of the host agent's control group. It corresponds to the nice value
+`system.priority.BACKGROUND_NICE`.
+"""
 _PROBE_BYTES: Final = 64 * 1024 * 1024
 
 
 def find_tree(name: str, parent: str = "", proc: Path = PROC) -> tuple[Tree | None, str]:
-    """Return a tested tree for the host agent, or None and the reason why there is none.
+    """Find a place where the host agent can create control groups, and test that it works.
 
     Args:
         name: A name that is unique among the host agents on this machine.
         parent: A delegated cgroup v2 directory that contains no processes. By default, the
             process's own group is used.
+
+    Returns:
+        `(tree, "")` on success, or `(None, reason)` if control groups are unavailable.
 
     Raises:
         ConfigError: If `parent` was given but cannot be used.
@@ -69,7 +74,7 @@ def find_tree(name: str, parent: str = "", proc: Path = PROC) -> tuple[Tree | No
 
 
 def prove(tree: Tree) -> None:
-    """Test every operation that the enforcer needs on a temporary group.
+    """Check that control groups work, by configuring a temporary group and moving a process in.
 
     Raises:
         OSError: If an operation fails.
@@ -96,7 +101,10 @@ def _mounts(proc: Path) -> tuple[CgroupMount, ...]:
 
 
 def _own_directory(mount: CgroupMount, own: str) -> Path:
-    """Return the directory of the group `own` in a mount, which may expose only a subtree."""
+    """Return the directory of the control group whose path is `own`.
+
+    The mount may expose only a subtree of the hierarchy, as it does in containers.
+    """
     below = own if mount.root == "/" else own.removeprefix(mount.root)
     return Path(mount.mount_point) / below.strip("/")
 
@@ -148,9 +156,10 @@ def _version_2(name: str, parent: str, proc: Path) -> Tree | None:
 
 
 def weigh_agent(is_behind: bool, proc: Path = PROC) -> None:
-    """Set the weight of the host agent's group to low or normal, ignoring errors.
+    """Give the host agent's control group a low CPU weight if `is_behind`, or else a normal one.
 
-    This has an effect only if `find_tree` has moved the process into a group of its own.
+    This has an effect only if `find_tree` has moved the process into a group of its own. Errors are
+    ignored.
     """
     with contextlib.suppress(OSError):
         own = parse_own_groups((proc / "self" / "cgroup").read_text()).get("", "")

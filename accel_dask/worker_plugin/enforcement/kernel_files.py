@@ -73,7 +73,10 @@ def parse_flat(text: str) -> dict[str, int]:
 
 
 def parse_pressure_us(text: str) -> int | None:
-    """Return the total `some` stall time in a pressure file, in microseconds, or None."""
+    """Return the total stall time, in microseconds, from the `some` line of a Linux PSI file.
+
+    Return None if the text has no such value.
+    """
     for line in text.splitlines():
         if line.startswith("some "):
             fields = dict(field.partition("=")[::2] for field in line.split()[1:])

@@ -1,8 +1,9 @@
 """Track the ownership of control groups, and clean up after host agents that were killed.
 
-An agent removes its groups when it stops. A killed agent cannot, and may restart with another name
-or directory. Each agent therefore holds a lock on one of its groups while it runs, and every agent
-that starts removes the groups of agents whose lock is free.
+An agent removes its groups when it stops. A killed agent leaves its groups behind, and may not
+recognize them after a restart with another name or directory. To detect this, each running agent
+holds a lock on one of its groups. A starting agent removes the groups of every agent whose lock is
+not held.
 """
 
 from __future__ import annotations
@@ -19,7 +20,9 @@ from accel_dask.worker_plugin.enforcement.cgroups import PROBE, Tree
 log = logging.getLogger(__name__)
 
 LOCK_GROUP: Final = "host-agent"
-"""The group that an agent keeps locked. No tenant's group can have this name."""
+"""The name of the control group that a host agent keeps locked to show that it is running. No
+tenant's group can have this name.
+"""
 _LOCK_SECONDS: Final = 5.0
 _PAUSE_SECONDS: Final = 0.02
 

@@ -14,7 +14,10 @@ log = logging.getLogger(__name__)
 
 
 def lower_priority(join_files: Sequence[str]) -> None:
-    """Join the given control groups, or raise the nice value permanently if there are none."""
+    """Lower this process's CPU priority by joining the control groups in `join_files`.
+
+    If `join_files` is empty, raise the process's nice value permanently instead.
+    """
     if join_files:
         for file in join_files:
             try:

@@ -1,8 +1,8 @@
-"""Pure logic for the minimum CPU rate (the pace) and the weight of background work.
+"""Compute the CPU weight of background work from its minimum CPU rate (its *pace*).
 
-Work that keeps its pace yields the CPU to every query. Work that falls behind competes with queries
-until it has caught up. A load's pace and weight grow with its urgency (see
-`model.freshness.urgency`).
+While background work gets its minimum rate, queries have priority over it. If it falls behind, it
+competes with queries until it has caught up. A more urgent load has a higher minimum rate and a
+higher weight (see `model.freshness.urgency`).
 """
 
 from __future__ import annotations
@@ -13,20 +13,23 @@ from typing import Final
 from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT
 
 LOW_WEIGHT: Final = FULL_WEIGHT // 10
-"""The weight of work that yields the CPU, on kernels without an idle class."""
+"""The CPU weight of background work while queries have priority over it. It is used on kernels
+without an idle scheduling class.
+"""
 DEFAULT_WEIGHT: Final = FULL_WEIGHT // 2
 """The weight of unrelated processes on the host."""
 MIN_CORES: Final = 0.1
-"""The minimum CPU rate, in cores, of work that no publish is waiting for. It ensures that such work
-still progresses.
+"""The minimum CPU rate, in cores, of background work that is not urgent, such as merges. The
+minimum ensures that this work still makes progress.
 """
 LOAD_CORES: Final = 0.5
 """The minimum CPU rate, in cores, of a load with an urgency of 0. The rate grows to one full core
 at an urgency of 1.
 """
 _MAX_LAG_SECONDS: Final = 1.0
-"""The most that a process can count as behind or ahead of its minimum CPU rate. Without this cap, a
-loader that waited an hour for its source would then compete with queries for an hour.
+"""The maximum time by which a process can be behind or ahead of its minimum CPU rate. Without this
+cap, a loader that had waited an hour for its source would then compete with queries for an hour to
+catch up.
 """
 
 
@@ -35,12 +38,14 @@ class Pace:
     """Tracks whether one background process is getting its minimum CPU rate (its pace)."""
 
     urgency: float | None = None
-    """A value from 0 to 1, or None if the work does not delay any data."""
+    """How urgent the work is, from 0 to 1. None if no publish is waiting for the work."""
     lag_seconds: float = 0.0
-    """How far the process is behind its pace. A negative value means that it is ahead."""
+    """How many seconds the process is behind its minimum CPU rate. A negative value means that it
+    is ahead.
+    """
 
     def update(self, used: float, seconds: float) -> None:
-        """Record that the process used `used` CPU seconds during the last `seconds`."""
+        """Record the process's CPU time (`used`, in seconds) over an interval of `seconds`."""
         lag = self.lag_seconds + seconds - used / self._cores
         self.lag_seconds = min(max(lag, -_MAX_LAG_SECONDS), _MAX_LAG_SECONDS)
 

@@ -1,7 +1,7 @@
-"""Supervise one executor generation: keep it running and registered until it is drained.
+"""Supervise one executor: keep it running and registered until it is shut down.
 
-The host agent has one keeper per executor plan, each with its own thread. A slow start, a hung
-executor or a long drain of one tenant therefore never delays another tenant.
+The host agent has one supervisor (`ExecutorKeeper`) per planned executor, each with its own thread.
+If one tenant's executor is slow to start or stop, or hangs, other tenants are not delayed.
 """
 
 from __future__ import annotations
@@ -29,46 +29,48 @@ logger = logging.getLogger(__name__)
 _TICK_SECONDS: Final = 1.0
 _WINDOW_SECONDS: Final = 30.0
 _IMMEDIATE_STARTS: Final = 10
-"""The number of immediate restarts allowed within the window. Restarts are immediate because the
-tenant has no other executor for these shards on this host.
+"""How many times an executor is restarted without delay within `_WINDOW_SECONDS`. Fast restarts
+matter because no other executor on this host serves the same shards for the tenant.
 """
 _CRASH_LOOP_DELAY_SECONDS: Final = 0.2
-"""The delay before each restart once the immediate restarts are used up. It can be short, because
-repeated crashes and restarts cost only the executor's own tenant. Such crashes typically come from
-queries that exceed their memory.
+"""The delay before restarting an executor that keeps crashing. The delay can be short, because the
+crashes and restarts affect only the executor's own tenant. They are typically caused by queries
+that use too much memory.
 """
 _BACKOFF: Final = Backoff(0.5, 15.0)
 _UNANSWERED_PINGS: Final = 2
 """An executor's lease is not renewed if it has missed more than this many pings."""
 _REPORT_SECONDS: Final = 5.0
 _REPORT_BYTES: Final = 8 * 1024 * 1024
-"""Smaller changes in resident memory are not written to the metastore."""
+"""A change in an executor's resident memory is written to the metastore only if it is at least this
+large.
+"""
 
 
 class HostContext(Protocol):
     """The services that an `ExecutorKeeper` needs from its host agent."""
 
     def incarnation(self) -> Revision:
-        """Return the incarnation of the host's registration, or 0 if it is not registered."""
+        """Return the etcd revision at which the host registered, or 0 if it is not registered."""
 
     def is_metastore_reachable(self) -> bool:
-        """Return whether the metastore responded recently, so that a request should not block."""
+        """Return whether the metastore responded recently. If not, a request would likely block."""
 
     def launch(self, plan: ExecutorPlan) -> RunningExecutor:
-        """Start the plan's executor and wait until it is READY.
+        """Start the executor that `plan` describes, and wait until it is READY.
 
-        The host must call the keeper's `poke` when the executor exits.
+        The host must call `ExecutorKeeper.poke` when the executor exits.
         """
 
     def start_failed(self, plan: ExecutorPlan) -> None:
-        """Handle the failure of the plan's executor to start."""
+        """Handle an executor that failed to start."""
 
     def keeper_ended(self, keeper: ExecutorKeeper) -> None: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeeperTimes:
-    """A keeper's timeouts, in seconds."""
+    """The timeouts, in seconds, that an `ExecutorKeeper` uses."""
 
     lease_seconds: float
     drain_seconds: float
@@ -106,11 +108,11 @@ class ExecutorKeeper:
         self._wake.set()
 
     def poke(self) -> None:
-        """Wake the keeper, because the executor has exited or the host has registered again."""
+        """Wake the supervising thread after the executor exits or the host registers again."""
         self._wake.set()
 
     def file_arrived(self) -> None:
-        """Retry a failed start immediately, because a missing shard file may have arrived."""
+        """Retry starting the executor now, because a missing shard file may have been loaded."""
         self._retry.set()
         self._wake.set()
 
@@ -175,7 +177,7 @@ class ExecutorKeeper:
                 self._back_off(_BACKOFF.delay(failures))
 
     def _is_crash_looping(self, exits: deque[float]) -> bool:
-        """Record an exit, and return whether exits are so frequent that restarts should wait."""
+        """Record that the executor exited, and return whether it is in a crash loop."""
         now = time.monotonic()
         exits.append(now)
         while exits[0] < now - _WINDOW_SECONDS:
@@ -259,7 +261,11 @@ class ExecutorKeeper:
             self._last_store_error = str(error)
 
     def _record(self) -> Executor | None:
-        """Return the record that the metastore should contain, or None if there is none yet."""
+        """Return the `Executor` record to store in the metastore.
+
+        Return None if the host is not registered, or if the executor has neither started nor failed
+        yet.
+        """
         running, incarnation = self._running, self._host.incarnation()
         if incarnation == 0 or (running is None and not self._failure):
             return None
@@ -287,7 +293,10 @@ class ExecutorKeeper:
         )
 
     def _resident_bytes(self, running: RunningExecutor) -> int:
-        """Return the resident memory, sampled rarely because each change is a metastore write."""
+        """Return the executor's resident memory in bytes.
+
+        The value is refreshed only every few seconds, because each change causes a metastore write.
+        """
         registered = self._registered
         if registered is not None and time.monotonic() < self._report_at:
             return registered.resident_bytes

@@ -56,8 +56,9 @@ class ExecutorHost:
     ) -> None:
         """Create the pool. No other host may use `run_dir`.
 
-        When an executor that was READY exits, `on_exit` is called on a new thread with the executor
-        and the reason.
+        `on_exit(executor, reason)` is called on a new thread whenever an executor exits after
+        having been
+        READY.
         """
         self._records = ProcessRecords(run_dir / "processes")
         self._on_exit = on_exit
@@ -80,7 +81,9 @@ class ExecutorHost:
     # Methods called by the host agent
 
     def start(self) -> None:
-        """Kill the processes of a previous run, start the zygote and wait until it is ready.
+        """Start the process that forks executors (the zygote), and wait until it is ready.
+
+        Any processes that are left from a previous run are killed first.
 
         Raises:
             ExecutorUnavailable: If the zygote does not start.
@@ -115,7 +118,7 @@ class ExecutorHost:
 
     @property
     def starting_thread(self) -> int | None:
-        """The native ID of the thread that starts processes, which inherit its nice value."""
+        """The OS thread ID of the thread that starts processes. They inherit its nice value."""
         return self._thread.native_id
 
     def running(self) -> tuple[RunningExecutor, ...]:
@@ -124,7 +127,7 @@ class ExecutorHost:
             return tuple(e for e in self._executors.values() if e.is_ready)
 
     def close(self) -> None:
-        """Kill the zygote and all executors immediately."""
+        """Immediately kill all executors and the process that forks them."""
         with self._lock:
             self._is_closing = True
             executors = tuple(self._executors.values())
@@ -154,7 +157,8 @@ class ExecutorHost:
                     return self._zygote
                 if not self._zygote_changed.wait(deadline - time.monotonic()):
                     raise ExecutorUnavailable(
-                        "The zygote process, which forks executors, did not start."
+                        "The zygote process, which forks executors, did not start in time. See "
+                        "the host's log for details."
                     )
             raise ExecutorUnavailable("The host is shutting down.")
 

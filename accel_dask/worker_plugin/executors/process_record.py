@@ -1,4 +1,4 @@
-"""Record a host's processes in files, so that its next run can kill any that are left over."""
+"""Record a host's process IDs in files, so that leftover processes are killed after a restart."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def record_of(pid: int, label: str) -> ProcessRecord | None:
 
 
 class ProcessRecords:
-    """A directory with one file per process."""
+    """A directory in which a host records its running processes, one file per process."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

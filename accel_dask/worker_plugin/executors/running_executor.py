@@ -61,9 +61,13 @@ class RunningExecutor:
         self.in_flight = 0
         """The number of queries in flight at the last ping."""
         self.unread: tuple[tuple[str, str], ...] = ()
-        """For a cold executor, each `dataset@epoch` whose files it cannot read, with the error."""
+        """The epochs whose source files the executor cannot read, as pairs of `dataset@epoch` and
+        an error message. Only cold executors report these.
+        """
         self.inspected: tuple[InspectionResult, ...] = ()
-        """For a cold executor, the results of checking the cold shards of VALIDATING epochs."""
+        """The results of the executor's startup checks on the source files of new epochs. Only cold
+        executors report these.
+        """
         self._pings = 0
 
     def __repr__(self) -> str:
@@ -76,7 +80,7 @@ class RunningExecutor:
         self._send({"lease": deadline})
 
     def drain(self, seconds: float = 30.0) -> None:
-        """Make the executor reject new tickets, and exit once it is idle or after `seconds`."""
+        """Tell the executor to reject new queries, and to exit when idle or after `seconds`."""
         self._send({"drain": seconds})
 
     def kill(self, reason: str = "it was killed by its host") -> None:
@@ -109,7 +113,7 @@ class RunningExecutor:
     # Methods called by `ExecutorHost`
 
     def send_spec(self, line: bytes) -> None:
-        """Send the spec, the executor's first message. A large spec can block this call."""
+        """Send the executor its startup configuration. This can block if the message is large."""
         self.control.settimeout(_SPEC_SECONDS)
         with contextlib.suppress(OSError):  # The monitoring thread detects the exit.
             self.control.sendall(line)
@@ -180,7 +184,7 @@ class RunningExecutor:
         self._send({"ping": self._pings})
 
     def finish(self) -> None:
-        """Clean up after the control socket has closed, killing the process if it still runs."""
+        """Clean up after the control socket has closed. Kill the executor if it still runs."""
         with self._lock:
             if not self.exit_reason:
                 self.exit_reason = _describe_exit(self.status)

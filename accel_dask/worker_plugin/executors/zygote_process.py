@@ -34,7 +34,10 @@ _FIXED_VARIABLES: Final = {
 
 
 class ZygoteProcess:
-    """A running zygote. `is_warm` becomes true when it reports that it is ready."""
+    """A handle to the zygote, the process that forks executors.
+
+    `is_warm` becomes true when the zygote reports that it is ready.
+    """
 
     def __init__(self, life_line: int) -> None:
         """Start the zygote.

@@ -78,21 +78,27 @@ class _Filled(NamedTuple):
 
 
 _Fill = Callable[[duckdb.DuckDBPyConnection, int], _Filled]
-"""A function that inserts a shard's rows into `main.data` in the given number of slices."""
+"""A function that inserts a shard's rows into `main.data`. Its second argument is the number of key
+ranges (slices) that are sorted and inserted separately to save memory.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class _Attempt:
-    """The settings of one build attempt: DuckDB's memory limit and the number of sort slices."""
+    """The settings of one attempt to build a shard.
+
+    `slices` is the number of key ranges that are sorted separately to save memory.
+    """
 
     memory_bytes: int
     slices: int = 1
 
 
 def build(order: LoadOrder, file: Path, spill: Path, path_of: PathOf) -> Loaded:
-    """Build, validate and close the shard `file`. On failure, the caller must remove the file.
+    """Build a shard from its source files, write it to `file` and validate it.
 
-    `path_of` maps the source's file locations to local paths. See `load_shard` for errors.
+    `path_of` maps the source's file locations to local paths. On failure, the caller must remove
+    `file`. See `load_shard` for errors.
     """
     return _build_within_memory(order, file, spill, partial(_from_source, order.task, path_of))
 
@@ -100,8 +106,9 @@ def build(order: LoadOrder, file: Path, spill: Path, path_of: PathOf) -> Loaded:
 def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | None:
     """Build the shard from existing shard files on this host, without reading the source.
 
-    Return None, and leave no file, if the task lists no such shards, one of them is missing, or the
-    result does not match the source's metadata.
+    Return None if that is not possible: the task lists no existing shards, one of them is missing,
+    or
+    the result does not match the source's metadata. In that case, no file is left behind.
     """
     task, shards = order.task, ShardDir(Path(order.shard_dir))
     if not task.made_of:
@@ -149,11 +156,14 @@ def _build_within_memory(order: LoadOrder, file: Path, spill: Path, fill: _Fill)
 
 
 def _attempts(order: LoadOrder) -> tuple[_Attempt, ...]:
-    """Return the build attempts to make, in order.
+    """Return the memory settings to try, in order, until building the shard succeeds.
 
-    The first uses a few times the source's size, with enough slices to sort each in memory, which
-    is cheaper than spilling. The second uses all the allowed memory. Later attempts use ever
-    smaller slices, because sorting wide rows takes many times their size even with spilling.
+    The first attempt has a memory limit of a few times the source's size. It splits the rows into
+    slices that can each be sorted in memory, which is faster than spilling to disk. The second
+    attempt
+    uses all the allowed memory. Later attempts use smaller slices, because sorting wide rows needs
+    a
+    lot of memory even with spilling.
     """
     tight = max(_MIN_MEMORY_BYTES, int(_MEMORY_PER_SOURCE_BYTE * order.task.source_bytes))
     slices = _slices_within(order.task, min(tight, order.memory_bytes))
@@ -165,7 +175,7 @@ def _attempts(order: LoadOrder) -> tuple[_Attempt, ...]:
 
 
 def _slices_within(task: LoadTask, memory_bytes: int) -> int:
-    """Estimate the number of slices that allows each slice to be sorted in memory."""
+    """Estimate how many slices the rows must be split into to sort each in `memory_bytes`."""
     if not task.sort_by:
         return 1
     rows = sum(file.record_count for file in task.files)
@@ -222,9 +232,11 @@ def _from_source(
 ) -> _Filled:
     """Load the rows from the source files.
 
-    For row filters and slices, DuckDB skips row groups based on footer statistics, which may be
-    wrong. The rows are therefore also counted without statistics, and reloaded without them if the
-    counts differ.
+    DuckDB uses Parquet statistics to skip row groups, so wrong statistics could cause rows to be
+    lost.
+    To detect this, the rows are also counted without using statistics. If the counts differ, the
+    rows
+    are loaded again without using statistics.
     """
     identities = file_identities(task.files)
     source = open_rows(connection, task, path_of=path_of)
@@ -334,14 +346,14 @@ def _rollup_tables(order: LoadOrder) -> tuple[RollupTable, ...]:
 
 
 def check_size(order: LoadOrder, file_bytes: int) -> None:
-    """Raise `QuotaExceeded` if a file of this size exceeds the order's budget."""
+    """Raise `QuotaExceeded` if a shard file of `file_bytes` exceeds `order.max_file_bytes`."""
     if file_bytes > order.max_file_bytes:
         raise QuotaExceeded(
             f"A shard of {order.dataset} needs {file_bytes:,} bytes, but only "
             f"{order.max_file_bytes:,} bytes of tenant {order.tenant}'s budget remain. Raise "
-            "memory_bytes_per_host, load fewer columns or rows, or allow cold reads for the "
-            f"data that does not fit: accel-dask dataset set {order.tenant}.{order.dataset} "
-            "cold=allow"
+            "memory_bytes_per_host, or load fewer columns or rows. To read the data that does "
+            "not fit from its source instead, run: accel-dask dataset set "
+            f"{order.tenant}.{order.dataset} cold=allow"
         )
 
 
@@ -349,7 +361,10 @@ def check_size(order: LoadOrder, file_bytes: int) -> None:
 def _size_watch(
     order: LoadOrder, file: Path, connection: duckdb.DuckDBPyConnection
 ) -> Iterator[None]:
-    """Interrupt a build whose file far exceeds its budget, before it exhausts the host's memory."""
+    """Interrupt the build if the shard file grows far beyond its size limit.
+
+    Shard files are normally stored in memory, so an unlimited file could exhaust the host's memory.
+    """
     limit = order.max_file_bytes + max(64 * 1024 * 1024, order.max_file_bytes // 4)
     ended = threading.Event()
     seen = 0
@@ -397,9 +412,10 @@ def _translated(order: LoadOrder) -> Iterator[None]:
     except (duckdb.InvalidInputException, duckdb.SerializationException) as error:
         if CONVERSION_ERROR_MARKER in str(error):
             raise SchemaUnsupported(
-                f"{where}: {str(error).rstrip('.')}. Exclude the column from the dataset, "
-                "declare another type (--schema), or rewrite the file so that times have "
-                "microsecond precision and numbers have the same type in all files."
+                f"{where}: {str(error).rstrip('.')}. Exclude the column from the dataset, or "
+                "declare another type (--schema). Alternatively, rewrite the files: times must "
+                "have microsecond precision, and a numeric column must have the same type in "
+                "all files."
             ) from error
         raise ValidationFailed(f"{where}: a data file cannot be read: {error}") from error
     except duckdb.Error as error:

@@ -26,7 +26,7 @@ def rows_of_parts(connection: duckdb.DuckDBPyConnection, task: LoadTask, shards:
 
 
 def delete_ranges(connection: duckdb.DuckDBPyConnection, task: LoadTask) -> None:
-    """Delete the ranges in `task.without` from `main.data`, a copy of the original shard."""
+    """Delete the rows in the value ranges `task.without` from a copy of an existing shard."""
     types = {column.name: column.type for column in task.columns}
     ranges = (
         f"{quoted(one.column)} BETWEEN CAST({quoted_text(one.lower)} AS {types[one.column]}) "
@@ -37,12 +37,12 @@ def delete_ranges(connection: duckdb.DuckDBPyConnection, task: LoadTask) -> None
 
 
 def check_merged(task: LoadTask, loaded: Loaded, parts: Sequence[ShardManifest]) -> None:
-    """Raise `ValidationFailed` unless the merged shard has exactly the rows of its parts."""
+    """Raise `ValidationFailed` unless a merged shard has exactly the rows of its input shards."""
     xors, sums = zip(*(divmod(int(part.row_checksum, 16), 2**64) for part in parts), strict=True)
     expected = sum(part.rows for part in parts), row_checksum(reduce(xor, xors), sum(sums))
     found = loaded.rows, loaded.row_checksum
     if found != expected:
         raise ValidationFailed(
-            f"Shard {task.shard_id} should have the row count and checksum {expected}, but has "
-            f"{found}."
+            f"The merged shard {task.shard_id} does not match its input shards. Expected row "
+            f"count and checksum: {expected}. Found: {found}."
         )

@@ -73,7 +73,7 @@ def fetch(order: LoadOrder, directory: Path, on_progress: ProgressCallback | Non
 def _unneeded(
     order: LoadOrder, files: Sequence[DataFile], paths: Mapping[str, str]
 ) -> Mapping[str, Sequence[Part]]:
-    """Return the byte ranges of the column chunks that the shard does not read, by location."""
+    """Return the byte ranges of each file that contain only columns the shard does not need."""
     with duckdb.connect(config={"threads": order.threads}) as connection:
         footers = read_footers(connection, files, paths.__getitem__)
         needed = {

@@ -34,10 +34,10 @@ _PROGRESS_SECONDS: Final = 0.5
 
 
 def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) -> ShardManifest:
-    """Build, validate and publish the shard file of `order`, leaving nothing behind on failure.
+    """Build and validate the shard file for `order`, and move it into the shard directory.
 
-    If a valid shard file already exists, its manifest is returned without reading the source.
-    `on_progress` receives download progress.
+    If a valid shard file already exists, its manifest is returned without reading the source. On
+    failure, no files are left behind. `on_progress` receives download progress.
 
     Raises:
         LoadError: If the source is missing, invalid or not supported.
@@ -83,7 +83,10 @@ def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) ->
 
 
 def _peak_memory_bytes() -> int:
-    """Return this process's peak memory use. `getrusage` would include the parent's peak."""
+    """Return this process's peak memory use in bytes.
+
+    The value is read from `/proc`, because `getrusage` would include the parent process's peak.
+    """
     status = Path("/proc/self/status").read_text(encoding="ascii")
     peak = next(line for line in status.splitlines() if line.startswith("VmHWM:"))
     return int(peak.split()[1]) * 1024

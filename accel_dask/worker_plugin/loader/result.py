@@ -1,4 +1,7 @@
-"""The messages of a loader process. `run.py` can import them without importing DuckDB."""
+"""The messages that a loader process sends to the host agent.
+
+They are in a separate module so that the agent can import them without importing DuckDB.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ class LoaderProgress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoaderResult:
-    """One line of a loader's output, with one field set. The last line is `ok` or `error`."""
+    """One line of a loader's output. Exactly one field is set.
+
+    The last line has `ok` or `error`, and earlier lines have `progress`.
+    """
 
     ok: ShardManifest | None = None
     error: LoaderError | None = None

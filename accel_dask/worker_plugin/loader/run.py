@@ -66,7 +66,7 @@ def run_loader(
 
 
 def _confine(order: LoadOrder, pid: int, join_files: Sequence[str]) -> None:
-    """Move the loader into its control groups before it receives its order and starts working."""
+    """Move the loader process into its control groups. Call this before it starts working."""
     for file in join_files:
         try:
             Path(file).write_text(str(pid), encoding="ascii")
@@ -74,7 +74,8 @@ def _confine(order: LoadOrder, pid: int, join_files: Sequence[str]) -> None:
             return
         except OSError as error:
             raise LoaderCrashed(
-                f"{order}: the loader could not join the control group of {file}."
+                f"{order}: the loader could not join its control group, because writing to "
+                f"{file} failed."
             ) from error
 
 

@@ -52,7 +52,10 @@ class ShardDir:
                 "[host] shard_dir to another directory."
             ) from error
         if not os.access(self.path, os.W_OK | os.X_OK):
-            raise ConfigError(f"Cannot write to the shard directory {self.path}.")
+            raise ConfigError(
+                f"Cannot write to the shard directory {self.path}. Check its permissions, or "
+                "set [host] shard_dir to another directory."
+            )
 
     def shard_file(self, shard_id: str) -> Path:
         return self.path / f"{shard_id}.duckdb"
@@ -76,7 +79,8 @@ class ShardDir:
             raise ShardDamaged(f"Shard {shard_id} has no usable manifest: {error}") from error
         if manifest.shard_id != shard_id:
             raise ShardDamaged(
-                f"The manifest of shard {shard_id} describes shard {manifest.shard_id}."
+                f"The manifest file of shard {shard_id} belongs to a different shard, "
+                f"{manifest.shard_id}."
             )
         return manifest
 
@@ -111,10 +115,11 @@ class ShardDir:
         )
 
     def publish(self, temporary: Path, manifest: ShardManifest) -> ShardManifest:
-        """Move a finished file into place and return its manifest.
+        """Move a finished shard file into place and return its manifest.
 
-        If another loader has already published the shard, its file is kept and its manifest is
-        returned.
+        If another loader has already stored the same shard, keep the existing file and return its
+        manifest
+        instead.
         """
         with self._locked():
             with contextlib.suppress(ShardDamaged):
@@ -131,7 +136,7 @@ class ShardDir:
         return manifest
 
     def remove(self, shard_id: str) -> None:
-        """Delete a shard. Processes that have it attached can read it until they exit."""
+        """Delete a shard's files. A process that has the shard open can still read it."""
         with self._locked():
             self._unlink(shard_id)
 

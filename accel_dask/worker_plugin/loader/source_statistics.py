@@ -1,8 +1,9 @@
 """Verify the statistics of individual source files against their rows.
 
-The bounds of an individual file determine which rows a refresh removes from a shard, and which
-equality deletes apply to the file. They can be wrong even if the shard's combined bounds are
-correct.
+Each file's minimum and maximum values determine which rows a refresh removes from a shard, and
+which
+equality deletes apply to the file. These values can be wrong for one file even if they are correct
+for the shard as a whole.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from accel_dask.readers.source_rows import SourceRows
 def check_each_file(
     connection: duckdb.DuckDBPyConnection, source: SourceRows
 ) -> Iterator[Contradiction]:
-    """Compare each source file's statistics with its rows, and yield any contradictions.
+    """Compare each source file's statistics with its rows, and yield any mismatches.
 
-    Only the columns in which at least two files have non-overlapping ranges are read.
+    A column is checked only if its value ranges do not overlap in at least two files.
     """
     task = source.task
     files = {source.path_of(file.path): file for file in task.files}

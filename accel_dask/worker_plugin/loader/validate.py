@@ -1,7 +1,7 @@
 """Check that a shard is complete, and compute its statistics.
 
-Rows that contradict the source's statistics are reported but not rejected, because the rows are
-authoritative.
+If the rows do not match the source's statistics, the statistics are assumed to be wrong. The
+mismatch is reported, but the shard is accepted.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _MAX_FIELDS: Final = 32
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loaded:
-    """The measured contents of `main.data`."""
+    """The row count, checksum and statistics of a shard that has just been built."""
 
     rows: int
     row_checksum: str
@@ -59,7 +59,7 @@ def validate(
     )
     if expected_rows is not None and rows != expected_rows:
         raise ValidationFailed(
-            f"Shard {task.shard_id} is incomplete or has extra rows: expected {expected_rows} "
+            f"Shard {task.shard_id} has the wrong number of rows: expected {expected_rows} "
             f"rows, found {rows}."
         )
     claimed_rows = sum(file.record_count for file in task.files)
