@@ -32,9 +32,9 @@ from accel_dask.query_planner.plan import Edit, PlanContext, QueryDraft, Scan
 from accel_dask.query_planner.rewrite import rewritten
 
 _OTHER: Final = ""
-"""The type of a value that contains no ENUM."""
+"""The type marker for a value that certainly contains no ENUM."""
 _UNKNOWN: Final = "?"
-"""The type of a value that may contain an ENUM."""
+"""The type marker for a value whose type is unknown and may contain an ENUM."""
 
 _ORDERING: Final = (exp.GT, exp.GTE, exp.LT, exp.LTE, exp.Between, exp.Greatest, exp.Least)
 _COMBINING: Final = (exp.Coalesce, exp.Case, exp.If, exp.Array, exp.Greatest, exp.Least)
@@ -44,13 +44,14 @@ _SAME_TYPE: Final = (
     exp.Median, exp.Min, exp.Mode, exp.NthValue, exp.Nullif, exp.Order, exp.Ordered, exp.Paren,
     exp.PercentileDisc, exp.Quantile, exp.RespectNulls, exp.Subquery, exp.Try, exp.Window,
 )  # fmt: skip
-"""Nodes that have the type of their first operand."""
+"""The kinds of expression whose result has the same type as their first operand."""
 _ELEMENT: Final = (exp.Bracket, exp.Explode, exp.ArrayMax, exp.ArrayMin)
 _ELEMENT_NAMES: Final = frozenset(["array_extract", "list_element", "list_extract"])
 _NESTING: Final = (exp.ApproxTopK, exp.Dot, exp.Map, exp.Struct, exp.ToMap, exp.Tuple)
 _NESTING_NAMES: Final = re.compile(r"arbitrary|histogram|row|(array|list|map|struct)_\w+")
-"""Matches the names of functions whose result may contain an ENUM argument, for example inside a
-list or struct. `_NESTING` lists the node types with the same property.
+"""Matches the names of functions that can return an ENUM argument inside a list, map or struct.
+
+`_NESTING` lists the sqlglot node types that can do the same.
 """
 _NEVER_ENUM: Final = (
     exp.Add, exp.ArraySize, exp.Avg, exp.Count, exp.Div, exp.Length, exp.Mul, exp.Predicate,
@@ -67,8 +68,9 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     values, such as `coalesce(priority, 'low')`.
 
     Raises:
-        InvalidQuery: If an ENUM is ordered against another type or a string that is not a label.
-        UnsupportedQuery: If a label is ordered against a value whose type cannot be determined.
+        InvalidQuery: If `<`, `>` or a similar operator compares an ENUM with another type, or with
+            a string that is not one of its labels.
+        UnsupportedQuery: If a label is compared with a value whose type cannot be determined.
         TextLimit: If the casts make the statement too long.
     """
     assert draft.parsed is not None
@@ -84,9 +86,9 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         return rewritten(draft, [*edits, *name_preserving_edits(draft.parsed, edits)], context)
     except TextLimit as error:
         raise TextLimit(
-            f"{error} Each string that is ordered against or combined with an ENUM adds all of "
-            "the ENUM's labels to the query. Use fewer such strings, or use = and IN, which "
-            "add nothing."
+            f"{error} The query grew because each string that is compared or combined with an "
+            "ENUM is cast to a type that lists all of the ENUM's labels. Use fewer such "
+            "strings, or use = and IN, which need no cast."
         ) from error
 
 
@@ -126,7 +128,10 @@ class _Casts:
         self._types: dict[int, str] = {}
         self._casts: dict[int, tuple[exp.Expr, str]] = {}
         self.depends_on_values = False
-        """Whether the statement could be rejected if its literals had other values."""
+        """Whether the validity of the statement depends on the values of its literals.
+
+        If so, its plan must not be reused for other values.
+        """
 
     def edits(self) -> list[Edit]:
         for node in self._parsed.tree.find_all(*_ORDERING, *_COMBINING, exp.SetOperation):
@@ -178,8 +183,9 @@ class _Casts:
         enums = sorted(kinds - {_OTHER, _UNKNOWN})
         if enums and len(kinds - {_UNKNOWN}) > 1 and is_ordered:
             raise InvalidQuery(
-                f"A value of type {abbreviated(enums[0])} cannot be ordered against another "
-                "type. Cast the other value to this type, or cast both to VARCHAR."
+                f"A value of type {abbreviated(enums[0])} cannot be compared by order (<, >, "
+                "BETWEEN) with a value of another type. Cast the other value to this type, or "
+                "cast both to VARCHAR."
             )
         if not kinds or _OTHER in kinds or len(enums) > 1:
             return _OTHER
@@ -193,8 +199,8 @@ class _Casts:
             if not is_ordered:
                 return _OTHER
             raise InvalidQuery(
-                f"{node.name[:60]!r} is not a label of {abbreviated(enums[0])}. To compare "
-                "strings, cast the value to VARCHAR."
+                f"{node.name[:60]!r} is not a label of {abbreviated(enums[0])}. Use one of the "
+                "labels, or cast the ENUM to VARCHAR to compare it as a string."
             )
         self._casts.update({id(node): (node, enums[0]) for node in strings})
         return _UNKNOWN if _UNKNOWN in kinds else enums[0]
@@ -204,8 +210,8 @@ class _Casts:
             self.depends_on_values = True
             if isinstance(node, exp.Placeholder) or (node.is_string and node.name in self._labels):
                 raise UnsupportedQuery(
-                    f"{node.sql('duckdb')[:60]} is used with a value that may be an ENUM but "
-                    "whose type cannot be determined. Cast that value to its type, such as "
+                    f"{node.sql('duckdb')[:60]} is used with an expression whose type cannot be "
+                    "determined and may be an ENUM. Cast that expression to its type, such as "
                     "VARCHAR or ENUM('low', 'high')."
                 )
 
@@ -288,7 +294,7 @@ class _Casts:
 
     @cached_property
     def _aliases(self) -> dict[str, list[exp.Expr]]:
-        """The alias nodes that define each column name."""
+        """Maps each lowercase column alias in the statement to the syntax nodes that define it."""
         found: dict[str, list[exp.Expr]] = {}
         for alias in self._parsed.tree.find_all(exp.Alias, exp.TableAlias):
             is_list = isinstance(alias, exp.TableAlias)
@@ -341,8 +347,9 @@ def _selects(query: exp.Expr) -> Iterator[exp.Expr]:
 
 
 def _branches(node: exp.Expr) -> list[exp.Expr]:
-    """Return the operands that can become the result of `node`, such as the THEN and ELSE values of
-    a CASE or the arguments of `coalesce`.
+    """Return the operands that can become the result of `node`.
+
+    Examples are the THEN and ELSE values of a CASE, and the arguments of `coalesce`.
     """
     if isinstance(node, exp.Case):
         found = [*(branch.args["true"] for branch in node.args["ifs"]), node.args.get("default")]

@@ -1,8 +1,8 @@
-"""Planner pass 10: replaces `date_trunc` of a date to its month or year with cheaper arithmetic.
+"""Planner pass 10: speeds up `date_trunc('month', d)` and `date_trunc('year', d)` for dates.
 
-DuckDB 2.0 casts each date to a timestamp, decomposes it and reassembles it. On two cores, grouping
-a million dates by `date_trunc('month', d)` takes 8 ms, and subtracting the day of the month takes 5
-ms.
+The calls are replaced with a subtraction of days. DuckDB 2.0 would cast each date to a timestamp,
+decompose it and reassemble it. On two cores, grouping a million dates by month takes 8 ms with
+`date_trunc` and 5 ms with the subtraction.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from accel_dask.query_planner.gate.implicit_names import is_part_of_name
 from accel_dask.query_planner.plan import Fragment, ParsedQuery, PlanContext, QueryDraft
 
 _DAY_OF: Final = {"month": "day", "year": "dayofyear"}
-"""The function that returns a date's 1-based day number within each unit."""
+"""The DuckDB function that returns the day of the month or the day of the year, for each unit."""
 _CALLS: Final = (exp.DateTrunc, exp.TimestampTrunc)
 _REASON: Final = "date_trunc of a date is computed by subtracting days"
 
@@ -47,7 +47,7 @@ class _CachedColumns:
 
 
 def optimize_date_trunc(draft: QueryDraft, context: PlanContext) -> QueryDraft:  # noqa: ARG001
-    """Return the draft with equivalent, faster expressions in its fragments."""
+    """Replace `date_trunc` calls on dates with faster arithmetic in the SQL that executors run."""
     assert draft.parsed is not None
     listed = _replaceable_columns(draft.parsed)
     columns = listed and listed & Names(draft).bindings.names_of({"DATE"})

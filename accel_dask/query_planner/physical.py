@@ -26,9 +26,12 @@ from accel_dask.query_planner.plan import (
 )
 
 SPAN: Final = "span"
-"""The `meta` key that stores the first and last token of an expression or clause."""
+"""The key in a syntax node's `meta` dictionary for the indexes of its first and last token."""
 FIRST_TOKEN: Final = "first_token"  # noqa: S105 - a token of SQL
-"""The `meta` key that stores the first token of a SELECT, which is `SELECT` or `FROM`."""
+"""The key in a SELECT node's `meta` dictionary for the index of its first token.
+
+That token is SELECT, or FROM if the query uses DuckDB's FROM-first syntax.
+"""
 _MARK: Final = re.compile("\0([0-9]+)\0")
 
 
@@ -72,8 +75,8 @@ class SplicedText:
     def cut(self, start: int, end: int, more: Iterable[Edit] = ()) -> str:
         """Return the text from `start` to `end` with the edits in that range applied.
 
-        `more` contains additional edits for this call only. Each takes precedence over any stored
-        edit within the text that it replaces.
+        `more` contains additional edits for this call only. If one of them replaces text that
+        contains a stored edit, the stored edit is ignored.
         """
         more = [edit for edit in more if start <= edit.start and edit.end <= end]
         within = [
@@ -104,8 +107,9 @@ def _is_inside(edit: Edit, outer: Edit) -> bool:
 
 
 def apply_edits(text: str, edits: list[Edit], at: int = 0) -> str:
-    """Return `text` from offset `at` with `edits` applied. Insertions at one offset keep their
-    order.
+    """Apply `edits` to `text`, and return the result from offset `at` onward.
+
+    Several insertions at the same offset are applied in the order given.
     """
     pieces: list[str] = []
     for edit in sorted(edits, key=lambda edit: (edit.start, edit.end)):
@@ -115,7 +119,10 @@ def apply_edits(text: str, edits: list[Edit], at: int = 0) -> str:
 
 
 def placeholders(parsed: ParsedQuery) -> list[tuple[exp.Placeholder, int]]:
-    """Return each parameter node with its number, or [] if the nodes do not match the markers."""
+    """Return the syntax node and the 0-based number of each `?` or `$n` parameter.
+
+    Return an empty list if the tree and the SQL text have different numbers of parameters.
+    """
     nodes = list(parsed.tree.find_all(exp.Placeholder)) if parsed.marks else []
     if len(nodes) != len(parsed.marks):
         return []
@@ -146,9 +153,10 @@ def parameter_edits(parsed: ParsedQuery) -> list[Edit]:
 
 
 def number_parameters(sql: str) -> tuple[str, tuple[int, ...]]:
-    """Replace the markers from `parameter_edits` with `$1`, `$2`, ... in order of appearance.
+    """Replace the temporary markers from `parameter_edits` with `$1`, `$2` and so on.
 
-    Return the new SQL and, for each new number, the parameter's 0-based index in the user's query.
+    Return the new SQL and a tuple of indexes. For `$1`, `$2` and so on, the tuple gives the 0-based
+    index of the corresponding parameter in the user's query.
     """
     order: dict[str, int] = {}
 
@@ -194,7 +202,7 @@ def _no_rows(columns: Sequence[Column]) -> str:
 
 
 def kind_at(executors: Sequence[ExecutorRoute]) -> FragmentKind:
-    """Return COLD if the preferred executor, the first of `executors`, is cold, otherwise HOT."""
+    """Return COLD if the first of `executors` reads source files, and HOT otherwise."""
     return FragmentKind.COLD if executors and executors[0].is_cold else FragmentKind.HOT
 
 
@@ -203,7 +211,7 @@ def shard_ids(scan: Scan) -> list[ShardId]:
 
 
 def tokens_of(reads: Iterable[tuple[DatasetRoute, Iterable[ShardId]]]) -> tuple[EpochToken, ...]:
-    """Return one epoch token per dataset for the shards that a fragment reads."""
+    """Return one `EpochToken` per dataset, which lists the epoch and the shards that are read."""
     shards: dict[DatasetId, set[ShardId]] = {}
     routes: dict[DatasetId, DatasetRoute] = {}
     for route, ids in reads:

@@ -51,7 +51,7 @@ def plan_query(sql: str, context: PlanContext) -> QueryPlan:
 
 
 def drafted(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Run all passes that follow the gate.
+    """Run all remaining planner passes on a `draft` that has already been parsed.
 
     Raises:
         QueryError, NotResident: See `plan_query`.
@@ -106,7 +106,11 @@ def result_lineage(sql: str, context: PlanContext) -> Lineage:
 
 
 def warm_up() -> None:
-    """Parse one statement, because the first parse is a hundred times slower than later ones."""
+    """Parse a sample statement to initialize the parser.
+
+    The first parse in a process is a hundred times slower than later ones, and would otherwise
+    delay a user's query.
+    """
     context = PlanContext(tenant=TenantId("warm_up"), routing=build_routing(ClusterView(0, {})))
     parse(QueryDraft(sql="WITH a AS (SELECT x FROM t) SELECT count(*) FROM a GROUP BY x"), context)
 

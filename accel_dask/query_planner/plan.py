@@ -34,13 +34,16 @@ class PlanContext:
     requested_limits: tuple[tuple[str, int], ...] = ()
     """The limits that the client set for this query. `quota` already includes them."""
     seed: str = ""
-    """The string that is hashed to order a plan's candidate executors. Equal seeds give equal
-    orders.
+    """The string whose hash determines the order in which executors are tried.
+
+    Queries with the same seed prefer the same executors.
     """
     avoid: frozenset[str] = frozenset()
     """The addresses of executors that have just failed to respond."""
     only: ShardRef | None = None
-    """The single shard to read from its dataset, or None to read all shards that the query needs.
+    """The shard to read, if the client requested a single shard of a dataset.
+
+    If it is None, the query reads all shards that it needs.
     """
 
 
@@ -64,9 +67,12 @@ class Verdict:
     scan_rows: int | None
     """The number of rows scanned, or None if the source provides no row counts."""
     scan_bytes: int
-    """The size in bytes of the source files behind the scanned shards."""
+    """The total size in bytes of the source files from which the scanned shards were built."""
     result_rows: int | None
-    """The number of result rows, or None if no bound is known; see `reason` and `clause`."""
+    """The maximum number of result rows, or None if it is unknown.
+
+    If it is unknown, `reason` and `clause` explain why.
+    """
     reason: str = ""
     clause: str = ""
 
@@ -99,8 +105,9 @@ class UsedDataset:
     cold_shards: int = 0
     """The number of shards that are read from the source files."""
     reads: ShardReads | None = None
-    """The shards and bytes that the query reads, which are recorded to track how much each shard is
-    used. It is None if the dataset does not allow cold reads.
+    """The shards and bytes that the query reads, recorded to track how often each shard is used.
+
+    It is None if the dataset does not allow cold reads.
     """
     same_rows_as: EpochNumber | None = None
     """See `Epoch.same_rows_as`."""
@@ -108,11 +115,11 @@ class UsedDataset:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """A query that one executor runs on its shards, to supply rows for another executor's input."""
+    """A query that one executor runs on its shards. The result is sent to the coordinator."""
 
     kind: FragmentKind
     sql: str
-    """The physical SQL, in which every table is an attached shard."""
+    """The SQL that the executor runs, in which shards have replaced the user's table names."""
     tokens: tuple[EpochToken, ...]
     parameters: tuple[int, ...]
     """See `Fragment.parameters`."""
@@ -127,31 +134,38 @@ class PartInput:
     name: str
     parts: tuple[Part, ...]
     max_rows: int
-    """The row limit for all inputs of the fragment together. `max_bytes` is likewise a total."""
+    """The maximum number of rows that the coordinator may receive from all inputs together.
+
+    `max_bytes` is the corresponding limit in bytes.
+    """
     max_bytes: int
     rows: int | None
     """An upper bound on the number of rows, derived from statistics."""
     because: str
     """A description of the input's contents for EXPLAIN."""
     enough_rows: int | None = None
-    """The number of rows after which no further parts are needed, because any rows satisfy the
-    query's LIMIT. It is None if all parts are needed.
+    """The number of rows that satisfies a LIMIT without ORDER BY, or None if all rows are needed.
+
+    Once this many rows have arrived, the coordinator does not wait for the remaining executors.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fragment:
-    """The SQL that one executor runs, with the inputs that it first fetches from its peers."""
+    """The SQL that one executor runs, and the queries that other executors run to supply it."""
 
     kind: FragmentKind
     sql: str
-    """The physical SQL, in which every table is an attached shard or an input."""
+    """The SQL that the executor runs, in which shards and inputs have replaced the table names."""
     tokens: tuple[EpochToken, ...]
     candidates: tuple[ExecutorRoute, ...]
     """The executors that can run the SQL, in order of preference."""
     inputs: tuple[PartInput, ...] = ()
     parameters: tuple[int, ...] | None = None
-    """The 0-based indexes of the query parameters that `sql` uses, in order, or None for all."""
+    """The query parameters that `sql` uses, as 0-based indexes in the order of binding.
+
+    None means that `sql` uses all parameters in their original order.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -163,7 +177,7 @@ class QueryPlan:
     """The statement as the user wrote it."""
     datasets: tuple[UsedDataset, ...]
     fragments: tuple[Fragment, ...]
-    """The fragments, of which there is currently always exactly one."""
+    """The SQL to run. A plan currently always has exactly one fragment."""
     limits: Quota
     """The tenant's quota, lowered by any limits that the client set."""
     verdict: Verdict
@@ -220,7 +234,7 @@ class ValuePlace:
     """
 
     number: int
-    """The index of the literal in the statement form."""
+    """The index of the literal in `Form.literals`."""
     start: int
     end: int
     node: exp.Literal | exp.In
@@ -228,10 +242,10 @@ class ValuePlace:
 
 
 class FormFacts:
-    """Results that passes compute once and share among all statements of one statement form.
+    """A cache of analysis results, shared by all statements that differ only in their literals.
 
-    Each pass defines the record that it stores here. A record must not depend on the values of
-    the statement's literals.
+    Each planner pass defines its own record type to store here. A record must not depend on the
+    values of the literals.
     """
 
     def __init__(self) -> None:
@@ -271,8 +285,9 @@ class ParsedQuery:
     """
     places: tuple[ValuePlace, ...] = ()
     fixed: tuple[tuple[int, str], ...] = ()
-    """The literals that cannot be substituted, such as a LIMIT count, as (index, SQL text). The
-    tree can be reused only for statements in which these literals are identical.
+    """The literals that cannot be substituted, such as a LIMIT count, as (index, SQL text).
+
+    The tree can be reused only for statements in which these literals are identical.
     """
     facts: FormFacts = field(default_factory=FormFacts, repr=False, compare=False)
 
@@ -293,7 +308,7 @@ class Scan:
 
     @property
     def attachments(self) -> dict[Attachment, ShardSummary]:
-        """The scan's shards, keyed by their attachments on executors."""
+        """The shards that the scan reads, keyed by (dataset, epoch, shard ID)."""
         name, epoch = self.route.dataset_id.name, self.route.epoch
         shards = (self.route.shards[index] for index in self.shards)
         return {Attachment(name, epoch, shard.shard_id): shard for shard in shards}
@@ -307,8 +322,9 @@ class Series:
     rows: int
     """An upper bound on the number of rows."""
     refusal: str = ""
-    """The error message with which the query fails if the series produces more than `rows` rows. It
-    is empty if the arguments are constants, so that no check is needed at run time.
+    """The error message to raise if the series produces more than `rows` rows at run time.
+
+    It is empty if the arguments are constants, because the length is then checked during planning.
     """
 
 
@@ -318,8 +334,9 @@ class Share:
 
     shards: frozenset[Attachment]
     executors: tuple[ExecutorRoute, ...]
-    """The executors in order of preference. Only one of them reads the shards. Each also has the
-    datasets in `SpreadRoute.everywhere`.
+    """The executors that can read the shards, in order of preference.
+
+    Only one of them is used. All of them also have the datasets in `SpreadRoute.everywhere`.
     """
 
 
@@ -331,7 +348,7 @@ class SpreadRoute:
     shares: tuple[Share, ...]
     """The shards that the coordinator lacks, in groups. Each shard is in exactly one group."""
     everywhere: frozenset[DatasetId]
-    """The datasets whose required shards are all present on every participating executor."""
+    """The datasets for which every participating executor has all shards that the query reads."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -352,7 +369,7 @@ class QueryDraft:
     spread: SpreadRoute | None = None
     """The assignment of shards to several executors. It is set only if `candidates` is empty."""
     cold: frozenset[Attachment] = frozenset()
-    """The shards that no hot executor has, which are read from the source files."""
+    """The shards that are not in memory on any executor, and are read from the source files."""
     fragments: tuple[Fragment, ...] = ()
     rollups: tuple[str, ...] = ()
     """Notes on which rollups are read, and why other declared rollups are not."""

@@ -30,8 +30,8 @@ def bound(draft: QueryDraft, context: PlanContext) -> QueryDraft:
             assert largest is not None
             raise ScanLimit(
                 f"The query would read {value:,} {unit}, but "
-                f"{_limit_origin(name, limit, context)} is {limit:,} ({name}). The largest scan "
-                f"is of {largest.reference.table} ({len(largest.shards)} of "
+                f"{_limit_origin(name, limit, context)} is {limit:,} ({name}). The largest "
+                f"table read is {largest.reference.table} ({len(largest.shards)} of "
                 f"{len(largest.route.shards)} shards). Filter on a column that the table is "
                 "sorted by."
             )
@@ -63,5 +63,5 @@ def _limit_origin(name: str, limit: int, context: PlanContext) -> str:
 
 
 def scan_bytes(scan: Scan) -> int:
-    """Return the size in bytes of the source files behind the scan's shards."""
+    """Return the total size in bytes of the source files of the scan's shards."""
     return sum(scan.route.shards[index].source_bytes for index in scan.shards)

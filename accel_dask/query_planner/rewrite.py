@@ -20,7 +20,7 @@ _MAX_KNOWN: Final = 4
 
 
 class _CachedRewrites(list[ParsedQuery]):
-    """The most recent rewritten versions of a statement form."""
+    """The parse results of the most recent rewrites of one statement form, kept for reuse."""
 
 
 def rewritten(draft: QueryDraft, edits: Iterable[Edit], context: PlanContext) -> QueryDraft:

@@ -24,11 +24,12 @@ _NONE: Final[_Shards] = frozenset()
 
 
 def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Find the executors that have every shard of the query attached.
+    """Choose the executors that run the query.
 
-    If there is none, choose a coordinator and the peers that supply its missing shards. Shards that
-    no hot executor has are read cold if their dataset allows it. Cold executors are also the last
-    resort when hot executors fail.
+    An executor that has all required shards in memory is preferred. If there is none, one executor
+    coordinates the query, and others supply the shards that it lacks. Shards that are not in memory
+    are read from the source files (a cold read) if their dataset allows it. A cold read is also the
+    last resort when executors fail.
 
     Raises:
         NotResident: If a shard is on no executor and cannot be read cold at the moment.
@@ -102,7 +103,10 @@ class _Placement:
     sizes: dict[Attachment, int]
     """The size in bytes of each shard's source files."""
     hot: list[ExecutorRoute]
-    """The hot executors in order of preference. `cold` is ordered likewise."""
+    """The executors that read from memory, in order of preference.
+
+    `cold` lists the executors that read from source files, also in order of preference.
+    """
     cold: list[ExecutorRoute]
     attached: dict[str, _Shards]
     """The required shards that each executor has, by executor address."""
@@ -126,7 +130,10 @@ class _Placement:
         return sum(self.sizes[shard] for shard in shards)
 
     def cold_substitutes(self, shards: _Shards) -> tuple[ExecutorRoute, ...]:
-        """Return the cold executors that can read all of `shards` within the tenant's limit."""
+        """Return the executors that can read all of `shards` from the source files.
+
+        The result is empty if that read would exceed `max_cold_scan_bytes`.
+        """
         if not self.cold or self.bytes_of(shards) > self.max_cold_bytes:
             return ()
         return tuple(
@@ -166,7 +173,7 @@ def _placement(draft: QueryDraft, context: PlanContext) -> _Placement:
 
 
 def _without(placement: _Placement, avoid: frozenset[str]) -> _Placement:
-    """Return the placement without the executors in `avoid`, if the others can run the query."""
+    """Return `placement` without the executors in `avoid`, unless the query needs them."""
     others = replace(
         placement,
         hot=[executor for executor in placement.hot if executor.address not in avoid],
@@ -213,7 +220,7 @@ def _why_missing(dataset: DatasetRoute) -> str:
 
 
 def _check_cold(placement: _Placement, missing: _Shards, context: PlanContext) -> None:
-    """Check that the shards that no hot executor has can be read cold.
+    """Check that the `missing` shards, which are not in memory, can be read from the source files.
 
     Raises:
         NotResident, ScanLimit: See `route`.
@@ -228,10 +235,9 @@ def _check_cold(placement: _Placement, missing: _Shards, context: PlanContext) -
                 else 'Set cold = "allow" to read them from the source files'
             )
             raise NotResident(
-                f"{len(required & absent)} of the {len(required)} shards of "
-                f"{dataset}@{dataset_route.epoch} that the query reads are on no executor of "
-                f"tenant {context.tenant} at the moment ({_why_missing(dataset_route)}). "
-                f"{remedy}."
+                f"The query needs {len(required)} shards of {dataset}@{dataset_route.epoch}, "
+                f"but {len(required & absent)} of them are on no executor of tenant "
+                f"{context.tenant} at the moment ({_why_missing(dataset_route)}). {remedy}."
             )
     size = placement.bytes_of(missing)
     if size <= placement.max_cold_bytes:
@@ -279,9 +285,11 @@ def _cold_reasons(placement: _Placement, missing: _Shards) -> Iterable[str]:
 
 
 def _spread(placement: _Placement, missing: _Shards, avoid: frozenset[str]) -> SpreadRoute:
-    """Choose the coordinator that needs the fewest peers, and then the one with the most shards.
+    """Choose the coordinator of a distributed query, and the executors for the other shards.
 
-    A hot executor coordinates unless all shards are cold. Executors in `avoid` are the last resort.
+    The best coordinator needs the fewest other executors. Ties go to the one with the most shards.
+    An executor that reads source files coordinates only if no required shard is in memory.
+    Executors in `avoid` are the last resort.
     """
     executors = (
         placement.hot if missing != placement.required else [*placement.cold, *placement.hot]
@@ -329,10 +337,11 @@ def _cover(
 def _everywhere(
     placement: _Placement, missing: _Shards, coordinator: ExecutorRoute, peers: list[ExecutorRoute]
 ) -> frozenset[DatasetId]:
-    """Return the datasets whose required shards are on the coordinator and on all `peers`.
+    """Return the datasets for which the coordinator and all `peers` have every required shard.
 
-    Each executor can join its own shards with such a dataset locally. Every cold peer reads the
-    dataset from the source files again, so datasets are included only within `max_cold_scan_bytes`.
+    Each executor can join its own shards with such a dataset locally. However, each peer that reads
+    source files must then read the whole dataset again. A dataset is omitted if these extra reads
+    would exceed `max_cold_scan_bytes`.
     """
     common = [
         dataset
@@ -361,9 +370,9 @@ def _all_shares(
 ) -> tuple[Share, ...]:
     """Group the shards that the coordinator lacks by the executors that will read them.
 
-    Shards that are in memory go to hot executors, with cold executors as the last resort. The
-    `missing` shards, which no hot executor has, go to cold executors. `whole` contains the shards
-    that every chosen executor must have in addition.
+    Shards that are in memory are assigned to executors that have them, with a cold read as the last
+    resort. The `missing` shards are not in memory, and are assigned to executors that read source
+    files. Every chosen executor must also have the shards in `whole`.
     """
     attached = placement.attached
     hot_capable = [
@@ -396,8 +405,8 @@ def _shares(
 ) -> tuple[Share, ...]:
     """Assign the `missing` shards to `peers`, and return one `Share` per group of shards.
 
-    A peer's shards are split into several groups if their replicas are on different executors, so
-    that each group has an executor in `capable` to fail over to where possible.
+    A peer's shards are grouped by which executors in `capable` have replicas of them. If the peer
+    fails, each group can then be read from one of those executors.
     """
     shares: list[Share] = []
     for peer in peers:

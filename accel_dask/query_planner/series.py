@@ -1,8 +1,9 @@
 """Limits the number of values that `range` and `generate_series` produce.
 
-A series with constant arguments is counted during planning. Other series cannot be, because a plan
-must not depend on the clock or on parameter values. Such a series is given a maximum length, which
-DuckDB checks before it produces the first row.
+If the arguments are constants, the length of the series is computed during planning. This is not
+possible if they use parameters or the current time, because a cached plan must be valid for all
+their values. Such a series is given a maximum length, which DuckDB checks before it produces the
+first row.
 """
 
 from __future__ import annotations
@@ -22,17 +23,21 @@ from accel_dask.query_planner.prune.constants import constant_of, least_length
 MAX_OPEN_SERIES: Final = 1_000_000
 """The maximum number of rows of a series in FROM whose bounds are not constant."""
 MAX_UNNESTED: Final = 100_000
-"""The maximum total length of all series inside `unnest`. DuckDB materializes each as a list."""
+"""The maximum total length of all `range` and `generate_series` calls inside `unnest`.
+
+DuckDB builds each of these series as a list in memory.
+"""
 
 
 def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, ...]:
     """Return a `Series` with the maximum row count for each `range` or `generate_series` call.
 
-    `spare_rows` is the part of `max_scan_rows` that the query's tables do not use.
+    `spare_rows` is what remains of `max_scan_rows` after the rows of the query's tables are
+    counted.
 
     Raises:
-        TextLimit: If a list is too long.
-        UnsupportedQuery: If a list that is generated per row has bounds that are not constant.
+        TextLimit: If a series that is used as a list is too long.
+        UnsupportedQuery: If a series is built for each row and its bounds are not constant.
     """
     counts = [_count(call) for call in calls]
     share = max(spare_rows - sum(filter(None, counts)), 0) // max(counts.count(None), 1)
@@ -50,9 +55,10 @@ def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, 
 
 
 def guard_edits(series: Sequence[Series], text: SplicedText) -> list[Edit]:
-    """Return edits that make each non-constant series fail if it exceeds its maximum row count.
+    """Return edits that add a run-time length check to each series whose bounds are not constant.
 
-    The edits repeat the arguments, so the parameters in `text` must be numbered.
+    The check repeats the arguments of the call. The parameters in `text` must therefore be written
+    as `$1`, `$2` and so on, because repeating a `?` would add a parameter.
 
     Raises:
         UnsupportedQuery: If the parser did not record the position of a call.
@@ -70,9 +76,10 @@ def _guard(series: Series, text: SplicedText) -> Edit:
 
 
 def _typed_arguments(arguments: list[exp.Expr], text: SplicedText) -> list[str]:
-    """Return the SQL of each argument of a series, with string literals given an explicit type.
+    """Return the SQL of each argument of a series, with explicit casts on string literals.
 
-    DuckDB no longer infers these types once the length check adds a subquery to an argument.
+    The run-time length check wraps one argument in an expression with a subquery. DuckDB then
+    cannot infer the types of string literals, so they need casts.
     """
     spans = (_span(argument, text) for argument in arguments)
     # Include one more character to capture an edit that inserts directly after the argument.
@@ -94,7 +101,8 @@ def _span(node: exp.Expr, text: SplicedText) -> tuple[int, int]:
     span = text.span(node) or text.name_span(node)
     if span is None:
         raise UnsupportedQuery(
-            "A series is not supported in this form. Use range(start, stop, step)."
+            "This call of range() or generate_series() has an unsupported form. Use "
+            "range(start, stop, step)."
         )
     return span
 

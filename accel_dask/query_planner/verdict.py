@@ -20,7 +20,7 @@ from accel_dask.query_planner.gate.sized_calls import is_generated
 from accel_dask.query_planner.plan import FormFacts, ParsedQuery, Scan, Series, Verdict
 
 _MAX_ROWS: Final = 10**15
-"""Bounds above this value are treated as unbounded."""
+"""The largest row estimate. A query whose estimate is higher is treated as unbounded."""
 _MAX_DEPTH: Final = 64
 
 
@@ -31,11 +31,11 @@ class _CachedAnalysis:
     shape: str = ""
     """See `Verdict.shape`."""
     select_kinds: dict[int, tuple[tuple[str, str] | None, bool]] = field(default_factory=dict)
-    """The result of `_kind_of` for each SELECT, by node ID."""
+    """The cached result of `_kind_of` for each SELECT, by the ID of its syntax node."""
 
 
 class _Unbounded(Exception):
-    """Raised with the reason and the clause that make a row count unbounded."""
+    """Raised if no upper bound on a row count is known. It records the reason and the clause."""
 
     def __init__(self, reason: str, clause: str) -> None:
         super().__init__(reason)
@@ -105,7 +105,7 @@ _WORK: Final[tuple[tuple[str, tuple[type[exp.Expr], ...]], ...]] = (
 
 @lru_cache(maxsize=1000)
 def _shape(nodes: frozenset[type[exp.Expr]]) -> str:
-    """Describe the operations of a statement that contains the node types `nodes`."""
+    """Summarize a statement's operations, such as "join, group by", from its syntax node types."""
     found = [name for name, kinds in _WORK if any(issubclass(node, kinds) for node in nodes)]
     if {"sort", "limit"} <= set(found):
         found = [*(name for name in found if name not in {"sort", "limit"}), "top-n"]
@@ -141,12 +141,13 @@ class _Rows:
         elif isinstance(node, exp.Select):
             rows = self._select(node, depth)
         else:
-            raise _Unbounded("its row count cannot be estimated", type(node).__name__)
+            raise _Unbounded("the number of rows cannot be estimated", type(node).__name__)
         return min(rows, _limit_of(node))
 
     def _count(self, cte: exp.CTE, depth: int) -> int:
-        """Return the CTE's maximum row count, -1 if it is recursive, or -2 if it is otherwise
-        unbounded.
+        """Return the maximum row count of a CTE, or a negative code if no maximum is known.
+
+        The code is -1 for a recursive CTE, and -2 for any other reason.
         """
         if is_recursive(cte) and isinstance(cte.this, exp.Union):
             return -1
@@ -177,7 +178,7 @@ class _Rows:
             rows = rows * other + (0 if is_inner else rows + other)
             if rows > _MAX_ROWS:
                 raise _Unbounded(
-                    "statistics do not bound the rows of a join",
+                    "the join can produce too many rows to estimate",
                     f"JOIN {join.alias_or_name or 'a subquery'}",
                 )
         return rows
@@ -208,7 +209,9 @@ class _Rows:
                 else self.of(source.this, depth + 1)
             )
         else:
-            raise _Unbounded("its row count cannot be estimated", type(source).__name__.upper())
+            raise _Unbounded(
+                "the number of rows cannot be estimated", type(source).__name__.upper()
+            )
         for pivot in source.args.get("pivots") or ():
             rows = rows * _unpivoted(pivot) if pivot.unpivot else max(rows, 1)
         return self._joined(rows, source.args.get("joins") or (), depth)
@@ -217,14 +220,14 @@ class _Rows:
         """Return the number of columns of `query`."""
         output = self._bindings.outputs.get(id(query.unnest())) if self._bindings else None
         if output is None or not output.are_all:
-            raise _Unbounded("its number of columns is unknown", "SUMMARIZE")
+            raise _Unbounded("the number of columns is unknown", "SUMMARIZE")
         return len(output.columns)
 
 
 def _unpivoted(pivot: exp.Pivot) -> int:
     """Return the number of rows that UNPIVOT produces per input row."""
     if pivot.find(exp.Columns, exp.Star):
-        raise _Unbounded("its number of columns is unknown", "UNPIVOT")
+        raise _Unbounded("the number of columns is unknown", "UNPIVOT")
     return len((pivot.fields[0] if pivot.fields else pivot).expressions)
 
 

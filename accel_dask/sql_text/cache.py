@@ -1,4 +1,4 @@
-"""Building blocks of the caches of translations and plans."""
+"""A size-limited LRU cache and related definitions, used to cache SQL translations and plans."""
 
 from __future__ import annotations
 
@@ -16,19 +16,20 @@ _V = TypeVar("_V")
 Turn = Callable[[], AbstractContextManager[object]]
 """A function that returns a context manager, which a cache enters before expensive work.
 
-The work is parsing, translating or planning, and the cache's caller uses the context manager to
-serialize and limit it. A cache hit never calls the function. If it raises an exception, the
-exception propagates and the cache lookup can be repeated.
+The expensive work is parsing, translating or planning. The caller of the cache uses the context
+manager to limit how much of that work runs at once. A cache hit never calls the function. If the
+function raises an exception, the exception propagates, and the caller can repeat the lookup.
 """
 
 MAX_INLINE_LENGTH: Final = 2048
-"""The maximum total length of the literals that a cache hit may analyze without entering its
-`Turn`, in characters.
+"""The maximum total length of a statement's literals, in characters, for a fast cache lookup.
+
+Analyzing longer literals counts as expensive work, so the cache first enters its `Turn`.
 """
 TREE_BYTES_PER_CHARACTER: Final = 200
 """The estimated memory of a syntax tree, per character of its statement."""
 _MAX_SHARE: Final = 8
-"""The largest allowed entry is the cache's size in bytes divided by this number."""
+"""An entry is not cached if it is larger than `1 / _MAX_SHARE` of the cache's size in bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +64,15 @@ class BoundedCache(Generic[_K, _V]):
         return len(self._entries)
 
     def get(self, key: _K) -> _V | None:
-        """Return the value of `key` and mark it as recently used, or None if it is missing."""
+        """Return the value of `key`, or None if it is missing. A hit counts as a recent use."""
         with self._lock:
             return self._entries[key][0] if key in self._entries else None
 
     def put(self, key: _K, value: _V, size: int = 0) -> None:
-        """Store `value`, unless its estimated `size` in bytes would evict too many entries."""
+        """Store `value`, whose estimated memory use is `size` bytes.
+
+        A value that would occupy too large a part of the cache is not stored.
+        """
         if size <= self._max_size:
             with self._lock:
                 self._entries[key] = value, max(size, self._min_size)

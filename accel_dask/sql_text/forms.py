@@ -33,13 +33,13 @@ _ESCAPE: Final = re.compile(r"\\(.)|'(')")
 
 
 class LiteralType(StrEnum):
-    """The type of a placeholder."""
+    """The type of a literal that a placeholder stands for."""
 
     NUMBER = "number"
     """An integer or a decimal without sign or exponent."""
     STRING = "string"
     NUMBER_LIST = "number_list"
-    """All items of an IN list that consists of numbers."""
+    """A whole IN list of numbers, which is treated as a single literal."""
     STRING_LIST = "string_list"
 
 
@@ -47,11 +47,14 @@ _TYPES: Final = {kind.value: kind for kind in LiteralType}
 _LISTS: Final = frozenset([LiteralType.NUMBER_LIST, LiteralType.STRING_LIST])
 
 LiteralValue = str | tuple[str, ...]
-"""The digits of a number, the contents of a string, or a tuple of either for a list."""
+"""The value of a literal: the digits of a number, or the contents of a string without quotes.
+
+The value of an IN list is a tuple of such values.
+"""
 
 
 class Form(NamedTuple):
-    """A statement, divided into its form and its literals."""
+    """A statement, split into its literals and the SQL text around them."""
 
     text: str
     """The statement without comments."""
@@ -77,10 +80,10 @@ class Lexicon:
         """Compile the rules, each of which is a regular expression.
 
         Args:
-            string: A string literal that gets a placeholder.
-            verbatim: A token that remains part of the form, whatever it contains.
-            comment: A line comment, or the `/*` of a comment that can nest.
-            ambiguous: Anything else that could start a string or a comment.
+            string: Matches a string literal that is replaced with a placeholder.
+            verbatim: Matches a token that is kept unchanged, such as a quoted name.
+            comment: Matches a line comment, or the `/*` that starts a block comment.
+            ambiguous: Matches any other text that could start a string or a comment.
         """
         gap = f"[{_WHITESPACE}]*+"
         self._has_backslash_escapes: Final = "\\\\" in string
@@ -98,7 +101,7 @@ class Lexicon:
         )
 
     def form(self, sql: str) -> Form:
-        """Return the form of `sql`."""
+        """Split `sql` into its literals and the SQL text around them, and remove its comments."""
         if len(sql) > MAX_LENGTH or "\0" in sql:
             return Form(sql, (sql,), (), ())
         text = self._without_comments(sql) if "--" in sql or "/*" in sql else sql
@@ -132,7 +135,7 @@ class Lexicon:
         return literal[1:-1].replace("''", "'")
 
     def items(self, literal: str) -> tuple[str, ...]:
-        """Return the `value` of each item of a list."""
+        """Return the value of each item in the IN list `literal`, with strings unquoted."""
         return tuple(map(self.value, self._item.findall(literal)))
 
     def _without_comments(self, sql: str) -> str:

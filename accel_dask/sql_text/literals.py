@@ -7,13 +7,16 @@ from typing import Final
 
 _TOKEN: Final = re.compile(r"""'[^']*'|"[^"]*"|(?<![\w$.])\d+(?:\.\d+)?(?![\w$.])""")
 _AMBIGUOUS: Final = re.compile(r"--|/\*|[\\$?\0]")
-"""Comments, escapes, dollar quotes and parameters, which could hide a value from `_TOKEN`."""
+"""Matches comments, escapes, dollar quotes and parameters.
+
+If a statement contains any of these, `_TOKEN` might miss a literal.
+"""
 
 
 def without_literals(sql: str) -> str:
     """Return `sql` with each literal replaced by `?`.
 
-    If some literal might be missed, return only a phrase that states the length of `sql`.
+    If the literals cannot be identified reliably, return "a statement of N characters" instead.
     """
     if _AMBIGUOUS.search(sql):
         return f"a statement of {len(sql)} characters"

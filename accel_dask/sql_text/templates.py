@@ -12,10 +12,10 @@ _MARKER: Final = re.compile("'\0#([0-9]{1,9})\"''\0'")
 def marker(slot: int) -> str:
     """Return a placeholder for slot number `slot`, to be used in the SQL of a template.
 
-    The placeholder is a string literal that no valid statement contains, because the gate rejects
-    NUL characters. It includes both kinds of quotes, so embedding it in another string or a quoted
-    name alters it. `SqlTemplate.parse` then ignores it, so that no value is inserted there
-    unescaped.
+    The placeholder is a string literal with NUL characters, so it cannot occur in a valid
+    statement. It also contains both kinds of quotes. If it is embedded in another string or a
+    quoted name, its quotes are escaped and `SqlTemplate.parse` no longer recognizes it. This
+    prevents a value from being inserted there without escaping.
     """
     return f"'\0#{slot}\"''\0'"
 

@@ -191,7 +191,7 @@ def test_temporarily_missing_shards_raise_not_resident() -> None:
 
 def test_error_suggests_cold_policy() -> None:
     routing = dataset("flights", 3, executor("w1", "flights2"), cold=ColdPolicy.REFUSE)
-    with pytest.raises(NotResident, match=r'2 of the 3 shards of acme\.flights@4.*cold = "allow"'):
+    with pytest.raises(NotResident, match=r'3 shards of acme\.flights@4.* 2 .*cold = "allow"'):
         plan_query(COUNT, context(routing))
 
 

@@ -105,7 +105,7 @@ def test_the_order_of_candidates_depends_on_the_seed_alone() -> None:
 
 def test_a_query_that_no_executor_has_whole_is_not_resident() -> None:
     routing = table(route(ACME, "flights", 3, 2, HALF))
-    with pytest.raises(NotResident, match=r"1 of the 2 shards of acme\.flights@3"):
+    with pytest.raises(NotResident, match=r"2 shards of acme\.flights@3.* 1 "):
         plan_query("select 1 from flights", context(routing))
 
 

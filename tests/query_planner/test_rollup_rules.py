@@ -109,7 +109,7 @@ window function | select count(*) over () as n, carrier from flights
 window function | select distinct carrier, rank() over (order by carrier) as r from flights
 x is not a dimension | select carrier, max(x) over () as m, count(*) from flights group by carrier, x
 QUALIFY | select carrier, count(*) from flights group by carrier qualify rank() over (order by carrier) < 3
-uses * | select distinct * from flights
+with * | select distinct * from flights
 DISTINCT ON | select distinct on (carrier) carrier, count(*) from flights group by all
 stddev(x) is not a measure | select stddev(x) from flights group by carrier
 sum(x + 1) is not a measure | select sum(x + 1) from flights
@@ -121,11 +121,11 @@ max has additional arguments | select max(name, 2) from flights
 x is not a dimension | select count(distinct x) from flights
 delay is not a dimension | select sum(price) filter (where delay > 2) as s from flights
 alias with AS | select count(*) filter (where flag IS TRUE) from flights
-join may add rows | select count(*) from flights full join airlines using (carrier)
-join may add rows | select count(*) from flights right join airlines using (carrier)
-join may add rows | select count(*) from airlines left join flights using (carrier)
-join may add rows | select count(*) from flights natural join airlines
-join may add rows | select label, count(*) from airlines semi join flights using (carrier) group by label
+join | select count(*) from flights full join airlines using (carrier)
+join | select count(*) from flights right join airlines using (carrier)
+join | select count(*) from airlines left join flights using (carrier)
+join | select count(*) from flights natural join airlines
+join | select label, count(*) from airlines semi join flights using (carrier) group by label
 join key x | select count(*) from flights join hops using (x)
 sum(a.kind) is not a measure | select sum(a.kind) from flights f join airlines a using (carrier)
 correlated | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier)

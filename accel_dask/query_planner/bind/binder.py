@@ -65,8 +65,9 @@ from accel_dask.query_planner.plan import FormFacts
 logger = logging.getLogger(__name__)
 
 _MAX_QUERIES: Final = 400
-"""The maximum number of queries to bind, counting a CTE once per reference. Larger statements are
-not pruned.
+"""The maximum number of queries and subqueries in which names are resolved.
+
+A CTE counts once per reference. Shard pruning is skipped for a statement that has more.
 """
 _MAX_COLUMNS: Final = 100_000
 """Pruning is skipped if a statement and its subqueries have more output columns than this.
@@ -88,8 +89,9 @@ class Filter(NamedTuple):
     expression: exp.Expr
     resolver: Resolver
     tables: frozenset[int]
-    """The numbers of the table instances that can be skipped entirely if the condition is a
-    constant other than TRUE, as in `WHERE 1 = 0`.
+    """The tables that need not be read if the condition is never true, as in `WHERE 1 = 0`.
+
+    Each table is identified by its index in `Bindings.nodes`.
     """
 
 
@@ -101,14 +103,14 @@ class Bindings(NamedTuple):
     """
 
     nodes: tuple[exp.Table, ...] = ()
-    """The table node of each table instance."""
+    """The syntax node of each use of a dataset in the query."""
     links: tuple[tuple[Link, ...], ...] = ()
-    """For each table instance, the join conditions that equate its columns with other columns."""
+    """For each table in `nodes`, the join conditions of the form `a.x = b.y` on its columns."""
     filters: tuple[Filter, ...] = ()
     scopes: Mapping[int, Joined] = MappingProxyType({})
     """The join tree of each SELECT, by node ID."""
     columns: Mapping[int, tuple[exp.Column, Joined]] = MappingProxyType({})
-    """Each column reference and the join tree in which it is resolved, by node ID."""
+    """Maps the node ID of each column reference to that node and the tables that it can see."""
     item_names: Set[int] = frozenset()
     """The node IDs of the ORDER BY elements that name a select-list item by its position or alias,
     as in `ORDER BY 2`.
@@ -116,11 +118,14 @@ class Bindings(NamedTuple):
     whole: Set[int] = frozenset()
     """The node IDs of tables whose columns are all used, for example by a star."""
     sources: Mapping[int, Source] = MappingProxyType({})
-    """The source for each FROM item, by node ID."""
+    """The `Source` that describes each table or subquery in FROM, by the ID of its syntax node."""
     outputs: Mapping[int, Output] = MappingProxyType({})
     """The output columns of each SELECT and set operation, by node ID."""
     is_complete: bool = False
-    """False if the query contains a construct whose effect on pruning is unknown."""
+    """False if the query contains a construct that name resolution does not understand.
+
+    Shard pruning is then skipped.
+    """
 
     def find(self, column: exp.Expr) -> Key | None:
         """Return the source column that `column` refers to, or None if that is uncertain."""
@@ -133,9 +138,9 @@ class Bindings(NamedTuple):
         return known[1].type_of(known[0]) if known is not None else ""
 
     def names_of(self, types: Set[str]) -> frozenset[str]:
-        """Return the lowercase column and field names whose type is among `types`.
+        """Return the lowercase names of the columns and struct fields that have one of `types`.
 
-        A name is included only if every reference to it in the query has such a type.
+        A name is omitted if the query also uses it for a column of another or unknown type.
         """
         found: dict[str, bool] = {}
         for column, joined in self.columns.values() if self.is_complete else ():
@@ -154,9 +159,9 @@ class Bindings(NamedTuple):
 
 
 def bindings_of(tree: exp.Expr, tables: Iterable[tuple[exp.Table, DatasetRoute]]) -> Bindings:
-    """Resolve the names in `tree`, given the dataset of each of its table nodes.
+    """Resolve the names in `tree`. `tables` pairs each table node with its dataset's route.
 
-    The result is also valid for other routes that have the same columns.
+    The result depends only on the datasets' columns, so it stays valid until the columns change.
     """
     binder = _Binder({id(node): route for node, route in tables})
     try:
@@ -250,7 +255,7 @@ class _Binder:
             self.is_complete = False
 
     def _check(self, node: exp.Expr, *names: str) -> None:
-        """Disable pruning if `node` has arguments other than `names`."""
+        """Disable shard pruning if `node` has a clause or modifier that is not in `names`."""
         if not has_only(node, *names):
             self.is_complete = False
 
@@ -329,13 +334,14 @@ class _Binder:
         return output
 
     def _types_of(self, name: str) -> list[str]:
-        """Return the types of the columns called `name` in all tables."""
+        """Return the type of every column called `name` in the datasets that the query reads."""
         columns = (column for route in self._routes.values() for column in route.columns)
         return [column.type for column in columns if folded(column.name) == name]
 
     def _nested(self, node: exp.Expr, names: Iterable[str], joined: Joined) -> None:
-        """Bind the columns and subqueries in the expressions of `node`. Subqueries in FROM are
-        bound as sources.
+        """Resolve the column references and subqueries in the clauses of `node` listed in `names`.
+
+        Subqueries in FROM are not handled here, but by `_item`.
         """
         for part in names_in(node.args.get(name) for name in names):
             column = column_at(part)
@@ -350,7 +356,7 @@ class _Binder:
 
     @contextmanager
     def _with_outer(self, outer: Joined | None) -> Iterator[None]:
-        """Make the columns of `outer` visible to the SELECTs that are bound inside this context."""
+        """Let subqueries resolved inside the `with` block refer to the columns of `outer`."""
         before, self._outer = self._outer, outer
         yield
         self._outer = before
@@ -392,9 +398,10 @@ class _Binder:
         return generated(item)
 
     def _pivoted(self, source: Joined, pivot: exp.Pivot) -> Joined:
-        """Resolve the names in a PIVOT and return it as a source with unknown columns.
+        """Resolve the names in a PIVOT, and return it as a table whose columns are unknown.
 
-        A column of the PIVOT may have the same name as a column of `source` but different values.
+        The columns of the input, `source`, cannot be reused. A result column may have the same name
+        as an input column but different values.
         """
         self._nested(pivot, pivot.args, source.inside(self._outer))
         if not pivot.args.get("group"):  # all columns that the PIVOT does not name are retained
@@ -402,7 +409,10 @@ class _Binder:
         return _named(pivot, UNKNOWN_OUTPUT)
 
     def _elements(self, item: exp.Expr) -> Output:
-        """Return the columns of `unnest(list) AS u(element)`, including WITH ORDINALITY."""
+        """Return the columns that `unnest(list) AS u(element)` produces in a FROM clause.
+
+        The position column of WITH ORDINALITY is included.
+        """
         unnest = item.this if isinstance(item, exp.Lateral) else item
         if not isinstance(unnest, exp.Unnest) or len(unnest.expressions) != 1:
             return UNKNOWN_OUTPUT
@@ -555,9 +565,10 @@ class _Binder:
 
 
 def _sampled(joined: Joined, node: exp.Expr) -> Joined:
-    """Return `joined`, with pushdown disabled if `node` has a sample such as `10 ROWS`.
+    """Disable filter pushdown to the tables in `joined` if `node` samples them, as in `10 ROWS`.
 
-    Filtering the tables first would change which rows such a sample is drawn from.
+    Filtering the tables first would change the rows from which the sample is drawn. Samples that
+    select each row independently are not affected. The updated join tree is returned.
     """
     sample = node.args.get("sample")
     if sample is None or is_by_chance(sample):
@@ -595,7 +606,7 @@ def _join_type(join: exp.Join) -> str:
 
 
 def _shared(left: Joined, right: Joined, join: exp.Join) -> list[str] | None:
-    """Return the columns that USING or NATURAL merges, or None if they are unknown."""
+    """Return the names of the join columns of a USING or NATURAL join, or None if unknown."""
     if join.args.get("method") != "NATURAL":
         return [folded(name.name) for name in join.args.get("using") or ()]
     ours, theirs = all_columns(left), all_columns(right)
@@ -623,10 +634,10 @@ def _members_of(join_type: str, left: Joined, right: Joined) -> tuple[Member, ..
 
 
 def _is_transparent(node: exp.Select) -> bool:
-    """Return whether a condition on the result of `node` may be applied to its input instead.
+    """Return whether an outer query's filter can be pushed down through the SELECT `node`.
 
-    This concerns only columns that the SELECT returns unchanged. In a grouped query, these are the
-    grouping columns.
+    Pushdown applies only to columns that the SELECT returns unchanged. In a grouped query, these
+    are the grouping columns.
     """
     distinct, group = node.args.get("distinct"), node.args.get("group")
     if _is_limited(node) or node.args.get("qualify"):
@@ -653,9 +664,7 @@ def _alias_of(item: exp.Expr) -> str:
 
 
 def _named(item: exp.Expr, output: Output) -> Joined:
-    """Return a join tree with a single source, which has the columns of `output` and the alias of
-    `item`.
-    """
+    """Wrap the FROM item `item`, whose columns are `output`, in a join tree of its own."""
     return Joined.of(Source(_alias_of(item), output.with_alias(item.args.get("alias"))))
 
 

@@ -22,8 +22,10 @@ _TEXT_WIDTH: Final = 4
 
 
 class _CachedColumns(dict[tuple[int, str], tuple[tuple[Column, ...], tuple[Column, ...]]]):
-    """A cache that maps a table's node ID and physical table name to a pair: all columns of the
-    table, and the columns that the query uses.
+    """A cache of the columns that a query uses from each table.
+
+    The key is (ID of the table node, physical table name). The value is (all columns, used
+    columns).
     """
 
 
@@ -31,7 +33,7 @@ class UsedColumns:
     """Finds the table columns that a statement uses. If in doubt, a column counts as used."""
 
     def __init__(self, names: Names, without: Sequence[tuple[int, int]] = ()) -> None:
-        """Analyze the statement, ignoring the spans of SQL text in `without`."""
+        """Analyze the statement. `without` lists (start, end) ranges of the SQL text to ignore."""
         self._parsed = names.parsed
         self._bindings = names.bindings
         self._without = without
@@ -48,10 +50,11 @@ class UsedColumns:
 
     @cached_property
     def _resolved_counts(self) -> dict[str, Counter[int]]:
-        """For each column name, how many references to that name belong to each table.
+        """The number of references to each column name, counted separately for each table.
 
-        The inner key is the ID of the table's node. The special key 0 is present if some reference
-        could not be resolved. Such a name may stand for a whole row, as in `SELECT t FROM t`.
+        The outer key is the column name, and the inner key is the ID of the table's node. The inner
+        key 0 marks a name that could not be resolved. An unresolved name may stand for a whole row,
+        as in `SELECT t FROM t`.
         """
         text = SplicedText(self._parsed, ())
         seen: set[tuple[int, int] | None] = set()
@@ -67,7 +70,10 @@ class UsedColumns:
         return known
 
     def of(self, scan: Scan) -> tuple[Column, ...]:
-        """Return the used columns of the scan's table in order. There is always at least one."""
+        """Return the columns of the scanned table that the query uses, in table order.
+
+        If the query uses none, as in `count(*)`, return the narrowest column.
+        """
         if self._without:
             return self._find_used(scan)
         # Literal values were ignored, so the result can be cached for the whole statement form.

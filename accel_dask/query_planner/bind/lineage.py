@@ -18,15 +18,20 @@ class Lineage:
     """The origin of a result's columns."""
 
     columns: tuple[tuple[Column, ...], ...] = ()
-    """The dataset columns behind each result column. A union has several, and a computed or unknown
-    column has none. The result may have more columns than are listed.
+    """For each result column, the dataset columns from which its values are copied.
+
+    A column of a UNION has several, and a computed column has none. Trailing result columns are
+    omitted if the planner cannot determine them.
     """
     rows_of: DatasetRoute | None = None
     """The dataset, if the statement is a plain `SELECT ... FROM dataset [WHERE ...]`, else None."""
 
 
 def lineage_of(draft: QueryDraft) -> Lineage:
-    """Return the lineage of a statement whose tables are resolved."""
+    """Trace each result column of `draft` to the dataset columns that it is copied from.
+
+    The `resolve` pass must already have run on `draft`.
+    """
     names = Names(draft)
     query = names.parsed.tree.unnest()
     routes = [names.scans[id(node)].route for node in names.bindings.nodes]

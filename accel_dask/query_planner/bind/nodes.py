@@ -50,7 +50,10 @@ def bare(item: exp.Expr) -> exp.Expr:
 
 
 def own_select(table: exp.Expr) -> exp.Select | None:
-    """Return the SELECT that reads `table` directly, without a PIVOT or sample, or None."""
+    """Return the SELECT whose FROM or JOIN clause contains `table`.
+
+    Return None if there is no such SELECT, or if a PIVOT or a sample is applied to the table.
+    """
     if table.args.get("pivots") or table.args.get("sample"):
         return None
     parent = table.parent
@@ -69,9 +72,9 @@ def own_nodes(node: exp.Expr) -> Iterator[exp.Expr]:
 
 
 def is_joined_list(node: exp.Expr) -> bool:
-    """Return whether `node` is `unnest(...) AS u(element)` joined to preceding tables.
+    """Return whether `node` is an `unnest` in a join, as in `FROM t, unnest(t.items) AS u(x)`.
 
-    Each row of such a join derives from one row of those tables.
+    Each row of such a join derives from exactly one row of the preceding tables.
     """
     if isinstance(node, exp.Lateral):
         return isinstance(node.this, exp.Unnest) and is_joined_list(node.this)
@@ -91,7 +94,10 @@ def hides_columns(node: exp.Expr) -> bool:
 
 
 def passes_collation(node: exp.Expr) -> bool:
-    """Return whether `node` is a COLLATE that affects more than a single comparison."""
+    """Return whether `node` is a COLLATE whose effect extends beyond a single comparison.
+
+    This is true for `SELECT x COLLATE NOCASE`, but not for `WHERE x COLLATE NOCASE = 'a'`.
+    """
     if not isinstance(node, exp.Collate):
         return False
     around = node.parent
@@ -101,11 +107,11 @@ def passes_collation(node: exp.Expr) -> bool:
 
 
 def opaque_part(select: exp.Select) -> str:
-    """Return the name of a construct that prevents rewriting `select`, or '' if there is none.
+    """Name a construct that prevents computing `select` from partial results or from a rollup.
 
-    The rewrites in question compute the SELECT from partial results or from a rollup. COLLATE
-    prevents them because a collation is lost when values are transferred, and a sample because it
-    differs between executors. The other constructs read columns that the SQL text does not name.
+    Return '' if there is none. COLLATE is such a construct, because a collation is lost when values
+    are sent to another executor. A sample is another, because it differs between executors. The
+    remaining constructs, such as `COLUMNS(...)`, read columns that the SQL text does not name.
     """
     for node in select.walk(prune=lambda part: part is select.args.get("with_")):
         name = _OPAQUE.get(type(node))
@@ -195,4 +201,7 @@ _LEAVES: Final[frozenset[type]] = frozenset(
         str, bool, type(None),
     ]
 )  # fmt: skip
-"""Node types that cannot contain a query or table. A statement may have thousands of literals."""
+"""The node types that cannot contain a query or a table, and are therefore not searched.
+
+Skipping them saves time, because a statement may have thousands of literals.
+"""

@@ -70,7 +70,10 @@ def _parameters(names: Names) -> tuple[str, ...]:
 
 
 def _check_row_ids(bindings: Bindings) -> None:
-    """Reject `rowid`, which would expose a shard's internal row numbers in single-shard queries."""
+    """Reject references to DuckDB's `rowid` pseudocolumn.
+
+    It numbers the rows within one shard, so it has no meaning for the dataset as a whole.
+    """
     references = [
         (folded(column.table), joined)
         for column, joined in bindings.columns.values()
@@ -88,10 +91,10 @@ def _check_row_ids(bindings: Bindings) -> None:
 
 
 def _check_lambdas(tree: exp.Expr, bindings: Bindings) -> None:
-    """Reject lambda parameters whose fields could be confused with those of a column or table.
+    """Reject `x.k` in a lambda if the parameter `x` has the same name as a column or table.
 
-    DuckDB resolves `x.k` against a column x before the parameter x, and would then copy the
-    column's value once per list element.
+    DuckDB would read `x.k` from the column instead of the parameter. It would then copy the
+    column's value once per list element, which can use unbounded memory.
     """
     sources = {source for joined in bindings.scopes.values() for source in joined.sources()}
     for dot in (dot for node in tree.find_all(exp.Lambda) for dot in node.find_all(exp.Dot)):
@@ -105,7 +108,10 @@ def _check_lambdas(tree: exp.Expr, bindings: Bindings) -> None:
 
 
 def own_name(reference: TableReference, tenant: TenantId) -> str | None:
-    """Return the lowercase table name, or None if it cannot refer to a dataset of `tenant`."""
+    """Return the lowercase table name of `reference`, without its schema and catalog.
+
+    Return None if the reference names a schema or catalog that does not belong to `tenant`.
+    """
     qualifiers, own = [folded(part) for part in reference.parts[:-1]], folded(tenant)
     return folded(reference.table) if qualifiers in ([], [own], [CATALOG, own]) else None
 
@@ -137,8 +143,9 @@ def _check_unambiguous(route: DatasetRoute, context: PlanContext) -> None:
     alike = context.routing.alike.get((context.tenant, folded(route.dataset_id.name)))
     if alike:
         raise InvalidQuery(
-            f"Tenant {context.tenant} has the datasets {', '.join(alike)}, whose names differ "
-            "only in case and are ambiguous in SQL. Declare one of them under another name."
+            f"The table name is ambiguous. Tenant {context.tenant} has the datasets "
+            f"{', '.join(alike)}, whose names differ only in case. Declare one of them under "
+            "another name."
         )
 
 

@@ -28,8 +28,9 @@ from accel_dask.query_planner.gate.statement import position_of
 Types = Callable[[str], list[str]]
 
 _WITHOUT_PLAIN_NAME: Final = (exp.AggFunc, exp.Binary, exp.Literal, exp.Cast, exp.TimestampTrunc)
-"""The expression types whose result column DuckDB names after their SQL text, such as `sum(x)`.
-Such a name is never a plain identifier.
+"""The kinds of expression that DuckDB names after their SQL text if they have no alias.
+
+For example, the column `sum(x)` is called "sum(x)". Such a name is never a plain identifier.
 """
 
 
@@ -74,7 +75,10 @@ def combined(operation: exp.SetOperation, left: Output, right: Output) -> Output
 
 
 def generated(source: exp.Expr) -> Output:
-    """Return the columns of VALUES or a series in FROM, before any column aliases are applied."""
+    """Return the columns of a VALUES list, `range` or `generate_series` in a FROM clause.
+
+    Column aliases, as in `AS t(a, b)`, are not applied.
+    """
     rows = source if isinstance(source, exp.Values) else source.this
     if isinstance(rows, exp.Values):
         width = len(rows.expressions[0].expressions) if rows.expressions else 0
@@ -90,11 +94,11 @@ def generated(source: exp.Expr) -> Output:
 
 
 def ordered_by(by: exp.Expr, names: Iterable[str]) -> list[int]:
-    """Return the 1-based positions of the result columns that an ORDER BY element refers to.
+    """Return the 1-based positions of the result columns that the sort key `by` refers to.
 
-    In ORDER BY, result columns take precedence over table columns. There are several positions if
-    columns share the name, and none if the element is an expression. `names` are the case-folded
-    result column names. An explicit position may exceed their number.
+    `names` lists the lowercase names of the result columns. The list of positions is empty if `by`
+    is an expression, and has several entries if several columns have the same name. A position such
+    as `ORDER BY 9` is returned without checking that the column exists.
     """
     position = position_of(by)
     if position is not None:

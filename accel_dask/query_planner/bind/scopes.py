@@ -18,10 +18,10 @@ from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import CATALOG, Edit, QueryDraft, Scan
 
 Key = tuple[str, str]
-"""The identity of a column: the pair (source name, column name), both in lowercase.
+"""The identity of a column: the pair (table name or alias, column name), in lowercase.
 
-The source name is empty if several sources share the column, as with USING. For a struct field, the
-second element is the column name and the field names, joined by NUL characters.
+The table name is empty if several tables share the column, as with USING. For a struct field, the
+second element is the column name followed by the field names, separated by NUL characters.
 """
 
 
@@ -75,7 +75,7 @@ class Names:
                 yield Edit(start=first[0], end=table[0], replacement="")
 
     def is_closed(self, query: exp.Expr) -> bool:
-        """Return whether `query` certainly refers to no column of an enclosing query."""
+        """Return whether the subquery `query` is known to use no column of an outer query."""
         pending: list[tuple[exp.Expr, tuple[SelectScope, ...]]] = [(query, ())]
         while pending:
             node, scopes = pending.pop()
@@ -122,7 +122,10 @@ class SelectScope:
 
     @property
     def is_plain(self) -> bool:
-        """Whether every source is of a recognized kind and has a unique name."""
+        """Whether the FROM clause is simple enough to analyze and rewrite.
+
+        Each table or subquery must have a unique name, and no PIVOT, sample or nested join.
+        """
         return len({source.name for source in self.sources}) == len(self._nodes) and all(
             node.alias_or_name
             and not any(node.args.get(name) for name in ("joins", "pivots", "sample"))
@@ -142,9 +145,9 @@ class SelectScope:
     def is_alias(self, column: exp.Column) -> bool:
         """Return whether `column` refers to an alias in the select list.
 
-        The caller must have established that no source has such a column. If the name is also that
-        of a table, it stands for the table's whole row, except in ORDER BY, where the alias takes
-        precedence.
+        The caller must first check that no table in FROM has a column of that name. If a table
+        itself has that name, the reference means the table's whole row, not the alias. In ORDER BY,
+        however, the alias takes precedence.
         """
         name = folded(column.name)
         is_row = any(source.name == name for source in self.sources)
@@ -152,7 +155,7 @@ class SelectScope:
         return not column.table and name in self.aliases and not is_row
 
     def is_own_alias(self, column: exp.Expr) -> bool:
-        """Return whether `column` is also an alias for itself, as in `SELECT t.x AS x`."""
+        """Return whether `column` is selected under its own name, as in `SELECT t.x AS x`."""
         name, key = folded(column.name), self.resolve(column)
         named = [item.this for item in self.select.expressions if folded(item.alias) == name]
         return key is not None and len(named) == 1 and self.resolve(named[0]) == key
@@ -193,7 +196,7 @@ class SelectScope:
 
 
 def _is_constant(source: exp.Expr) -> bool:
-    """Return whether `source` is a series or VALUES list that refers to no other rows."""
+    """Return whether `source` is a series or VALUES list without columns or subqueries in it."""
     return is_generated(source) and not source.find(exp.Column, exp.Dot, exp.Query)
 
 

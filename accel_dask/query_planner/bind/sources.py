@@ -30,15 +30,17 @@ _KINDS: Final = {
     "TIMESTAMP WITH TIME ZONE": "timestamptz",
 }
 OPAQUE: Final = "opaque"
-"""The comparison kind of types whose values pruning does not compare. Only the null counts of such
-columns are used.
+"""The value that `kind_of` returns for types whose values shard pruning cannot compare.
+
+For columns of these types, pruning uses only the null counts.
 """
 
 
 def kind_of(column_type: str) -> tuple[str, int]:
-    """Return the comparison kind of a column type, and the scale if the type is a decimal.
+    """Return the category in which shard pruning compares values of `column_type`, and its scale.
 
-    A comparison kind, such as "integer" or "text", is a group of types that pruning compares alike.
+    A category, such as "integer" or "text", covers all types that are compared in the same way. The
+    scale is 0 unless the type is a decimal.
     """
     if column_type in INTEGERS:
         return "integer", 0
@@ -48,10 +50,10 @@ def kind_of(column_type: str) -> tuple[str, int]:
 
 
 class Place(NamedTuple):
-    """A column of one table instance, that is, of one use of a dataset in a query."""
+    """Identifies one column of one table in a query."""
 
     table: int
-    """The number of the table instance. A table that is referenced twice has two instances."""
+    """The table's index in `Bindings.nodes`. Each reference to a dataset has its own index."""
     column: int
     """The index of the column in its dataset."""
 
@@ -71,17 +73,17 @@ class Operand(NamedTuple):
 
     places: tuple[Place, ...]
     kind: str
-    """The comparison kind of the values; see `kind_of`."""
+    """The category of the operand's type, such as "integer" or "text"; see `kind_of`."""
     scale: int = 0
     """The scale, if the values are decimals."""
     steps: tuple[Step, ...] = ()
 
 
 class Link(NamedTuple):
-    """A join condition that equates a table's column with a column of another source.
+    """A join condition such as `a.x = b.y`, seen from the table `a`.
 
-    A row can contribute to the result only if its value in `column` occurs in one of the columns
-    `others`.
+    `column` is the index of `x`, and `others` lists the table columns that `y` comes from. A row of
+    `a` can contribute to the result only if its value of `x` occurs in one of those columns.
     """
 
     column: int
@@ -89,7 +91,7 @@ class Link(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """The table column from which a column's values are copied unchanged."""
+    """The table column from which a query column copies its values unchanged."""
 
     place: Place
     is_nullable: bool = False
@@ -113,22 +115,27 @@ class OutputColumn(NamedTuple):
     """The DuckDB type, or '' if only DuckDB can determine it."""
     origins: Origins = ()
     is_field: bool = False
-    """Whether the column is a struct field selected without an alias, as in `SELECT s.x`. `ORDER BY
-    x` does not refer to such a column.
+    """Whether the column is a struct field that is selected without an alias.
+
+    An example is `SELECT s.x`. In that query, `ORDER BY x` does not refer to the selected field.
     """
     expressions: tuple[exp.Expr, ...] = ()
-    """The expression that computes the column in each branch of a set operation, empty if unknown.
+    """The expressions that compute the column, or an empty tuple if they are unknown.
+
+    A UNION or other set operation has one expression per branch.
     """
     copy_of: tuple[Place, ...] = ()
-    """The table columns that the values are copied from. Unlike `origins`, this is also known where
-    conditions must not be pushed down, such as above a LIMIT.
+    """The table columns that the values are copied from.
+
+    This differs from `origins`, which is cleared when filters must not be pushed down to the table,
+    for example because of a LIMIT in between.
     """
     spelling: str = ""
-    """`name` in the letter case that DuckDB shows; '' if that is not known."""
+    """The name with its original letter case, as DuckDB shows it, or '' if that is unknown."""
 
     @classmethod
     def named(cls, spelling: str, kind: str = "", origins: Origins = ()) -> OutputColumn:
-        """Return a column whose name is defined as `spelling`."""
+        """Create a column called `spelling`, of the DuckDB type `kind`."""
         return cls(folded(spelling), kind, origins, spelling=spelling)
 
     def renamed(self, spelling: str) -> OutputColumn:
@@ -157,7 +164,10 @@ class Output:
         return tuple("" if column.is_field else column.name for column in self.columns)
 
     def sealed(self) -> Output:
-        """Return the output without origins, so that conditions are not pushed down through it."""
+        """Return a copy through which filters cannot be pushed down to the underlying tables.
+
+        The copy has the same columns, but their `origins` are empty.
+        """
         columns = tuple(column._replace(origins=()) for column in self.columns)
         return Output(columns, self.is_complete, self.are_all)
 
@@ -203,12 +213,15 @@ class Source:
     name: str
     output: Output
     tenant: str = ""
-    """The case-folded tenant, if the source is a dataset without an alias."""
+    """The lowercase name of the dataset's tenant, which may qualify column names.
+
+    It is empty if the source has an alias or is not a dataset.
+    """
     node: exp.Table | None = None
     """The table node, if the source is a dataset."""
     columns: dict[str, OutputColumn] = field(init=False)
     tables: frozenset[int] = field(init=False)
-    """The table instances that the source's columns come from."""
+    """The tables that supply this source's columns, as indexes in `Bindings.nodes`."""
 
     def __post_init__(self) -> None:
         known = self.output.columns if self.output.is_complete else ()
@@ -219,7 +232,7 @@ class Source:
 
 
 Key = tuple[Source, str]
-"""A column of a source."""
+"""Identifies a column as (table or subquery in FROM, lowercase column name)."""
 
 
 class Field(NamedTuple):
@@ -232,7 +245,7 @@ class Field(NamedTuple):
 
 
 class Member(NamedTuple):
-    """A source within a join tree."""
+    """A table or subquery that takes part in a join."""
 
     source: Source
     is_nullable: bool = False
@@ -262,11 +275,15 @@ class Merged(NamedTuple):
     """A column that USING merges from several sources."""
 
     key: Key | None
-    """The source column that supplies the value, or None if that depends on the row."""
+    """The input column that supplies the value of the merged column.
+
+    It is None if there is no single such column, for example after a FULL JOIN.
+    """
     sources: frozenset[Source]
     spelling: str = ""
-    """The column name in the letter case that DuckDB shows. It is '' after a FULL JOIN, where
-    DuckDB shows the name as it is written in the query.
+    """The column name with its original letter case, as DuckDB shows it.
+
+    It is empty after a FULL JOIN, because DuckDB then shows the name as the query spells it.
     """
 
 
@@ -280,8 +297,8 @@ class Condition(NamedTuple):
 Star = tuple[tuple[Source, frozenset[str]], ...] | None
 """The columns that `*` expands to, or None if they are unknown.
 
-Each element is a source and the names of its columns to omit, because USING merges them with
-columns of an earlier source.
+Each element is a pair: a table or subquery, and the names of the columns to omit from it. The
+omitted columns are USING columns, which `*` has already taken from an earlier table.
 """
 
 
@@ -404,9 +421,7 @@ class Joined:
         return (owners[0], name) if len(owners) == 1 else None
 
     def column(self, name: str, key: Key | None) -> OutputColumn:
-        """Return the output column called `name` that results from selecting the source column
-        `key`.
-        """
+        """Return the result column, called `name`, that selects the input column `key`."""
         spelling = self._spelling(name, key)
         if key is None:
             return OutputColumn(name, spelling=spelling)
@@ -419,7 +434,7 @@ class Joined:
         )  # fmt: skip
 
     def spelling_of(self, column: exp.Column) -> str:
-        """Return the name, in its letter case, of the result column that `column` becomes."""
+        """Return the name that DuckDB gives to `column` in a result, in its exact letter case."""
         name = "" if column.table else folded(column.name)
         return self._spelling(name, self.find(column)) or str(column.name)
 
@@ -429,7 +444,10 @@ class Joined:
         return self.merged[name].spelling if name in self.merged else ""
 
     def starred(self) -> Iterator[tuple[str, Key | None]]:
-        """Yield each name that `*` expands to with its source column, or None if uncertain."""
+        """Yield (name, input column) for each column that `*` expands to.
+
+        The input column is None if it cannot be determined.
+        """
         for source, shared in self.star or ():
             for name in source.output.names:
                 if name not in shared:
@@ -437,7 +455,10 @@ class Joined:
                     yield name, self.unqualified(name) if is_merged else (source, name)
 
     def is_own(self, column: exp.Column, source: Source) -> bool:
-        """Return whether `column` is `tenant.table.column` rather than a struct field."""
+        """Return whether the qualified name `column` means `tenant.table.column` for `source`.
+
+        The same syntax can also refer to a struct field, as in `table.column.field`.
+        """
         if not source.tenant:
             return False
         tenant, catalog = folded(column.text("db")), folded(column.text("catalog"))
@@ -451,7 +472,7 @@ class Joined:
 def merged_columns(
     names: Iterable[str], left: Joined, right: Joined, join_type: str
 ) -> dict[str, Merged]:
-    """Return the merged columns that USING creates for `names`."""
+    """Return the single result column that a join creates for each USING column in `names`."""
     found = {}
     for name in names:
         first_key, second_key = left.unqualified(name), right.unqualified(name)
@@ -523,7 +544,7 @@ class EqualColumns:
             self._unite(one, other)
 
     def add(self, condition: Condition) -> None:
-        """Merge two classes if `condition` has the form `column = column`."""
+        """If `condition` has the form `a = b`, merge the equivalence classes of both columns."""
         node = condition.expression
         if not isinstance(node, exp.EQ):
             return
@@ -562,10 +583,14 @@ class Resolver:
         self._classes = classes
         self._known: dict[int, Operand | None] = {}
         self.nullable: set[int] = set()
-        """The table instances found so far that an outer join may pad with NULLs."""
+        """The tables seen so far in the condition whose rows an outer join may replace with NULLs.
+        """
 
     def source_of(self, table: exp.Table) -> Source | None:
-        """Return the source for `table` if the condition can be applied to it before the joins."""
+        """Return the `Source` for `table` if the condition may be applied before the join.
+
+        Return None if filtering the table first could change the result.
+        """
         return next(
             (m.source for m in self._targets.values() if m.source.node is table and m.is_certain),
             None,
@@ -577,7 +602,10 @@ class Resolver:
         return type_of(key) if key is not None and key[0] is source else ""
 
     def operand(self, column: exp.Column) -> Operand | None:
-        """Return the operand for a column node of the condition, or None if it is unknown."""
+        """Return an `Operand` that lists the table columns that a filter on `column` applies to.
+
+        Return None if the column cannot be traced to a table that the condition may filter.
+        """
         if id(column) not in self._known:
             self._known[id(column)] = self._operand(column)
         return self._known[id(column)]

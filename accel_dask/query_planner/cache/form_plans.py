@@ -44,13 +44,13 @@ class PlanInputs:
     """
 
     routing: RoutingTable
-    """The latest routing table that is known to contain `routes`."""
+    """The most recent routing table in which `routes` were found to be unchanged."""
     quota: Quota
     routes: tuple[DatasetRoute, ...]
     """The datasets that the plans read. If empty, the plans depend on the whole routing table."""
 
     def are_current(self, context: PlanContext) -> bool:
-        """Return whether planning in `context` would give the same plans."""
+        """Return whether the routes and the quota in `context` still match these inputs."""
         if self.routing is not context.routing:
             now = context.routing
             if not self.routes or self.routing.alike != now.alike:
@@ -79,18 +79,19 @@ class _PlanTemplate(NamedTuple):
     plan: QueryPlan
     """The plan from which the template was made."""
     fragment: Fragment
-    """The fragment of that plan, with markers in place of the values."""
+    """The fragment of `plan`, with placeholders in place of the literals in its SQL."""
     sql: SqlTemplate
     parts: tuple[tuple[SqlTemplate, ...], ...]
-    """The SQL templates of the queries on other executors: for each input of the fragment, one per
-    part.
+    """The SQL templates of the queries that other executors run.
+
+    `parts[i][j]` is the template for `fragment.inputs[i].parts[j]`.
     """
     hot: tuple[ExecutorRoute, ...]
-    """The candidate executors that are tried before the `cold` ones."""
+    """The candidate executors that read from memory. They are tried before those in `cold`."""
     cold: tuple[ExecutorRoute, ...]
 
     def fill(self, sql: str, values: Values, seed: str) -> QueryPlan:
-        """Return the plan of the statement `sql`, which contains `values`."""
+        """Return the plan for the statement `sql`, with its literals `values` filled in."""
         plan, fragment = self.plan, self.fragment
         candidates = fragment.candidates
         if len(candidates) > 1:
@@ -128,9 +129,10 @@ class _PlanTemplate(NamedTuple):
 
 
 class _Distributed(NamedTuple):
-    """A cache entry that marks a query as distributed, because no executor has all of its shards.
+    """A cache entry which records that a query must run on several executors.
 
-    The template for such a query is stored under a second key, which includes a `_Distribution`.
+    The plan template of such a query is stored under a second key, which includes a
+    `_Distribution`.
     """
 
     executors: tuple[ExecutorRoute, ...]
@@ -138,11 +140,12 @@ class _Distributed(NamedTuple):
 
 
 _Distribution = tuple[tuple[str, ...], tuple[int, ...]]
-"""The additional cache key of a distributed plan.
+"""The extra part of the cache key for a plan that runs on several executors.
 
-The first element is the order of the executors, which decides where each shard is read. The second
-records which literals are equal, by giving for each one the index of its first occurrence. Equal
-literals matter because the planner merges identical inputs.
+The first element lists the executors' addresses in order of preference, which decides where each
+shard is read. The second element records which literals are equal: for each literal, it holds the
+index of the first literal with the same value. This matters because the planner runs identical
+subqueries only once.
 """
 _Key = tuple[object, ShardMasks, _Distribution | None]
 TemplateCache = BoundedCache[_Key, _PlanTemplate | _Distributed]
@@ -150,23 +153,30 @@ TemplateCache = BoundedCache[_Key, _PlanTemplate | _Distributed]
 
 
 class FormPlans:
-    """The plan templates of one statement form, valid for one `PlanInputs`."""
+    """The plan templates of one statement form, valid until the routes or the quota change."""
 
     def __init__(self, inputs: PlanInputs, templates: TemplateCache) -> None:
         self.inputs: Final = inputs
         self._templates: Final = templates
         self._id: Final = object()
-        """Identifies this form in `templates` without keeping its syntax tree in memory."""
+        """The token that identifies this statement form in the keys of the template cache.
+
+        Using `self` as the key would keep the form's syntax tree in memory.
+        """
         self._is_analyzed = False
         self._pruning: FormPruning | None = None
-        """The cached pruning analysis, or None if literals may affect the rest of the plan."""
+        """The object that selects the shards for new literals of this statement form.
+
+        It is None if the literals may affect more of the plan than the choice of shards.
+        """
 
     def find(
         self, sql: str, values: Values, context: PlanContext, *, has_tree: bool = False
     ) -> CachedPlan | None:
-        """Return the plan of `sql`, which contains `values`, or None if no template applies.
+        """Build the plan for `sql` from a cached template, or return None if no template applies.
 
-        `has_tree` states that the caller has exclusive use of the form's syntax tree.
+        `values` lists the statement's literals. Set `has_tree` if the caller has exclusive use of
+        the syntax tree that all statements of this form share.
         """
         try:
             masks = self._pruning.masks(values, has_tree=has_tree) if self._pruning else None
@@ -261,7 +271,10 @@ def _physical_sql(plan: QueryPlan) -> Iterator[str]:
 def _template(
     draft: QueryDraft, plan: QueryPlan, values: Values, context: PlanContext
 ) -> _PlanTemplate | None:
-    """Return the template of `plan`, or None if filling it would not reproduce `plan`."""
+    """Build a template from `plan` by replacing its literals with slots.
+
+    Return None if filling in the original `values` does not reproduce `plan` exactly.
+    """
     # A distributed plan merges equal inputs, so equal values must have equal markers there.
     slots = range(len(values)) if draft.spread is None else map(values.index, values)
     marked = _split_with([marker(slot) for slot in slots], draft, context, values)
@@ -286,10 +299,10 @@ def _template(
 def _split_with(
     markers: list[str], draft: QueryDraft, context: PlanContext, values: Values
 ) -> QueryDraft:
-    """Run the split pass on `draft` again, with `markers` in place of its literals.
+    """Generate the executors' SQL for `draft` again, with `markers` in place of its literals.
 
-    The resulting SQL cannot depend on the literals. The original `values` are restored in the
-    syntax tree afterwards.
+    The resulting SQL is therefore independent of the literals. Afterwards, the original `values`
+    are restored in the syntax tree.
     """
     assert draft.parsed is not None
     try:

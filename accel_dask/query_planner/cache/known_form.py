@@ -24,21 +24,24 @@ from accel_dask.sql_text.forms import Form
 class KnownForm:
     """The syntax tree of a statement form, and the plan templates made from it.
 
-    Thread-safe. One statement uses the tree at a time, and a concurrent one is parsed separately.
+    This class is thread-safe. Only one statement can use the tree at a time. A statement that finds
+    the tree in use is parsed separately.
     """
 
     def __init__(self, parsed: ParsedQuery, templates: TemplateCache) -> None:
         self.parsed: Final = parsed
-        """The first statement of the form."""
+        """The statement of this form that was parsed first. Later statements reuse its syntax tree.
+        """
         self._tree_token: Final = [True]
         """A lock: the list is empty while the tree is in use. `pop` and `append` are atomic."""
         self._templates: Final = templates
         self._plans: FormPlans | None = None
 
     def find(self, form: Form, context: PlanContext) -> CachedPlan | None:
-        """Return the plan for the statement `form` from a template, or None if it must be planned.
+        """Build the plan for the statement `form` from a cached template.
 
-        The statement must have the same statement form as `parsed`.
+        Return None if no template applies, in which case the caller must run the planner. The
+        statement must differ from `self.parsed` only in literals that can be substituted.
         """
         plans = self._current_plans(context)
         if plans is None:
@@ -64,9 +67,10 @@ class KnownForm:
             return found or self._run_passes(form.text, values, plans, context)
 
     def private_copy(self, form: Form) -> ParsedQuery | None:
-        """Return the parsed statement `form`, with a copy of the syntax tree that the caller owns.
+        """Return a copy of the cached parse result, with the literals of `form` filled in.
 
-        Return None if another statement is using the shared tree.
+        The caller owns the copied syntax tree. Return None if another statement is using the shared
+        tree.
         """
         with self._tree() as has_tree:
             if not has_tree:

@@ -30,18 +30,21 @@ from accel_dask.sql_text.forms import DUCKDB, Form
 
 
 class PlanCache:
-    """An LRU cache of plans, by statement and by statement form. Thread-safe.
+    """A thread-safe LRU cache of plans, keyed by statement and by statement form.
 
-    The methods take a `turn`, a context manager with which the caller can limit concurrent
-    planning. They enter it around parsing and planning, but not for a cache hit.
+    Each method takes an argument `turn`, a function that returns a context manager. The cache
+    enters that context manager before it parses or plans, so the caller can use it to limit
+    concurrent planning. A cache hit does not enter it.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
         self._plans: Final = BoundedCache[Hashable, CachedPlan](budget.split(4))
         self._templates: Final[TemplateCache] = BoundedCache(budget.split(8))
         self._fixed: Final = BoundedCache[Hashable, tuple[int, ...]](budget.split(8))
-        """For each statement form, the positions of the literals that cannot be substituted, such
-        as a LIMIT count. Each combination of their values has its own `KnownForm`.
+        """For each statement form, the positions of the literals that cannot be substituted.
+
+        A LIMIT count is such a literal. Statements in which these literals differ are cached
+        separately.
         """
         self._forms: Final = BoundedCache[Hashable, KnownForm](budget.split(2))
 
@@ -67,7 +70,9 @@ class PlanCache:
         return replace(plan, sql=sql)
 
     def check(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> None:
-        """Check that the gate accepts `sql` and that its datasets are served, ignoring executors.
+        """Check that `sql` is allowed and that its datasets are ready to be queried.
+
+        This does not check that an executor is available.
 
         Raises:
             QueryError: If the gate rejects the statement, or it names an unknown table.

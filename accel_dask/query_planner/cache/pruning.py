@@ -1,4 +1,4 @@
-"""Shard pruning for new values of a statement form, without running the planner."""
+"""Repeats shard pruning for a cached statement with new literals, without planning again."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from accel_dask.query_planner.prune.shards import BOUNDS
 from accel_dask.sql_text.forms import DUCKDB
 
 Values = Sequence[str]
-"""The SQL text of each substitutable literal of a statement, such as `42` or `'abc'`."""
+"""The literals of a statement that can be substituted, as SQL text such as `42` or `'abc'`."""
 ShardMasks = tuple[int, ...]
 """The shards to read, as one mask for each table of a statement.
 
@@ -38,7 +38,7 @@ contain a matching row.
 """
 
 _Masks = Sequence[tuple[int, int]]
-"""The result of one condition: a (table number, shard mask) pair for each table it filters."""
+"""The shards that may satisfy one condition, as a (table number, shard mask) pair per table."""
 _Bounds = Sequence[tuple[Any, Any]]
 """The lower and upper bound of a column in each shard."""
 
@@ -49,20 +49,20 @@ _MAY_MATCH: Final[dict[str, Callable[[_Bounds, Any, Any], Sequence[int]]]] = {
     ">": lambda bounds, low, _: [upper > low for _, upper in bounds],
     ">=": lambda bounds, low, _: [upper >= low for _, upper in bounds],
 }
-"""For each operator, a function that returns whether each shard may contain a matching row.
+"""For each comparison operator, a function that tests which shards may contain a matching row.
 
-The functions must agree with the TRUE bit of `Comparison.truths`.
+The functions are faster equivalents of `Comparison.truths`, and must select the same shards.
 """
 
 _MAX_MEMO_ENTRIES: Final = 100
 _MAX_MEMO_LENGTH: Final = 200
-"""Results are remembered only for values of up to this many characters."""
+"""The maximum total length, in characters, of the literals for which a pruning result is cached."""
 
 
 class FormPruning:
-    """Selects the shards to read for any literals of one statement form.
+    """Selects the shards that a statement reads, given the values of its literals.
 
-    An instance is valid only for the dataset routes with which it was created.
+    An instance belongs to one statement form. It becomes invalid when a dataset's route changes.
     """
 
     def __init__(
@@ -88,12 +88,11 @@ class FormPruning:
                     self._constant_masks[table] &= mask
 
     def masks(self, values: Values, *, has_tree: bool) -> ShardMasks | None:
-        """Return the shards to read for the literals `values`, or None if they cannot be
-        determined.
+        """Return the shards to read for the literals `values`, or None if that cannot be decided.
 
         Some conditions can be evaluated only by writing the literals into the shared syntax tree.
-        `has_tree` states that the caller has exclusive use of the tree, which is required to
-        evaluate them.
+        These conditions require `has_tree`, which means that the caller has exclusive use of the
+        tree.
         """
         masks = self._constant_masks.copy()
         for condition in self._conditions:
@@ -106,16 +105,18 @@ class FormPruning:
 
 
 class _ShardTest(NamedTuple):
-    """The comparison of one column's bounds with one constant."""
+    """A test that compares a constant with one column's minimum and maximum in each shard."""
 
     table: int
     position: int
-    """The position of the constant among the values of the condition."""
+    """The index of the constant among the condition's literals."""
     may_match: Callable[[_Bounds, Any, Any], Sequence[int]]
     bounds: _Bounds
     common: _Bounds
-    """The highest lower bound and the lowest upper bound of all shards. If a constant passes the
-    test against these, it passes for every shard.
+    """The highest minimum and the lowest maximum of the column over all shards.
+
+    If a constant passes the test against this pair, no shard can be pruned, so the shards need not
+    be tested individually.
     """
 
 
@@ -196,11 +197,10 @@ class _Condition:
         return ranges_for(operand.kind, operand.scale, constants)
 
     def _simple_tests(self, predicate: Predicate) -> list[_ShardTest] | None:
-        """Return tests that evaluate the condition without the syntax tree, or None if there are
-        none.
+        """Return tests that evaluate the condition without using the syntax tree.
 
-        Such tests exist only if the condition directly compares one column with its literals, as in
-        `x < 5` or `x BETWEEN 1 AND 9`.
+        This is possible only if the condition directly compares one column with literals, as in `x
+        < 5` or `x BETWEEN 1 AND 9`. Return None for any other condition.
         """
         expression = self._condition.expression.unnest()
         parts = predicate.parts if isinstance(predicate, And) else (predicate,)

@@ -26,9 +26,10 @@ _EXTREMES: Final = {
     **dict.fromkeys(["arg_max", "argmax", "max_by"], "max"),
     **dict.fromkeys(["arg_min", "argmin", "min_by"], "min"),
 }
-"""The aggregates like `arg_max(value, key)`, each with the function that finds its best key.
+"""Maps `arg_max(value, key)`, `arg_min` and their synonyms to "max" or "min".
 
-They are merged by taking the value from the partial result with the largest or smallest key.
+Each executor also returns its largest or smallest key. The coordinator then takes the value from
+the executor with the best key.
 """
 
 _OF_DOUBLES: Final = {
@@ -58,10 +59,10 @@ _OF_DOUBLES: Final = {
     "var_samp": 1,
     "variance": 1,
 }
-"""Aggregates that convert their arguments to DOUBLE, with their numbers of arguments."""
+"""The number of arguments of each aggregate that converts all of its arguments to DOUBLE."""
 
 NUMBER: Final = "a number"
-"""The placeholder type of an argument that is only known to be numeric."""
+"""The type name used for an expression that is numeric, but whose exact type is unknown."""
 
 _HASHED_LIST: Final = "TINYINT SMALLINT INTEGER BIGINT HUGEINT DATE TIMESTAMP VARCHAR"
 _HASHED: Final = frozenset(_HASHED_LIST.split())
@@ -75,13 +76,19 @@ _COUNTS: Final = {
     ("countif", 1): "sum({0})",
     ("regr_count", 2): "CAST(coalesce(sum({0}), 0) AS UINTEGER)",
 }
-"""The merge expressions of counting aggregates, by name and number of arguments."""
+"""The SQL that merges the partial results of each counting aggregate.
+
+The key is (function name, number of arguments).
+"""
 _DISTINCT_LIST: Final = """
 avg bit_and bit_or bit_xor bool_and bool_or count max median min product stddev stddev_pop
 stddev_samp sum var_pop var_samp variance
 """
 _DISTINCT: Final = frozenset(_DISTINCT_LIST.split())
-"""Aggregates whose DISTINCT form is computed over the distinct values of all parts."""
+"""The aggregates that can be distributed when they are called with DISTINCT.
+
+Each executor returns its distinct values, and the coordinator aggregates them.
+"""
 _WRAPPERS: Final = (exp.Filter, exp.IgnoreNulls, exp.RespectNulls, exp.WithinGroup)
 """Nodes that can wrap a function call."""
 _SAME_CALL: Final = "{call}"
@@ -89,7 +96,7 @@ _SAME_CALL: Final = "{call}"
 
 @dataclass(frozen=True, slots=True)
 class Aggregate:
-    """The two phases of one aggregate call."""
+    """The SQL that computes one aggregate, first on each executor and then on the coordinator."""
 
     final: str
     """The merge expression, in which `{0}` and `{1}` stand for the partial results."""
@@ -100,8 +107,9 @@ class Aggregate:
     `sum`, `{0}` is `x`, and `{and}` is `AND (c)`. `{1}` is the second argument, if any.
     """
     state: str = ""
-    """The expression that restores an aggregate state from the received value `{}`. It is empty if
-    the value needs no conversion.
+    """The SQL template that converts a received value, written `{}`, back to an aggregate state.
+
+    It is empty if the value needs no conversion.
     """
 
 
@@ -124,9 +132,10 @@ def arguments_of(function: exp.Expr) -> list[exp.Expr]:
 
 
 def aggregate_of(call: exp.Expr, text: str, argument_type: str) -> Aggregate | None:
-    """Return the two phases of `call`, or None if it cannot be decomposed.
+    """Split the aggregate `call` into a partial and a final aggregate.
 
-    `text` is the SQL text of the call. `argument_type` is empty if the type is unknown.
+    Return None if it cannot be split. `text` is the SQL text of the call. `argument_type` is the
+    type of the first argument, or '' if that is unknown.
     """
     function, name = function_of(call), call_name(text)
     arguments = _arguments(function)
@@ -158,7 +167,10 @@ def aggregate_of(call: exp.Expr, text: str, argument_type: str) -> Aggregate | N
 
 
 def _state_types(name: str, arguments: int, argument_type: str) -> list[str]:
-    """Return the argument types of the aggregate's exported state, or [] if they are unknown."""
+    """Return the argument types that DuckDB needs to restore the aggregate's exported state.
+
+    Return an empty list if the types are unknown.
+    """
     if name == "avg" and arguments == 1 and _AVG_TYPES.fullmatch(argument_type):
         return [argument_type]
     if name == "approx_count_distinct" and arguments == 1 and argument_type in _HASHED:
@@ -167,15 +179,15 @@ def _state_types(name: str, arguments: int, argument_type: str) -> list[str]:
 
 
 def may_average(kind: str) -> bool:
-    """Return whether the state of `avg` can be exported for an argument of this type."""
+    """Return whether executors can export the partial state of `avg` over the type `kind`."""
     return bool(_AVG_TYPES.fullmatch(kind))
 
 
 def distinct_argument(call: exp.Expr, text: str) -> exp.Expr | None:
     """Return the argument `x` of a call such as `count(DISTINCT x)`.
 
-    Return None if `call` is not a DISTINCT aggregate that can be computed from the distinct values
-    that each executor returns.
+    Return None if `call` has no DISTINCT, or if the coordinator cannot compute the aggregate from
+    the executors' distinct values.
     """
     argument = getattr(call, "this", None)
     if not isinstance(argument, exp.Distinct) or argument.args.get("on"):
@@ -202,10 +214,10 @@ def is_grouping(node: exp.Expr) -> bool:
 
 
 def below(node: exp.Expr, is_windowed: bool = False) -> Iterator[tuple[exp.Expr, bool]]:
-    """Yield a pair (child, is_windowed) for each child of `node`.
+    """Yield each child of `node`, with a flag that is true if the child is a window function call.
 
-    The flag is true for the function call before OVER, such as `sum(x)` in `sum(x) OVER ()`, which
-    does not count as an aggregate. The argument `is_windowed` is the flag of `node` itself.
+    For example, the flag is true for `sum(x)` in `sum(x) OVER ()`. Such a call must not be treated
+    as an aggregate. The argument `is_windowed` is the flag of `node` itself.
     """
     is_around = isinstance(node, exp.Window) or (is_windowed and isinstance(node, _WRAPPERS))
     for child in node.iter_expressions():

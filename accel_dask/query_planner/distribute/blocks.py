@@ -66,33 +66,38 @@ _SETS: Final = (exp.Cube, exp.Rollup, exp.GroupingSets, exp.Tuple)
 
 
 class NotMergeable(Exception):
-    """Raised with the reason why a SELECT cannot be computed in parts."""
+    """Raised if a SELECT cannot be split across executors. The message gives the reason."""
 
 
 class BlockKind(Enum):
-    """The kind of rows that the parts of a block return. The values appear in EXPLAIN."""
+    """What each executor returns for a distributed SELECT. The values appear in EXPLAIN."""
 
     ROWS = "selected rows"
-    """Each part returns rows of the result."""
+    """Each executor returns finished result rows of a query without aggregation."""
     GROUPS = "partial results"
-    """Each part returns partial aggregates for the groups in its shards."""
+    """Each executor returns partial aggregates for the groups in its shards."""
     COMPLETE = "complete results"
-    """Each part returns rows of the result, because no group or window partition spans parts."""
+    """Each executor returns finished result rows of a grouped or windowed query.
+
+    This requires that all rows of each group or window partition are on one executor.
+    """
     SOURCE = "rows joined and filtered"
-    """Each part evaluates only FROM and WHERE, and the coordinator evaluates the rest."""
+    """Each executor evaluates only FROM and WHERE, and the coordinator evaluates the rest."""
 
 
 @dataclass(frozen=True, slots=True)
 class AggregateCall:
-    """An aggregate call in a block."""
+    """An aggregate call in a SELECT that is split across executors."""
 
     node: exp.Expr
     phases: Aggregate | None
-    """The partial and final aggregate. It is None for a DISTINCT aggregate, whose argument the
-    executors group by instead.
+    """The SQL for the partial and the final aggregation.
+
+    It is None for a DISTINCT aggregate. For `count(DISTINCT x)`, the executors instead group by
+    `x`.
     """
     argument: int = -1
-    """The index of the grouping key that is the argument of a DISTINCT aggregate."""
+    """For a DISTINCT aggregate, the index of its argument in `Block.keys`."""
 
 
 @dataclass(slots=True)
@@ -103,17 +108,18 @@ class Block:
     scope: SelectScope
     spread: Scan
     others: tuple[Scan, ...]
-    """The block's other tables, of which every executor has all shards."""
+    """The other tables that the SELECT reads. Every executor has all of their shards."""
     kind: BlockKind = BlockKind.ROWS
     keys: list[exp.Expr] = field(default_factory=list)
     """The grouping keys."""
     hidden: int = 0
-    """How many of the last `keys` are not in the query's GROUP BY, but were added for DISTINCT
-    aggregates, such as `x` for `count(DISTINCT x)`.
+    """The number of extra grouping keys at the end of `keys`, added for DISTINCT aggregates.
+
+    For example, `count(DISTINCT x)` adds the key `x`, which is not in the query's GROUP BY.
     """
     calls: list[AggregateCall] = field(default_factory=list)
     limit: int | None = None
-    """The maximum number of rows needed from each part, including the OFFSET."""
+    """The maximum number of rows needed from each executor: the sum of LIMIT and OFFSET."""
 
     @property
     def has_sets(self) -> bool:
@@ -125,7 +131,7 @@ class Block:
 
 
 class BlockReader:
-    """Analyzes the SELECTs of one statement."""
+    """Determines how each SELECT of one statement can be split across executors."""
 
     def __init__(
         self,
@@ -140,10 +146,11 @@ class BlockReader:
         Args:
             text: The statement's SQL text.
             names: The statement's resolved names.
-            spread: The node IDs of the tables of which the coordinator lacks some shards.
-            everywhere: The node IDs of the tables that every executor has completely.
-            disjoint: A function that takes a scan and lowercase column names. It returns the names
-                of the columns in which no value is read by more than one executor.
+            spread: The node IDs of the tables that have shards on executors other than the
+                coordinator.
+            everywhere: The node IDs of the tables whose shards are all on every executor.
+            disjoint: A function that takes a scan and lowercase column names. It returns the
+                columns whose value ranges do not overlap between executors.
         """
         self._text = text
         self._names = names
@@ -152,7 +159,7 @@ class BlockReader:
         self._disjoint = disjoint
 
     def read(self, select: exp.Select) -> Block:
-        """Return `select` as a block in which each executor returns rows or partial aggregates.
+        """Split `select` so that each executor returns rows or partial aggregates.
 
         Raises:
             NotMergeable: If `select` cannot be computed in this way.
@@ -169,7 +176,7 @@ class BlockReader:
         return block
 
     def read_complete(self, select: exp.Select) -> Block:
-        """Return `select` as a block in which each executor computes final result rows.
+        """Split `select` so that each executor computes final result rows.
 
         This requires that all rows of a group or window partition are on the same executor.
 
@@ -183,7 +190,7 @@ class BlockReader:
         self._check_deterministic(parts)
         self._check_subqueries(parts)
         if not self._names.is_closed(select):
-            raise NotMergeable("a column cannot be attributed to a table")
+            raise NotMergeable("the table that a column belongs to cannot be determined")
         if not select.args.get("group") and (
             any(call for part in value_parts(select) for call in calls_in(part))
             or aggregates_in_subquery(select, self._names)
@@ -194,7 +201,7 @@ class BlockReader:
         return block
 
     def read_source(self, select: exp.Select) -> Block:
-        """Return `select` as a block in which the executors evaluate only FROM and WHERE.
+        """Split `select` so that the executors evaluate only FROM and WHERE.
 
         Raises:
             NotMergeable: If `select` cannot be computed in this way.
@@ -211,7 +218,7 @@ class BlockReader:
         return block
 
     def _rows_of(self, select: exp.Select, clauses: frozenset[str], parts: list[exp.Expr]) -> Block:
-        """Check the requirements that all kinds of block share, and return the block for `select`.
+        """Check that `select` can be split across executors at all, and return its `Block`.
 
         `clauses` names the clauses that the SELECT may have. `parts` are the syntax nodes that the
         executors will evaluate.
@@ -232,11 +239,11 @@ class BlockReader:
             raise NotMergeable("the query joins several tables that are spread over executors")
         scan = spread[0]
         if not self._names.bindings.keeps_rows(scan.reference.node, select):
-            raise NotMergeable("a join needs all rows of the spread table at once")
+            raise NotMergeable("a join needs all rows of a table that is spread over executors")
         return Block(select, scope, scan, tuple(self._others(parts, scan)))
 
     def _others(self, parts: list[exp.Expr], spread: Scan) -> Iterator[Scan]:
-        """Yield the scans of all tables that the syntax nodes `parts` read, except `spread`."""
+        """Yield the scan of each table in the clauses `parts`, except the scan `spread`."""
         for table in (table for part in parts for table in part.find_all(exp.Table)):
             if is_generated(table):
                 continue
@@ -320,11 +327,12 @@ class BlockReader:
                         raise NotMergeable(f"{name or 'an aggregate'} depends on the row order")
 
     def _check_columns(self, block: Block, parts: list[exp.Expr]) -> None:
-        """Check that the block refers to no outer query, and that the syntax nodes `parts` refer
-        only to columns of its tables, not to select-list aliases.
+        """Check that the SELECT is uncorrelated and that `parts` use only table columns.
+
+        The clauses in `parts` must not refer to aliases of the select list.
         """
         if not self._names.is_closed(block.select):
-            raise NotMergeable("a column cannot be attributed to a table")
+            raise NotMergeable("the table that a column belongs to cannot be determined")
         for part in parts:
             for node in own_nodes(part):
                 is_column = isinstance(node, exp.Column) and not isinstance(node.this, exp.Star)
@@ -491,7 +499,7 @@ def source_parts(select: exp.Select) -> list[exp.Expr]:
 
 
 def _row_parts(select: exp.Select) -> list[exp.Expr]:
-    """Return the FROM, JOIN and WHERE clauses and the select list."""
+    """Return the select-list items and the FROM, JOIN and WHERE clauses of `select`."""
     return [*source_parts(select), *select.expressions]
 
 

@@ -20,10 +20,11 @@ _MAX_SHARDS: Final = 4096
 def disjoint_columns(
     route: DatasetRoute, parts: Sequence[Sequence[ShardId]], names: AbstractSet[str]
 ) -> frozenset[str]:
-    """Return the columns among `names` in which each value occurs in only one of `parts`.
+    """Return the columns among `names` whose value ranges do not overlap between executors.
 
-    Each part is the list of shards that one executor reads. NULL counts as a value. A column is
-    included only if the shard statistics prove the property. Names are in lowercase.
+    Each element of `parts` lists the shards that one executor reads. NULL counts as a value, so it
+    may occur on only one executor. A column is included only if the shard statistics prove that
+    there is no overlap. Names are in lowercase.
     """
     if route.table != DATA_TABLE:  # rollups have no statistics
         return frozenset()
@@ -57,12 +58,12 @@ def _is_disjoint(bounds: Bounds, shards: Sequence[tuple[int, int]]) -> bool:
 
 
 def _are_apart(ranges: Sequence[tuple[Any, Any, int]]) -> bool:
-    """Return whether the ranges of different parts never overlap.
+    """Return whether no range overlaps a range that belongs to another executor.
 
-    Each range is (lower bound, upper bound, part number). They must be sorted by lower bound.
+    Each range is (lower bound, upper bound, executor number). They must be sorted by lower bound.
     """
     reach: dict[int, Any] = {}
-    """The largest upper bound seen so far for each part."""
+    """The largest upper bound seen so far for each executor."""
     for lower, upper, place in ranges:
         if any(other != place and lower <= bound for other, bound in reach.items()):
             return False

@@ -36,13 +36,16 @@ class Condition:
     reads: tuple[Scan, ...] = ()
     """The other tables that the condition reads."""
     span: tuple[int, int] | None = None
-    """The span of SQL text to remove from the coordinator's query, or None if it must remain."""
+    """The position of the condition in the SQL text, so that it can be removed after pushdown.
+
+    It is None if the coordinator must still evaluate the condition.
+    """
 
 
 class Conditions:
     """Finds the conditions that executors can apply to a table before they send its rows.
 
-    `everywhere` contains the node IDs of the tables that every executor has completely.
+    `everywhere` contains the node IDs of the tables whose shards are all on every executor.
     """
 
     def __init__(
@@ -67,7 +70,10 @@ class Conditions:
                 yield Condition(self._text.cut(*span), span=None if stays else span)
 
     def _joined(self, scan: Scan, seen: frozenset[int]) -> Iterator[Condition]:
-        """Yield semi-join conditions that require a row to have a match in a filtered table."""
+        """Yield a condition `key IN (SELECT ...)` for each filtered table that `scan` is joined to.
+
+        With these conditions, executors do not send rows that have no match in the join.
+        """
         select = own_select(scan.reference.node)
         if select is None or len(seen) > _MAX_DEPTH:
             return
@@ -144,17 +150,20 @@ def is_for_existence(scan: Scan, names: Names) -> bool:
 
 
 def may_be_distinct(types: Iterator[str]) -> bool:
-    """Return whether equal values of these types are identical, so that DISTINCT loses nothing."""
+    """Return whether DISTINCT can be applied to columns of these types without losing information.
+
+    This is false if two values can compare equal but still differ, such as 0.0 and -0.0.
+    """
     return not any(
         kind in _INEXACT or "[" in kind or ("(" in kind and "DECIMAL" not in kind) for kind in types
     )
 
 
 def _outer(select: exp.Select) -> Iterator[exp.Select]:
-    """Yield the SELECTs that contain the subquery `select` in their WHERE clause or select list.
+    """Yield the outer SELECTs that contain the subquery `select` in their WHERE or select list.
 
-    The subquery's result does not matter for rows that these SELECTs discard, so their conditions
-    may be used to filter its tables.
+    The result of the subquery is irrelevant for rows that an outer SELECT discards. The conditions
+    of the outer SELECTs can therefore be used to filter the subquery's tables.
     """
     node: exp.Expr = select
     while node.parent is not None:

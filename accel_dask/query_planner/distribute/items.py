@@ -1,4 +1,4 @@
-"""Names and rewrites the select list of a SELECT that is computed in parts."""
+"""Names and rewrites the select list of a SELECT that is split across executors."""
 
 from __future__ import annotations
 
@@ -39,7 +39,9 @@ def star_names(block: Block) -> list[str]:
     """Return the quoted names of the columns that `*` expands to."""
     stars = [item for item in block.select.expressions if is_star(item)]
     if len(block.scope.sources) != 1 or any(any(star.args.values()) for star in stars):
-        raise NotMergeable("* covers several tables or has modifiers")
+        raise NotMergeable(
+            "the select list has a * that covers several tables or uses EXCLUDE, REPLACE or RENAME"
+        )
     return [quoted(column.name) for column in block.spread.route.columns]
 
 
@@ -67,9 +69,10 @@ def item_name(item: exp.Expr, block: Block, text: SplicedText) -> str:
 
 
 def check_order(block: Block, names: Sequence[str]) -> None:
-    """Check that ORDER BY uses no name that occurs more than once in the quoted column `names`.
+    """Check that ORDER BY does not use a name that several result columns share.
 
-    The merging query gives every column an alias, which would change how such a name resolves.
+    `names` lists the quoted names of the result columns. The coordinator's query gives every column
+    an alias, which would change the column that a shared name refers to.
 
     Raises:
         NotMergeable: If ORDER BY uses such a name.
@@ -100,7 +103,8 @@ def _given_name(end: int, text: SplicedText) -> str:
 class SourceWriter:
     """Rewrites a SELECT whose FROM and WHERE clauses are evaluated by other executors.
 
-    Each column reference in the remaining clauses is replaced with a column that they return.
+    In the remaining clauses, each column reference is replaced with the corresponding column of
+    those executors' results.
     """
 
     def __init__(self, block: Block, text: SplicedText, names: Names) -> None:
@@ -109,8 +113,9 @@ class SourceWriter:
         self._names = names
         self._known: dict[Key, str] = {}
         self.columns: list[tuple[str, tuple[int, int]]] = []
-        """The columns that each executor returns, as (name, span of the expression in the SQL
-        text).
+        """The columns that each executor returns.
+
+        Each is a pair: the column's name, and the position of its expression in the SQL text.
         """
         self.edits: list[Edit] = []
 
@@ -130,8 +135,9 @@ class SourceWriter:
 
     @property
     def width(self) -> int:
-        """The minimum size in bytes of one transferred row, counting only the columns of the table
-        that is spread over executors.
+        """The minimum size in bytes of a row that is sent to the coordinator.
+
+        Only the columns of the table that is spread over executors are counted.
         """
         spread = self._block.spread
         name = folded(spread.reference.node.alias_or_name)
@@ -176,7 +182,7 @@ class SourceWriter:
                 if not self._names.is_closed(node):
                     raise NotMergeable("the query has a correlated subquery")
             elif isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
-                raise NotMergeable("the query uses *")
+                raise NotMergeable("the query selects all columns with *")
             elif isinstance(node, exp.Dot) and isinstance(node.expression, exp.Func):
                 # In `name.upper()`, `name` is not parsed as a column, so it cannot be replaced.
                 raise NotMergeable("the query calls a function with dot syntax")

@@ -1,4 +1,7 @@
-"""Handles LIMIT without ORDER BY. Any rows are then correct, so some shards need not be read."""
+"""Optimizes LIMIT without ORDER BY.
+
+Such a query may return any of the matching rows, so it can finish without reading all shards.
+"""
 
 from __future__ import annotations
 
@@ -50,9 +53,9 @@ def is_projection(select: exp.Select, text: SplicedText) -> bool:
 
 
 def _reader_of(node: exp.Expr, text: SplicedText) -> exp.Expr | None:
-    """Return the node that consumes the rows of `node` and passes every one of them on.
+    """Return the enclosing query or table reference that receives the rows of `node`.
 
-    Return None if the consumer may filter or combine rows, or if there are several consumers.
+    Return None if it may filter or combine the rows, or if the rows are read in several places.
     """
     match parent := node.parent:
         case exp.Subquery() if node.arg_key == "this":

@@ -54,25 +54,29 @@ _KEY, _PARTIAL, _ITEM, _ORDER = "accel_k", "accel_p", "accel_c", "accel_o"
 
 @dataclass(frozen=True, slots=True)
 class PartColumn:
-    """An output column of a part, the partial query that one executor runs."""
+    """An output column of the partial query that each executor runs."""
 
     name: str
     template: str
-    """The expression that a part computes. Names in braces stand for spans of the SQL text."""
+    """The SQL template of the column's expression.
+
+    Each `{name}` is replaced with a piece of the user's SQL text, as listed in `spans`.
+    """
     spans: tuple[tuple[str, tuple[int, int]], ...] = ()
-    """The span of SQL text for each name in `template`."""
+    """For each `{name}` in `template`, the start and end of its replacement in the SQL text."""
     state: str = ""
-    """The SQL template that converts a received value, written `{}`, back to an aggregate state. It
-    is empty if no conversion is needed.
+    """The SQL template that converts a received value, written `{}`, back to an aggregate state.
+
+    It is empty if no conversion is needed.
     """
 
     @classmethod
     def of(cls, name: str, span: tuple[int, int]) -> PartColumn:
-        """Return a column whose expression is a span of the SQL text."""
+        """Return a column whose expression is copied from the range `span` of the SQL text."""
         return cls(name, "{own}", (("own", span),))
 
     def text(self, spliced: SplicedText) -> str:
-        """Return the column as a select-list item of a part."""
+        """Return the column as `expression AS name`, for the select list of the partial query."""
         cut = {name: spliced.cut(*span) for name, span in self.spans}
         return f"{self.template.format(**cut)} AS {self.name}"
 
@@ -83,14 +87,16 @@ class Merge:
 
     block: Block
     why: str = ""
-    """The reason why the parts cannot return partial aggregates, if one applies."""
+    """The reason why the executors must send individual rows instead of partial aggregates, or ''.
+    """
     is_distinct: bool = False
-    """Whether duplicate rows in a part have no effect on the result."""
+    """Whether the executors may remove duplicate rows, because they do not affect the result."""
     enough_rows: int | None = None
     """The number of rows that fill a LIMIT without ORDER BY, or None if all rows are needed."""
     width: int = 0
-    """The minimum size in bytes of one transferred row, counting only the columns of the table that
-    is spread over executors.
+    """The minimum size in bytes of a row that is sent to the coordinator.
+
+    Only the columns of the table that is spread over executors are counted.
     """
     columns: list[PartColumn] = field(default_factory=list)
     items: list[tuple[str, str]] = field(default_factory=list)
@@ -104,10 +110,11 @@ class Merge:
     aggregates.
     """
     edits: list[Edit] = field(default_factory=list)
-    """The edits that replace keys, aggregates and columns with the columns of the parts."""
+    """The edits that make the merge query read from the executors' partial results."""
     first: FirstRows | None = None
-    """A filter with which each executor discards rows that cannot be within ORDER BY ... LIMIT.
-    Unused if the merge query aggregates.
+    """A filter that lets each executor discard rows that sort too late to be within the LIMIT.
+
+    It is unused if the merge query aggregates.
     """
     order: list[tuple[str, str, str]] = field(default_factory=list)
     """The sort keys, as (key in the partial query, key in the merge query, direction). Unused if
@@ -116,7 +123,7 @@ class Merge:
 
 
 def prepare(block: Block, text: SplicedText, names: Names) -> Merge:
-    """Prepare the SQL of the parts and the merge for `block`.
+    """Return the `Merge` from which the partial queries and the merge query of `block` are written.
 
     Raises:
         NotMergeable: If a name or expression cannot be preserved.
@@ -138,7 +145,7 @@ def prepare(block: Block, text: SplicedText, names: Names) -> Merge:
 def part_sql(
     merge: Merge, text: SplicedText, shards: Sequence[ShardId], columns: UsedColumns
 ) -> str:
-    """Return the SQL that one executor runs on `shards` of the spread table."""
+    """Return the partial query that one executor runs on its `shards` of the distributed table."""
     block, select = merge.block, merge.block.select
     reads = [(block.spread, shards), *((scan, shard_ids(scan)) for scan in block.others)]
     edits = [
@@ -208,7 +215,7 @@ def merge_edits(merge: Merge, text: SplicedText, own: str, input_name: str) -> l
 
 
 def _source_edits(block: Block, text: SplicedText, source: str) -> list[Edit]:
-    """Return the edits that replace FROM and WHERE with the rows of the parts."""
+    """Return the edits that replace FROM and WHERE with `source`, the executors' combined rows."""
     start, end = _from_span(block.select, text)
     edits = [Edit(start=start, end=end, replacement=f"FROM {source}")]
     if (where := block.select.args.get("where")) is not None:
@@ -263,7 +270,7 @@ def _span_of(select: exp.Select, text: SplicedText, without: frozenset[str]) -> 
 
 
 class _Writer:
-    """Builds the `Merge` for one block."""
+    """Builds the `Merge` for one SELECT that is split across executors."""
 
     def __init__(self, block: Block, text: SplicedText, names: Names) -> None:
         self._block = block
@@ -314,15 +321,15 @@ class _Writer:
         return merge
 
     def _break_ties(self, merge: Merge) -> None:
-        """Add sort keys so that every part orders tied rows in the same way."""
+        """Add sort keys so that every executor orders tied rows in the same way."""
         places = map(str, more_places(self._block.select, self._names))
         merge.order += [(place, place, "") for place in places]
 
     def _selected(self, by: exp.Expr, count: int) -> str:
-        """Return the sort key `by` as a position in the select list, which has `count` columns.
+        """Return the select-list position that the sort key `by` refers to, as a string.
 
-        Return "ALL" for ORDER BY ALL, and '' if `by` is neither the name nor the position of a
-        column.
+        `count` is the number of result columns. Return "ALL" for ORDER BY ALL. Return '' if `by` is
+        neither the name nor the position of a result column.
 
         Raises:
             NotMergeable: If DuckDB would reject the sort key.
@@ -356,7 +363,7 @@ class _Writer:
         return merge
 
     def _row_order(self, merge: Merge, by: exp.Expr) -> tuple[str, str]:
-        """Return the sort key for the parts and the sort key for the merge."""
+        """Return the sort key `by` as (key in the partial query, key in the merge query)."""
         if place := self._selected(by, len(merge.items)):
             return place, place
         if by.find(exp.Query, exp.Star):
@@ -423,7 +430,7 @@ class _Writer:
         merge.edits.append(Edit(start=start, end=end, replacement=call.phases.final.format(*names)))
 
     def _part_column(self, name: str, template: str, call: AggregateCall) -> PartColumn:
-        """Return the column that a part computes for an aggregate."""
+        """Return the column that holds an executor's partial result for the aggregate `call`."""
         assert call.phases is not None
         condition = call.node.expression.this if isinstance(call.node, exp.Filter) else None
         template = template.replace("{and}", "" if condition is None else " AND ({filter})")
@@ -446,7 +453,7 @@ class _Writer:
         return span_of(arguments_of(function_of(call))[int(word)], self._text)
 
     def _replace_groups(self, merge: Merge, group: exp.Expr) -> None:
-        """Rewrite the grouping sets to refer to the key columns of the parts."""
+        """Rewrite the grouping sets to refer to the key columns of the partial results."""
         for element in group_elements(group):
             key = group_key(self._block, element)
             place = next(
@@ -458,7 +465,7 @@ class _Writer:
             merge.edits.append(Edit(start=start, end=end, replacement=f"{_KEY}{place}"))
 
     def _replace(self, merge: Merge, root: exp.Expr, aliases: frozenset[str]) -> None:
-        """Replace the grouping keys in an expression with the key columns of the parts."""
+        """Replace the grouping keys in `root` with the key columns of the partial results."""
         block = self._block
         shown = block.keys[: len(block.keys) - block.hidden]
         pending = [(root, False)]

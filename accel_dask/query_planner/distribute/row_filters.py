@@ -1,7 +1,7 @@
-"""Finds the conditions that hold for every row of a table that a query uses.
+"""Finds the conditions of a query that can be applied to a table before its rows are sent.
 
-Only conditions on the table's own columns and constants qualify. They must never remove a row that
-the query would retain.
+A condition qualifies only if it uses nothing but the table's own columns and constants. It must
+never remove a row that the query needs.
 """
 
 from __future__ import annotations
@@ -64,7 +64,10 @@ class _Reader:
     """Checks whether conditions refer to a single table."""
 
     def __init__(self, type_of: Callable[[exp.Expr], str]) -> None:
-        """Create a reader. `type_of` returns the type of a column of the table, or '' otherwise."""
+        """Create a reader for one table.
+
+        `type_of` returns the type of a column of that table, and '' for any other expression.
+        """
         self._type = type_of
 
     def can_push_down(self, node: exp.Expr) -> bool:
@@ -111,7 +114,7 @@ def _class_of(kind: str) -> str:
 
 
 def _constant_class(node: exp.Expr) -> str:
-    """Return the type class of a constant, or '' if `node` is not a recognized constant."""
+    """Return the category of a constant's type, such as "number" or "text", or '' if unknown."""
     if not all(isinstance(part, _CONSTANT_PARTS) for part in node.walk()):
         return ""
     while isinstance(node, exp.Paren | exp.Neg | exp.Add | exp.Sub):

@@ -24,17 +24,17 @@ class Sample:
     removal: Edit
     """The edit that removes the sample clause from the query."""
     key: str
-    """A unique name, used for the random key column or as a table alias.
+    """A unique name, used for the random sort column or as a table alias.
 
-    It also makes the SQL of two samples differ. The planner merges identical queries, so both
-    samples would otherwise get the same rows.
+    The name also makes the SQL of each sample unique. The planner runs identical queries only once,
+    so two samples of one table would otherwise return the same rows.
     """
     size: str
     """The sample size as written in the query."""
     is_percent: bool
 
     def of_part(self, rows: str) -> str:
-        """Return the SQL with which one executor samples the result of its query `rows`."""
+        """Return the SQL with which one executor samples its rows. `rows` is the query for them."""
         if self.is_percent:
             return f"FROM ({rows}) AS {self.key} USING SAMPLE {self.size} PERCENT (bernoulli)"
         return f"FROM ({rows}) SELECT *, random() AS {self.key} {self._lowest}"
@@ -52,7 +52,10 @@ class Sample:
 
 
 def sample_of(scan: Scan, text: SplicedText) -> Sample | None:
-    """Return the sample of `scan`, or None if it has none or only the coordinator can draw it."""
+    """Return the sample clause that applies to `scan`.
+
+    Return None if there is none, or if the executors cannot sample their shards separately.
+    """
     clause = _clause_of(scan.reference.node)
     span = text.span(clause) if clause is not None else None
     if clause is None or span is None:

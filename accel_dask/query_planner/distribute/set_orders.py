@@ -1,7 +1,8 @@
-"""Rewrites the ORDER BY of a set operation whose branches are computed in parts.
+"""Rewrites the ORDER BY of a UNION, INTERSECT or EXCEPT whose branches were rewritten.
 
-DuckDB matches an ORDER BY expression against the select list of each branch. A rewritten branch
-retains only the column names, so the expression is replaced with its position.
+DuckDB looks for each ORDER BY expression in the select lists of the branches. A rewritten branch
+keeps its column names but not its expressions, so that search would fail. The ORDER BY expression
+is therefore replaced with its column position.
 """
 
 from __future__ import annotations
@@ -67,9 +68,9 @@ def _place_of(by: exp.Expr, selects: list[exp.Select], names: Names) -> int | No
 
 
 def _items(select: exp.Select, scope: SelectScope) -> Iterator[exp.Expr | Key | None]:
-    """Yield each select-list item in the form that `_resolved` returns, with `*` expanded.
+    """Yield each select-list item, normalized by `_resolved` so that it can be compared.
 
-    The iteration ends at a `*` whose columns are unknown.
+    A `*` is expanded to its columns. The iteration stops at a `*` whose columns are unknown.
     """
     for item in select.expressions:
         if type(item) is exp.Star and not any(item.args.values()):
@@ -84,9 +85,9 @@ def _items(select: exp.Select, scope: SelectScope) -> Iterator[exp.Expr | Key | 
 
 
 def _resolved(node: exp.Expr, scope: SelectScope) -> exp.Expr | Key | None:
-    """Return a form of `node` that compares equal however its columns are qualified.
+    """Normalize `node` so that `x` and `t.x` compare equal if they are the same column.
 
-    For a column, this is its `Key`. For any other expression, it is a copy with qualified columns.
+    A column is returned as its `Key`. Any other expression is copied, with all columns qualified.
     """
     if isinstance(node, exp.Column):
         return scope.resolve(node)

@@ -1,4 +1,4 @@
-"""Planner pass 9: generates the physical SQL of each fragment."""
+"""Planner pass 9: generates the SQL that the executors run, in which tables are shards."""
 
 from __future__ import annotations
 

@@ -73,13 +73,15 @@ _Reads = list[tuple[DatasetRoute, tuple[ShardId, ...]]]
 _Shares = list[tuple[tuple[ExecutorRoute, ...], tuple[ShardId, ...]]]
 
 _MAX_OWN_PART_ROWS: Final = 20_000
-"""The largest LIMIT for which the coordinator reads its own shards through an input, as it does the
-shards of other executors. See `_Splitter._shares_of`.
+"""The largest LIMIT for which the coordinator queries its own shards as if they were remote.
+
+Its own rows then count toward the LIMIT, so the query may finish without waiting for other
+executors. See `_Splitter._shares_of`.
 """
 
 
 def spread_fragment(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Return the draft with the coordinator's fragment and its inputs.
+    """Add the SQL for the coordinator and for the other executors to `draft`.
 
     Raises:
         ScanLimit: If the statistics show that the query would gather more data than allowed.
@@ -96,7 +98,7 @@ def spread_fragment(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 @dataclass(frozen=True, slots=True)
 class _PartSql:
-    """The query for one executor, before its parameters are renumbered to make it a `Part`."""
+    """The query for one executor. It becomes a `Part` once its parameters are renumbered."""
 
     executors: tuple[ExecutorRoute, ...]
     sql: str
@@ -104,7 +106,7 @@ class _PartSql:
 
 
 class _Splitter:
-    """Collects the edits to the SQL text and the inputs that the edited text reads."""
+    """Splits a statement into the coordinator's query and the queries for the other executors."""
 
     def __init__(self, draft: QueryDraft, context: PlanContext) -> None:
         assert draft.parsed is not None
@@ -131,19 +133,23 @@ class _Splitter:
         self._columns = UsedColumns(self._names)
         self._merges: list[Merge] = []
         self._gather_reasons: dict[int, str] = {}
-        """The reason why each table's SELECT is not computed in parts, by table node ID."""
+        """For each table, the reason why its rows must be sent to the coordinator, by node ID."""
         self._reads: _Reads = []
         self._input_names: dict[tuple[_PartSql, ...], str] = {}
         self._gathered: dict[
             tuple[DatasetId, tuple[tuple[ShardId, ...], ...]], tuple[int, int]
         ] = {}
-        """Lower bounds on the (rows, bytes) that the coordinator will receive, keyed by the dataset
-        and the shards that other executors read.
+        """The minimum (rows, bytes) that the coordinator will receive for each table.
+
+        The key consists of the dataset and the shards that the other executors read.
         """
         self.inputs: list[PartInput] = []
 
     def split(self) -> None:
-        """Find the SELECTs that can be computed in parts, then gather the remaining tables."""
+        """Split each SELECT across the executors where possible.
+
+        For all remaining tables, the executors send their rows to the coordinator.
+        """
         self._find_blocks()
         merged = set()
         for merge in self._merges:
@@ -191,11 +197,10 @@ class _Splitter:
             pending += node.iter_expressions()
 
     def _merge(self, reader: BlockReader, select: exp.Select) -> Merge:
-        """Return the cheapest way to compute `select` in parts on several executors.
+        """Return the cheapest way to split `select` across several executors.
 
         Raises:
-            NotMergeable: If there is no way. The message explains why the executors cannot return
-                partial results.
+            NotMergeable: If it cannot be split. The message gives the reason.
         """
         if part := opaque_part(select):
             raise NotMergeable(f"the query uses {part}")
@@ -214,8 +219,9 @@ class _Splitter:
         raise reasons[1]
 
     def _enough_of(self, block: Block) -> int | None:
-        """Return how many rows from the executors fill the block's LIMIT, or None if all are
-        needed.
+        """Return the number of rows that is enough to satisfy the LIMIT of the SELECT.
+
+        Return None if the coordinator needs all rows from the executors.
         """
         select = block.select
         are_result_rows = {
@@ -227,9 +233,10 @@ class _Splitter:
         return enough_rows(select, self._text) if are_result_rows[block.kind] else None
 
     def _enough_gathered(self, scan: Scan, conditions: list[Condition]) -> int | None:
-        """Return how many rows of `scan` are enough to fill the LIMIT, or None if all are needed.
+        """Return the number of rows of `scan` that is enough to satisfy the LIMIT.
 
-        A number is returned only if `conditions`, which the executors apply, cover the whole WHERE.
+        Return None if the coordinator needs all rows. `conditions` are the filters that the
+        executors apply. Unless they cover the whole WHERE clause, all rows are needed.
         """
         select = own_select(scan.reference.node)
         if select is None or not is_projection(select, self._text):
@@ -293,7 +300,7 @@ class _Splitter:
         self._text.edits.extend(merge_edits(merge, self._text, own_sql, name))
 
     def _add_tables(self, scans: list[Scan]) -> None:
-        """Rewrite the tables of `scans`, gathering the rows that are on other executors."""
+        """Replace each table in `scans` with its local shards and any rows from other executors."""
         reader = Conditions(self._text, self._names, self._everywhere)
         gathered = {id(scan): reader.of(scan) for scan in scans if self._by_executor(scan)[1]}
         spans = [one.span for found in gathered.values() for one in found if one.span is not None]
@@ -312,7 +319,7 @@ class _Splitter:
     def _add_gathered(
         self, scan: Scan, columns: tuple[Column, ...], conditions: list[Condition]
     ) -> None:
-        """Replace a table with the coordinator's own shards and an input for the other shards."""
+        """Replace a table with the union of its local shards and the rows from other executors."""
         enough = self._enough_gathered(scan, conditions)
         own, shares = self._shares_of(scan, enough)
         sample = sample_of(scan, self._text)
@@ -366,10 +373,13 @@ class _Splitter:
         self._text.edits.append(table_edit(scan.reference, f"({relation})"))
 
     def _shares_of(self, scan: Scan, enough: int | None) -> tuple[tuple[ShardId, ...], _Shares]:
-        """Return the shards that the coordinator reads directly, and the shards of each part.
+        """Divide the shards of `scan` into those read directly and those read by separate queries.
+
+        Return the coordinator's own shards, and a list of (executors, shards) for the separate
+        queries.
 
         `enough` is the number of rows that satisfies the query's LIMIT, or None. If it is small,
-        the coordinator also reads its own shards as a part. Their rows then count toward the
+        the coordinator's own shards also get a separate query. Their rows then count toward the
         LIMIT, so the query may finish without waiting for other executors.
         """
         own, shares = self._by_executor(scan)
@@ -392,7 +402,10 @@ class _Splitter:
     def _input(
         self, scan: Scan, parts: tuple[_PartSql, ...], description: str, enough: int | None
     ) -> str:
-        """Return the name of the input for `parts`, reusing an identical input if one exists."""
+        """Return the name of the table in which the coordinator receives the results of `parts`.
+
+        If identical queries have already been registered, their table is reused.
+        """
         known = self._input_names.get(parts)
         if known is not None:
             return known
@@ -414,7 +427,7 @@ class _Splitter:
         return name
 
     def _free_input_name(self) -> str:
-        """Return a name for the next input that no CTE of the statement hides."""
+        """Return a table name `input_N` that no other input and no CTE of the statement uses."""
         taken = {source.name for source in self.inputs}
         if "input_" in self._parsed.text.lower():
             taken |= {folded(cte.alias) for cte in self._parsed.tree.find_all(exp.CTE)}
@@ -424,9 +437,10 @@ class _Splitter:
     def _check_gather_limits(
         self, scan: Scan, width: int, shares: list[tuple[ShardId, ...]]
     ) -> None:
-        """Reject the query if gathering all rows of `shares` certainly exceeds the tenant's limits.
+        """Reject the query if it would exceed `max_gather_rows` or `max_gather_bytes`.
 
-        Each row occupies at least `width` bytes.
+        `shares` lists the shards that each of the other executors sends. Each row occupies at least
+        `width` bytes.
         """
         rows = _count(scan.route, [shard for shards in shares for shard in shards])
         # Two references to the same table may share one input, so count its rows only once.
@@ -444,15 +458,18 @@ class _Splitter:
         )
         raise ScanLimit(
             f"The query must gather {rows:,} rows (at least {size:,} bytes) from several "
-            f"executors, which exceeds the limits of tenant {self._tenant}: "
-            f"{limits.max_gather_rows:,} rows (max_gather_rows) and {limits.max_gather_bytes:,} "
-            f"bytes (max_gather_bytes). The rows of {scan.reference.table} are gathered because "
-            f"{why}. Filter that table, or aggregate it in a subquery."
+            f"executors. The limits of tenant {self._tenant} are {limits.max_gather_rows:,} "
+            f"rows (max_gather_rows) and {limits.max_gather_bytes:,} bytes (max_gather_bytes). "
+            f"The rows of {scan.reference.table} are gathered because {why}. Filter that table, "
+            "or aggregate it in a subquery."
         )
 
 
 def _coordinator_clauses(block: Block) -> list[exp.Expr]:
-    """Return the clauses of a block that the coordinator evaluates, which may have subqueries."""
+    """Return the clauses of a distributed SELECT that the coordinator evaluates itself.
+
+    The caller searches them for subqueries that must be distributed too.
+    """
     select = block.select
     if block.kind is BlockKind.GROUPS:
         names = ("having", "qualify", "order")
@@ -494,8 +511,8 @@ def _rows_sql(
 ) -> str:
     """Return SQL that selects `columns` from the rows of `shards` that satisfy `conditions`.
 
-    The table has the same name or alias as in the user's query. `named` lists every column that the
-    user's query reads from the table, including those in `conditions`.
+    The table has the same name or alias as in the user's query. The argument `named` lists every
+    column that the user's query reads from the table, including those in `conditions`.
     """
     name = quoted(scan.reference.node.alias_or_name)
     where = " AND ".join(f"({condition.sql})" for condition in conditions)

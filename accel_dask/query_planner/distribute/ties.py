@@ -46,10 +46,10 @@ class FirstRows(NamedTuple):
     where: exp.Expr | None
 
     def condition(self, text: SplicedText, shards: Sequence[ShardId]) -> str:
-        """Return a WHERE condition that discards rows of `shards` that cannot be within the LIMIT.
+        """Return a WHERE condition that discards rows that sort too late to be within the LIMIT.
 
-        The condition retains the rows whose sort column is NULL or has one of the first `rows`
-        values.
+        The condition keeps a row if its sort column is NULL or has one of the first `self.rows`
+        values in `shards`.
         """
         where = self.where
         names = {self.key}
@@ -115,7 +115,7 @@ def first_rows_edits(tree: exp.Expr, text: SplicedText, names: Names) -> Iterato
 
 
 def more_places(query: exp.Expr, names: Names) -> list[int]:
-    """Return the positions of the result columns to append to the query's ORDER BY.
+    """Return the positions of the result columns that must be appended to ORDER BY to break ties.
 
     The list is empty if the query has no LIMIT or is already ordered by all columns.
     """
@@ -153,7 +153,10 @@ def _is_by_all(query: exp.Expr) -> bool:
 
 
 def first_rows(select: exp.Select, text: SplicedText, names: Names) -> FirstRows | None:
-    """Return a `FirstRows` that describes `select`, or None if the query lacks that form."""
+    """Describe `select` as a `FirstRows` if it is a single-table query with ORDER BY and LIMIT.
+
+    Return None for any other query.
+    """
     args = select.args
     order, rows = args.get("order"), _rows(select)
     source = args["from_"].this if args.get("from_") is not None else None

@@ -61,7 +61,7 @@ def _extracted(node: exp.Expr, read: Read) -> Node:
 
 
 def date_parts(part: str, of: exp.Expr, read: Read) -> Node:
-    """Return the node that extracts `part` from a date or timestamp as a BIGINT."""
+    """Compile `extract(part FROM value)`. The argument `of` is the date or timestamp value."""
     name = _PART_NAMES.get(part.upper(), part.upper())
     value = _date_or_timestamp(of, read)
     if name not in _DATE_PARTS | _TIME_PARTS:
@@ -82,7 +82,8 @@ def _part(name: str) -> Callable[[exp.Expr, Read], Node]:
 def _day_of_week(node: exp.Expr, read: Read) -> Node:
     """Compile `dayofweek`, which returns 0 for Sunday.
 
-    Newer versions of sqlglot note this numbering in the argument `zero_based`, which is ignored.
+    Newer versions of sqlglot set the argument `zero_based` on this node. It is accepted and
+    ignored, because DuckDB always counts from 0.
     """
     check_arguments(node, "this", "zero_based")
     return date_parts("DOW", node.this, read)
@@ -106,9 +107,10 @@ def _days_between(node: exp.Expr, read: Read) -> Node:
 
 
 def only_handles_infinity(node: exp.Expr) -> bool:
-    """Return whether a `coalesce` equals its first argument for all finite dates.
+    """Return whether the `coalesce` call `node` exists only to handle infinite dates.
 
     PostgreSQL's date functions are translated to `coalesce(f(d), CASE WHEN isinf(d) THEN ... END)`.
+    For a finite date, this equals `f(d)`.
     """
     call = node.this.this if type(node.this) is exp.Cast else node.this
     if isinstance(call, exp.DateDiff):

@@ -22,7 +22,10 @@ from accel_dask.query_planner.fallback_sql.types import (
 )
 
 _EXACT_DIGITS = 15
-"""The maximum number of digits of a decimal that converts to a double with a single rounding."""
+"""The number of decimal digits that a DOUBLE can represent reliably.
+
+A DECIMAL with more digits may convert to a different DOUBLE in each database.
+"""
 _EXACT_BITS = 53
 
 
@@ -80,7 +83,7 @@ def _read_text(node: Node, other: Node) -> Node:
 
 
 def coerced(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of types
-    """Return `node` cast to `kind`, which must be wide enough for it."""
+    """Return `node` cast to the type `kind`, which must be able to hold all values of `node`."""
     if node.type == kind:
         return node
     if node.op == "null":

@@ -1,4 +1,4 @@
-"""Compiles a validated statement into a `PortableQuery`, from which any dialect is written."""
+"""Compiles a validated statement into a `PortableQuery`, which can be written in any dialect."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class PortableQuery:
 
     @property
     def max_rows(self) -> int | None:
-        """The maximum number of rows in a correct result, or None if there is no bound."""
+        """The maximum number of rows that the query can return, or None if there is no maximum."""
         return self.query.max_rows
 
 
@@ -65,7 +65,10 @@ def compile_portable(
     try:
         query = reader.read(parsed.tree)
     except RecursionError as error:
-        raise NotPortable("The statement is nested too deeply for the fallback engine.") from error
+        raise NotPortable(
+            "The statement is nested too deeply for the fallback engine. Use fewer levels of "
+            "subqueries and expressions."
+        ) from error
     used = {node.text for node in _nodes(query) if node.op == "column"}
     query = _pruned(query, used)
     return PortableQuery(query, tuple(_scans(query)), parsed.parameters)

@@ -17,7 +17,11 @@ from accel_dask.query_planner.fallback_sql.write import Writer
 
 
 class PostgresWriter(Writer):
-    """Writes PostgreSQL, where NaN equals itself and sorts last, and strings compare by locale."""
+    """Writes SQL for PostgreSQL.
+
+    The SQL compensates for two behaviors: NaN is an ordinary value rather than NULL, and strings
+    are compared according to the locale.
+    """
 
     name = "postgres"
     division = "/"
@@ -57,10 +61,11 @@ class PostgresWriter(Writer):
 
 
 class SparkWriter(Writer):
-    """Writes Spark SQL as Sail interprets it.
+    """Writes Spark SQL for Sail, a Spark-compatible engine.
 
-    A doubled quote in a string is dropped, a backslash is an escape, integers wrap around,
-    TIMESTAMP has a time zone, and -0.0 is less than 0.0.
+    The SQL compensates for these behaviors of Sail: a doubled quote in a string is dropped, a
+    backslash is an escape character, integers wrap around on overflow, TIMESTAMP has a time zone,
+    and -0.0 is less than 0.0.
     """
 
     name = "spark"
@@ -94,10 +99,10 @@ class SparkWriter(Writer):
         return f"({number} + CAST(0e0 AS DOUBLE))"
 
     def in_list(self, node: Node) -> str:
-        """Return the SQL for `x IN (...)`, written as `x = a OR x = b` unless all elements are
-        literals.
+        """Return the SQL for `x IN (a, b)`.
 
-        Sail returns wrong results for some strings if the list contains other expressions.
+        If an element is not a literal, the test is written as `x = a OR x = b`. Sail returns wrong
+        results for some strings in such IN lists.
         """
         value, *others = node.args
         if all(one.op == "literal" for one in others):
@@ -143,10 +148,10 @@ _INT_CHARACTERS: Final = 40
 
 
 class MariaDbWriter(Writer):
-    """Writes MariaDB's SQL.
+    """Writes SQL for MariaDB.
 
-    By default, string comparisons ignore case and trailing spaces, booleans are integers, and NULLs
-    sort first.
+    The SQL compensates for these defaults of MariaDB: string comparisons ignore case and trailing
+    spaces, booleans are integers, and NULLs sort first.
     """
 
     name = "mariadb"
@@ -255,7 +260,10 @@ class MariaDbWriter(Writer):
 
 
 class MySqlWriter(MariaDbWriter):
-    """Writes MySQL 8, based on its documentation. Only the name of the no-pad collation differs."""
+    """Writes SQL for MySQL 8, based on its documentation.
+
+    The SQL differs from MariaDB's only in the name of the binary collation.
+    """
 
     name = "mysql"
     is_verified = False
@@ -302,8 +310,8 @@ class StarRocksWriter(MariaDbWriter):
 
     def narrowed(self, node: Node) -> str:
         raise NotPortable(
-            f"The query cannot be sent to {self.name}, which returns NULL when a {node.type} "
-            "value overflows."
+            f"The query cannot be sent to {self.name}. A {node.type} value in the query could "
+            f"overflow, and {self.name} would then return NULL instead of an error."
         )
 
     def like(self, node: Node) -> str:

@@ -80,15 +80,19 @@ def engine_table(
     *,
     pins: bool,
 ) -> EngineTable:
-    """Return the dataset's table at the fallback engine, as of `snapshot` if `pins` is true.
+    """Return the table that holds the dataset at the fallback engine.
 
-    `renamed` lists the columns that have other names in the snapshot's own schema.
+    If `pins` is true, the table is read as of `snapshot`. `renamed` then lists the columns that had
+    other names in that snapshot.
 
     Raises:
         NotPortable: If `pins` is true but the snapshot is unknown.
     """
     if pins and snapshot is None:
-        raise NotPortable(f"No snapshot of dataset {dataset} is known yet.")
+        raise NotPortable(
+            f"The fallback engine must read a specific snapshot of dataset {dataset}, but no "
+            "snapshot is known yet. Retry after the dataset has been published."
+        )
     name = spec.option("table") or source_table or dataset.name
     if not pins:
         return EngineTable(tuple(name.split(".")))

@@ -19,9 +19,10 @@ _ARROW_INT: Final = re.compile(r"u?int(?:8|16|32)|int64")
 
 
 def _decimal(kind: SqlType, name: str) -> bool:
-    """Return whether `name` is a decimal type with at most the scale of `kind`.
+    """Return whether the fallback engine's type `name` is a decimal that fits the scale of `kind`.
 
-    Values of such a type were not rounded when they were loaded into memory.
+    With a larger scale, the values would have been rounded when they were loaded into memory, and
+    the two copies would differ.
     """
     match = _NUMBER.fullmatch(name)
     return match is not None and int(match[2]) <= kind.scale

@@ -63,13 +63,13 @@ _KNOWN: Final = _AGGREGATES | {
     exp.Escape, exp.Filter, exp.Subquery,
 }  # fmt: skip
 _SUM_BITS: Final = 34
-"""The number of extra bits that a sum of up to 17 billion values needs."""
+"""The number of bits by which a sum can exceed its largest input, for up to 17 billion rows."""
 _SUM_DIGITS: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
 class Reader:
-    """Compiles the expressions of one scope."""
+    """Compiles the expressions of one SELECT for a fallback engine."""
 
     scope: Scope
     query_of: Callable[[exp.Expr], Query]
@@ -77,9 +77,9 @@ class Reader:
     parameters: Mapping[int, Node] = field(default_factory=dict)
     """The parameter values, by the ID of their placeholder node."""
     aliases: Mapping[str, exp.Expr] = field(default_factory=dict)
-    """The select-list aliases, which DuckDB resolves when no column has the name."""
+    """The aliases in the select list. A name refers to an alias only if no column has that name."""
     is_grouped: bool = False
-    """Whether the SELECT has GROUP BY, so that `count(*)` is never 0."""
+    """Whether the SELECT has a GROUP BY. If so, `count(*)` is never 0 and is safe to divide by."""
 
     def read(self, node: exp.Expr) -> Node:  # noqa: C901, PLR0911, PLR0912 - a table of nodes
         """Compile an expression.
@@ -381,7 +381,10 @@ class Reader:
         return self._aggregate(node.this, self.condition(node.expression.this))
 
     def _bool_aggregate(self, node: exp.Expr) -> Node:
-        """Compile `bool_or` or `bool_and` as a count. The result is NULL if there are no values."""
+        """Compile `bool_or` or `bool_and` into an equivalent expression that uses `count`.
+
+        The result is NULL if all input values are NULL.
+        """
         check_arguments(node, "this")
         value = self.condition(node.this)
         if contains_aggregate(value) or not reads_column(value):
@@ -435,10 +438,10 @@ def contains_aggregate(node: Node) -> bool:
 
 
 def check_subqueries(condition: Node | None) -> None:
-    """Reject `IN (SELECT ...)` unless it is the WHERE condition or is joined to it by AND.
+    """Allow `IN (SELECT ...)` only as the whole WHERE condition or as an operand of its AND.
 
-    Some databases return FALSE instead of NULL if the subquery contains a NULL. Only in these
-    positions do both values have the same effect.
+    If the subquery contains a NULL, some databases return FALSE where DuckDB returns NULL. In the
+    allowed positions, both values discard the row, so the difference does not matter.
     """
     if condition is None:
         return
@@ -571,9 +574,9 @@ def _decimal_digits(op: str, left: Node, right: Node) -> int:
 
 
 def _narrowed(node: Node) -> Node:
-    """Restrict a decimal to the precision of its DuckDB type.
+    """Cast a decimal expression to the precision of its DuckDB type, if it could be wider.
 
-    DuckDB fails on larger values, so the fallback engine is allowed to fail on them too.
+    The cast fails on overflow. This is acceptable, because DuckDB fails for the same values.
     """
     if node.type.kind is not TypeKind.DECIMAL or node.size <= node.type.width:
         return node

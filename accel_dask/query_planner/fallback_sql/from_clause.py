@@ -1,4 +1,4 @@
-"""Compiles FROM and JOIN clauses into relations and the scope of their column names."""
+"""Compiles FROM and JOIN clauses for a fallback engine, and determines the visible columns."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class FromReader:
         self._queries = queries
         self._reader_of = reader_of
         self._scope = Scope(Joined(), {})
-        """The scope of the most recently compiled relation or join."""
+        """The columns that are visible after the most recently compiled table or join."""
 
     def read(self, select: exp.Select) -> FromClause:
         from_ = select.args["from_"]

@@ -59,7 +59,7 @@ def integer(value: int) -> Node:
 
 
 def number(spelling: str) -> Node:
-    """Return the node for a numeric literal in the SQL text, which is never negative."""
+    """Compile a numeric literal as it is written in the SQL text, without a sign."""
     spelling = spelling.replace("_", "")
     if _INTEGER.fullmatch(spelling):
         return integer(int(spelling))
@@ -120,7 +120,10 @@ def timestamp_of(value: str) -> Node:
 
 
 def of_type(value: Node, kind: SqlType) -> Node | None:
-    """Convert a string literal to `kind` as DuckDB does, or return None if that is not portable."""
+    """Convert the string literal `value` to a DATE or TIMESTAMP literal.
+
+    Return None if `kind` is any other type.
+    """
     if kind == DATE:
         return date_of(value.text)
     return timestamp_of(value.text) if kind == TIMESTAMP else None

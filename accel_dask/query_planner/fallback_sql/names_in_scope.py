@@ -13,7 +13,7 @@ from accel_dask.query_planner.fallback_sql.refusals import describe, refuse
 from accel_dask.query_planner.fallback_sql.tree import Node
 
 Named = tuple[str, Node]
-"""A column's declared name and its node."""
+"""A column, as (name in its original letter case, expression that reads the column)."""
 
 
 @dataclass(frozen=True, slots=True)

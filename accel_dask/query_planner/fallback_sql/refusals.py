@@ -10,7 +10,9 @@ from accel_dask.errors import NotPortable
 
 
 def refuse(construct: str, because: str = "") -> NoReturn:
-    """Reject `construct` for the given reason.
+    """Report that the SQL `construct` cannot be sent to a fallback engine.
+
+    The argument `because` gives the reason.
 
     Raises:
         NotPortable: Always.
@@ -25,7 +27,7 @@ def describe(node: exp.Expr) -> str:
 
 
 def check_arguments(node: exp.Expr, *known: str) -> None:
-    """Reject a node that has arguments other than the `known` ones."""
+    """Raise `NotPortable` if `node` has a clause or modifier that is not listed in `known`."""
     for key, value in node.args.items():
         if key not in known and value not in (None, False, []):
             refuse(describe(node), f"its {key.strip('_')} option is not supported")

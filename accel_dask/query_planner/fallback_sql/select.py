@@ -92,7 +92,10 @@ class QueryReader:
         return refuse(type(node).__name__.upper())
 
     def cte(self, node: exp.Table) -> Query | None:
-        """Return the query of the CTE that `node` refers to, compiled again for each reference."""
+        """Compile the CTE that `node` refers to, or return None if `node` does not refer to a CTE.
+
+        A CTE is compiled again for each reference.
+        """
         cte = cte_of(node)
         return None if cte is None else self.read(cte.this)
 
@@ -406,10 +409,9 @@ class _Clauses:
         return found
 
     def _split(self, node: Node) -> Node:
-        """Return `node` with its grouping keys and aggregate calls replaced by column references.
+        """Rewrite `node` to read its grouping keys and aggregates from the GROUP BY subquery.
 
-        The references point to the subquery that does the grouping. Aggregate calls that are not
-        yet part of that subquery are added to it.
+        An aggregate that the subquery does not compute yet is added to it.
         """
         for key in self._keys:
             if key.node == node or _same_but_type(key.node, node):
@@ -436,6 +438,6 @@ class _Clauses:
 
 
 def _same_but_type(key: Node, node: Node) -> bool:
-    """Return whether two integer expressions differ only in their width."""
+    """Return whether two integer expressions are identical except for the size of their type."""
     both_ints = key.type.kind is TypeKind.INT and node.type.kind is TypeKind.INT
     return both_ints and replace(key, type=node.type) == node

@@ -24,11 +24,12 @@ class Node:
     type: SqlType
     args: tuple[Node, ...] = ()
     text: str = ""
-    """The value of a literal, the name of a column, or a unit."""
+    """The value of a literal, the name of a column, or a time unit such as DAY, depending on `op`.
+    """
     size: int = 0
-    """The maximum number of bits of an integer value, or of digits of a decimal value."""
+    """The maximum size of the value: in bits for an integer, and in digits for a decimal."""
     is_exact: bool = True
-    """False for a double whose value depends on the order of summation."""
+    """False for a DOUBLE whose last digits may differ between databases, such as a sum."""
     is_adaptable: bool = False
     """Whether this is an integer literal, which takes the type of the other operand."""
     query: Query | None = None
@@ -70,13 +71,16 @@ class Output:
 class ScannedColumn:
     alias: str
     name: str
-    """The column's name in the source, which is also its name at the fallback engine."""
+    """The column's name in the dataset's source. The fallback engine uses the same name."""
     type: SqlType
 
 
 @dataclass(frozen=True, slots=True)
 class Scan:
-    """A scan of a dataset that applies its row filter, so that it matches the rows in memory."""
+    """A read of a dataset's table at the fallback engine.
+
+    It applies the dataset's row filter, so that it returns the same rows as the copy in memory.
+    """
 
     alias: str
     dataset: DatasetId
@@ -142,7 +146,7 @@ class Block:
 
     @property
     def max_rows(self) -> int | None:
-        """The maximum number of rows in a correct result, or None if there is no bound."""
+        """The maximum number of rows that the query can return, or None if there is no maximum."""
         if self.grouping is not None and not self.grouping.keys:
             return 1 if self.limit is None else min(self.limit, 1)
         return self.limit

@@ -1,4 +1,4 @@
-"""The types of the portable subset, with DuckDB's rules for common and result types."""
+"""The types that can be sent to a fallback engine, with DuckDB's rules for result types."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from typing import Final
 
 MAX_DIGITS: Final = 38
 _SMALL_DIGITS: Final = 18
-"""DuckDB stores a product in 64 bits if both factors have at most this many digits."""
+"""The largest precision of a DECIMAL that DuckDB stores in 64 bits.
+
+If neither factor of a multiplication exceeds it, DuckDB limits the product to this precision too.
+"""
 
 
 class TypeKind(StrEnum):
@@ -26,7 +29,7 @@ class TypeKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class SqlType:
-    """A DuckDB type. `width` is the number of bits of an INT or of digits of a DECIMAL."""
+    """A DuckDB type. `width` is an integer's size in bits, or a DECIMAL's precision."""
 
     kind: TypeKind
     width: int = 0
@@ -65,7 +68,7 @@ def decimal(width: int, scale: int) -> SqlType:
 
 
 def type_named(name: str) -> SqlType | None:
-    """Return the type with the DuckDB name `name`, or None if it is not in the portable subset."""
+    """Return the type that DuckDB calls `name`, or None if fallback queries do not support it."""
     name = name.strip().upper()
     name = _ALIASES.get(name, name)
     for width, spelling in _INT_NAMES.items():

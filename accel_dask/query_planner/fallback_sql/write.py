@@ -55,13 +55,16 @@ class EngineTable:
 
 
 class Writer:
-    """Writes the standard SQL on which fallback engines agree."""
+    """Writes standard SQL. Subclasses adapt it to the dialect of each fallback engine."""
 
     name: ClassVar[str] = ""
     is_verified: ClassVar[bool] = True
     """Whether the project's tests compare this dialect's results with DuckDB's."""
     as_of: ClassVar[str] = ""
-    """The clause that reads a table as of the Iceberg snapshot `{}`, or '' if there is none."""
+    """The clause that reads a table as of an Iceberg snapshot, with `{}` for the snapshot ID.
+
+    It is empty if the dialect has no such clause.
+    """
     division: ClassVar[str] = "DIV"
     """The operator for integer division."""
 
@@ -141,7 +144,10 @@ class Writer:
         return f"{text} {'DESC' if key.is_descending else 'ASC'} NULLS {nulls}"
 
     def _rows(self, block: Block) -> str:
-        """Return the FROM and WHERE clauses, wrapped in the aggregation if there is one."""
+        """Return the SQL that follows FROM: the tables, joins and WHERE clause of `block`.
+
+        If the block aggregates, these are wrapped in a subquery that does the grouping.
+        """
         rows = self._relation(block.relation)
         rows += "".join(self._join(join) for join in block.joins)
         if block.where is not None:
@@ -170,7 +176,11 @@ class Writer:
         return grouped_rows
 
     def single_group_clause(self, has_outputs: bool) -> str:
-        """Return the clause that makes an aggregation without keys or aggregates return one row."""
+        """Return a HAVING clause that forces a single result row, or '' if `has_outputs` is true.
+
+        The clause is needed if a query aggregates, but has neither grouping keys nor aggregate
+        calls.
+        """
         return "" if has_outputs else " HAVING COUNT(*) >= 0"
 
     def _join(self, join: Join) -> str:
@@ -206,7 +216,10 @@ class Writer:
         if not self.as_of:
             raise NotPortable(f"The {self.name} dialect cannot read a table as of a snapshot.")
         if not table.snapshot.isdecimal():
-            raise NotPortable(f"{table.snapshot!r} is not an Iceberg snapshot ID.")
+            raise NotPortable(
+                f"The fallback engine cannot read the snapshot {table.snapshot!r}, because it "
+                "is not an Iceberg snapshot ID."
+            )
         return f"{name} {self.as_of.format(table.snapshot)}"
 
     def scanned(self, column: ScannedColumn) -> str:
@@ -269,9 +282,9 @@ class Writer:
         return self.casted(node)
 
     def number(self, node: Node, of: Node) -> str:
-        """Return the SQL for `node`, an operand of the arithmetic expression `of`.
+        """Return the SQL for one operand of an arithmetic expression, which is passed as `of`.
 
-        An integer is cast to a type that is wide enough for the operation not to overflow.
+        An integer is cast to a type that is wide enough to prevent the operation from overflowing.
         """
         text = self.expression(node)
         if of.type.kind is not TypeKind.INT:
@@ -329,9 +342,9 @@ class Writer:
         return f"CASE{whens} ELSE {self.value(default, node)} END"
 
     def value(self, node: Node, of: Node) -> str:
-        """Return the SQL for `node`, one of the possible results of the CASE or COALESCE `of`.
+        """Return the SQL for one branch of a CASE or COALESCE, which is passed as `of`.
 
-        An integer is cast, so that all possible results have the same kind of type.
+        An integer is cast, so that either all branches are BIGINT or all are DECIMAL.
         """
         if of.type.kind is TypeKind.INT and node.op != "null":
             return self.cast_int(self.expression(node), node, is_wide=of.is_wide)
@@ -347,8 +360,9 @@ class Writer:
         mark = next((sign for sign in _ESCAPES if sign not in node.text), None)
         if mark is None:
             raise NotPortable(
-                f"The pattern {node.text!r} cannot be sent to the fallback engine, because it "
-                "contains every available escape character."
+                f"The LIKE pattern {node.text!r} cannot be sent to the fallback engine. One of "
+                f"the characters {_ESCAPES} is needed as the escape character, but the pattern "
+                "contains all of them."
             )
         pattern = _escaped_by(node.text, mark)
         value = self.expression(node.args[0])

@@ -62,15 +62,15 @@ def check_sample(sample: exp.TableSample) -> None:
     """
     if sample.args.get("seed"):
         raise UnsupportedQuery(
-            "A sample with a seed is not supported, because shards are read in no fixed order. "
-            "For a repeatable sample, use WHERE hash(id) % 100 < 10, or ORDER BY hash(id) "
-            "LIMIT 100."
+            "A sample with a seed is not supported. Shards are read in no fixed order, so a "
+            "seed would not make the sample repeatable. For a repeatable sample, use WHERE "
+            "hash(id) % 100 < 10, or ORDER BY hash(id) LIMIT 100."
         )
     size = sample.args.get("percent") or sample.args.get("size")
     if not isinstance(size, exp.Literal) or size.is_string:
         raise UnsupportedQuery(
-            "The sample size must be a numeric literal. Use USING SAMPLE 100 ROWS, or ORDER BY "
-            "random() LIMIT ? with a parameter."
+            "The sample size must be a numeric literal, as in USING SAMPLE 100 ROWS. To pass "
+            "the size as a parameter, use ORDER BY random() LIMIT ? instead."
         )
     if not isinstance(sample.parent, exp.Select | exp.Table | exp.Subquery):
         raise UnsupportedQuery(

@@ -13,9 +13,9 @@ from accel_dask.query_planner.plan import FormFacts, ParsedQuery
 def copy_parsed(parsed: ParsedQuery) -> ParsedQuery:
     """Return a copy of `parsed` that shares no syntax node with it.
 
-    Another thread may be setting the literals of the original, so the caller must set those of
-    the copy. sqlglot's own `copy` is unsuitable, because it duplicates the CTE that each table
-    refers to and does not terminate for a recursive CTE.
+    The caller must set the literals of the copy, because another thread may be changing those of
+    the original. sqlglot's own `copy` cannot be used. It also copies the CTE that each table refers
+    to, so it never terminates for a recursive CTE.
     """
     nodes = list(parsed.tree.walk())
     copies = {id(node): type(node)() for node in nodes}

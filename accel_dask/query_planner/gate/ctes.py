@@ -11,7 +11,7 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.names import folded
 
 _CTE: Final = "cte"
-"""The key in a table node's `meta` that stores the CTE it refers to."""
+"""The key in a table node's `meta` dictionary under which the referenced CTE is stored."""
 
 
 def cte_of(table: exp.Table) -> exp.CTE | None:
@@ -46,7 +46,10 @@ def find_ctes(tree: exp.Expr) -> None:
                 pending.append((cte.this, before))
                 continue
             if any(layer.args.get("with_") is not None for layer in layers):
-                raise UnsupportedQuery("WITH inside a recursive CTE is not supported.")
+                raise UnsupportedQuery(
+                    "WITH inside a recursive CTE is not supported. Move the inner CTEs to the "
+                    "outer WITH clause."
+                )
             # The CTE is not visible in its own first branch.
             pending.append((body.this, {**before, name: None}))
             others = (
@@ -60,7 +63,7 @@ def find_ctes(tree: exp.Expr) -> None:
             node.meta[_CTE] = visible[folded(node.name)]
             if cte_of(node) is None:
                 raise UnsupportedQuery(
-                    f"The recursive CTE {node.name} is referenced in its own first branch. Give "
-                    "the CTE a name that no table has."
+                    f"The recursive CTE {node.name} is referenced in its own first branch, "
+                    "before UNION. If you meant a table of the same name, rename the CTE."
                 )
         pending += [(child, visible) for child in node.iter_expressions() if child is not with_]

@@ -199,8 +199,10 @@ KEYWORDS_BEFORE_PARENTHESIS: Final = frozenset(
     ]
 )
 
-"""Keywords that may precede a parenthesis. The list must not contain the name of a forbidden
-function, because DuckDB may read some keywords as calls.
+"""The keywords that may precede a parenthesis.
+
+Do not add a keyword that is also the name of a forbidden function. DuckDB could read it as a call
+of that function.
 """
 
 KEYWORDS_BEFORE_TEXT: Final = KEYWORDS_BEFORE_PARENTHESIS | frozenset(
@@ -224,8 +226,10 @@ KEYWORDS_BEFORE_TEXT: Final = KEYWORDS_BEFORE_PARENTHESIS | frozenset(
         "zone",
     ]
 )
-"""Keywords that may directly precede a string, as in `x LIKE 'a%'` and `DATE '2013-01-01'`. Any
-other word would be an escape prefix or a type that the gate does not know.
+"""The keywords that may directly precede a string, as in `x LIKE 'a%'` and `DATE '2013-01-01'`.
+
+Other words are rejected there, because DuckDB could read them as a string prefix such as `E'...'`
+or as an unsupported type.
 """
 
 _SYSTEM_VIEWS = """
@@ -236,6 +240,8 @@ sqlite_temp_master sqlite_temp_schema information_schema pg_catalog
 
 SYSTEM_NAMES: Final = frozenset(_SYSTEM_VIEWS.split())
 SYSTEM_PREFIXES: Final = ("duckdb_", "pragma_", "pg_")
-"""Prefixes of DuckDB's system views. No dataset or column may use them, so that the views are
+"""The name prefixes of DuckDB's system views.
+
+Any name with such a prefix is rejected, even for a dataset or column. This keeps the views
 unreachable even if DuckDB parses a statement differently from the gate.
 """

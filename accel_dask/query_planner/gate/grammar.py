@@ -18,11 +18,12 @@ from accel_dask.query_planner.gate.functions import SIZED
 from accel_dask.query_planner.physical import FIRST_TOKEN, SPAN
 
 IS_PLUS: Final = "is_plus"
-"""The `meta` key that marks a parenthesis node that was written as the unary plus `+x`."""
+"""The `meta` key that marks a unary plus. The parser represents `+x` as a parenthesis node."""
 LACKS_FROM: Final = "lacks_from"
-"""The `meta` key that marks the table in `SUMMARIZE t`.
+"""The `meta` key that marks the table `t` in `SUMMARIZE t`.
 
-Only a name is allowed in that position, so a subquery that replaces it needs an added FROM.
+DuckDB accepts only a table name there. When the planner replaces the name with a subquery over
+shards, it must therefore insert FROM before it.
 """
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)
@@ -46,7 +47,10 @@ class Parser(DuckDBParser):
     """The number of value combinations in the PIVOT that is being parsed."""
 
     def _parse_plus(self) -> exp.Expr:
-        """Preserve a unary plus, which sqlglot drops, because `ORDER BY +1` is not a position."""
+        """Parse a unary plus and keep it in the syntax tree.
+
+        sqlglot would drop it. That would turn the constant in `ORDER BY +1` into a column position.
+        """
         node: exp.Expr = self.expression(exp.Paren(this=self._parse_unary()))
         node.meta[IS_PLUS] = True
         return node

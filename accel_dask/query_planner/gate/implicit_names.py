@@ -32,10 +32,9 @@ _AROUND_RELATIONS: Final = (exp.From, exp.Join, exp.CTE, exp.Lateral, exp.Summar
 def is_unnamed_field(node: exp.Expr) -> bool:
     """Return whether `node` is a `struct_pack` argument without a name, as in `struct_pack(x)`.
 
-    DuckDB derives the field name from the argument, and the result is hard to predict. It normally
-    has the letter case of the table's column, but that of the query if the column is a grouping
-    key, and it may come from an alias. Lambda parameters do not count, because they are never
-    rewritten.
+    DuckDB derives the field name from the argument, so rewriting the argument could rename the
+    field. The derived name is hard to predict: its letter case may come from the table, the query
+    or an alias. Lambda parameters are excluded, because they are never rewritten.
     """
     call = node.parent
     if node.arg_key != "expressions" or isinstance(node, exp.PropertyEQ | exp.Kwarg):
@@ -45,7 +44,7 @@ def is_unnamed_field(node: exp.Expr) -> bool:
 
 
 def is_part_of_name(node: exp.Expr) -> bool:
-    """Return whether the text of `node` is part of a name that DuckDB derives."""
+    """Return whether DuckDB uses the SQL text of `node` to name a result column or struct field."""
     around: exp.Expr | None = node
     while around is not None:
         if is_unnamed_field(around) or _is_named_by_text(around):
@@ -55,10 +54,10 @@ def is_part_of_name(node: exp.Expr) -> bool:
 
 
 def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
-    """Yield edits that add `AS name` to each result column whose name `edits` would change.
+    """Yield edits that add `AS name` to the result columns that `edits` would otherwise rename.
 
-    This concerns columns without an alias, which DuckDB names after their expression. If the
-    planner cannot predict that name, the alias is the SQL text of the expression.
+    DuckDB names a column without an alias after its expression, so editing the expression changes
+    the name. If the planner cannot predict the original name, it uses the expression's SQL text.
 
     Raises:
         UnsupportedQuery: If the name cannot be predicted and the query may use it as a value.
@@ -85,8 +84,9 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
             name = last.name if last is not None else derived_name(written)
             if name is None and _may_use_names(owner):
                 raise UnsupportedQuery(
-                    f"The column {written[:80]} has no alias, but the query uses column names "
-                    "as values or to match columns. Name the column with AS."
+                    f"The column {written[:80]} needs an alias, because the query's result may "
+                    "depend on column names (as with UNPIVOT or UNION BY NAME). Name the "
+                    "column with AS."
                 )
             if name is None and all((edit.start, edit.end) in marks for edit in inside):
                 continue  # the edits change at most a parameter number in the name

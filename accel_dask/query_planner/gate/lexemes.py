@@ -1,8 +1,8 @@
-"""Splits a statement into lexemes that the gate and DuckDB are certain to interpret identically.
+"""Splits a statement into lexemes: single words, quoted names, strings, numbers and symbols.
 
-Each of sqlglot's tokens is checked against a strict spelling. Comments and anything else between
-tokens become spaces. The SQL that is sent to DuckDB is rendered from these lexemes, so DuckDB
-receives nothing that the gate has not checked.
+Each token must match a strict pattern, so that the gate and DuckDB interpret it identically.
+Comments and anything else between tokens become spaces. The SQL that is sent to DuckDB is rebuilt
+from these lexemes, so DuckDB receives nothing that the gate has not checked.
 """
 
 from __future__ import annotations
@@ -78,26 +78,31 @@ _SPELLINGS: Final = (
 _OPERATOR_CHARACTERS: Final = frozenset("+-*/<>=~@#%^&|?!")
 _SHARD_DATABASE: Final = re.compile(r"s_[0-9a-f]{32}")
 _JOINED: Final = frozenset(["<<", ">>", "!~", "!~*", "!~~", "!~~*"])
-"""Operators that sqlglot's tokenizer splits in two but its parser and DuckDB treat as one."""
+"""The operators that sqlglot's tokenizer splits into two tokens.
+
+They must be written without a space between the two tokens, because DuckDB reads them as one.
+"""
 _ENDS: Final = frozenset(")]}?$")
-"""Symbols that end an expression, so that no operand can follow them."""
+"""The symbols that end an expression. A string literal must not directly follow them."""
 _KEYWORDS_BEHIND: Final = {
     "next": ("fetch",),
     "nulls": ("include", "exclude"),
     "sample": ("using",),
     **dict.fromkeys(["bernoulli", "reservoir", "system"], ("sample", "tablesample")),
 }
-"""Maps a word to the preceding words after which it is a keyword and not a function name.
+"""The words that are keywords only in context, each with the words that must precede it.
 
-For example, `sample` is a keyword in `USING SAMPLE (10)`.
+For example, `sample` is a keyword in `USING SAMPLE (10)`. Elsewhere, `sample(10)` is a function
+call.
 """
 _OPENING: Final = {"(": ")", "[": "]", "{": "}"}
 
 
 def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
-    """Return sqlglot's tokens for `sql`, their lexemes, and each token's first lexeme index.
+    """Tokenize `sql`, and return (sqlglot's tokens, the lexemes, a list of indexes).
 
-    A token such as `GROUP BY` consists of two lexemes.
+    A token may consist of several lexemes, as `GROUP BY` does. The third element gives the index of
+    each token's first lexeme.
 
     Raises:
         TextLimit: If the text is too long, too deeply nested, or has too long a run of operators.
@@ -107,10 +112,14 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
     size = len(sql.encode())
     if size > MAX_TEXT_BYTES:
         raise TextLimit(
-            f"The SQL text has {size:,} bytes, which exceeds the limit of {MAX_TEXT_BYTES:,}."
+            f"The SQL text has {size:,} bytes, which exceeds the limit of {MAX_TEXT_BYTES:,}. "
+            "Shorten the statement, for example by passing long values as parameters."
         )
     if "\0" in sql:
-        raise InvalidQuery("The SQL text contains a NUL character.")
+        raise InvalidQuery(
+            "The SQL text contains a NUL character. Remove it, or use chr(0) in a string "
+            "expression."
+        )
     try:
         tokens = _DIALECT.tokenize(sql)
     except TokenError as error:
@@ -144,7 +153,10 @@ def _check_after_number(sql: str, number: Lexeme, following: Lexeme) -> None:
 
 
 def _check_is_name(token: Token) -> None:
-    """Reject a name such as `aſc`, which sqlglot uppercases to a keyword but DuckDB does not."""
+    """Reject a non-ASCII name that sqlglot mistakes for a keyword.
+
+    For example, sqlglot converts `aſc` to uppercase and reads it as ASC, but DuckDB reads a name.
+    """
     if token.token_type is not TokenType.VAR:
         raise UnsupportedQuery(
             f"The name {token.text[:40]!r} resembles a keyword. Put it in double quotes."
@@ -197,17 +209,24 @@ def _check_nesting(lexemes: list[Lexeme]) -> None:
         if text == "[":
             subscripts = subscripts + 1 if previous == "]" else 0
         if depth + cases > MAX_NESTING:
-            raise TextLimit(f"The SQL text exceeds the nesting limit of {MAX_NESTING} levels.")
+            raise TextLimit(
+                f"The SQL text exceeds the nesting limit of {MAX_NESTING} levels. Use fewer "
+                "nested parentheses and CASE expressions."
+            )
         if unary > MAX_UNARY_RUN or subscripts > MAX_SUBSCRIPT_RUN:
-            raise TextLimit("The SQL text has too many consecutive unary operators or subscripts.")
+            raise TextLimit(
+                "The SQL text has too many consecutive unary operators or subscripts. The "
+                f"limits are {MAX_UNARY_RUN} operators (NOT, -, +, ~) and {MAX_SUBSCRIPT_RUN} "
+                "subscripts."
+            )
         previous = text
 
 
 def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
-    """Check every function call by its spelling in the SQL text.
+    """Check that the SQL text calls only allowed functions.
 
-    A word before a parenthesis must be an allowed function, a type, a keyword, or listed in
-    `declared`. `declared` has the indexes of aliases with a column list and of calls that were
+    A word before a parenthesis must be an allowed function, a type or a keyword. `declared` lists
+    the indexes of lexemes that are exempt: table aliases with a column list, and calls that were
     checked separately.
 
     Raises:
@@ -246,7 +265,10 @@ def _check_call(lexeme: Lexeme, name: str, before: str) -> None:
         if name in {"percent", "rows"} and before[:1].isdigit():  # SAMPLE 5 PERCENT (bernoulli)
             return
     if name in SIZED:
-        raise UnsupportedQuery(f"{name}() is not supported in this form. Use {name}(x, ...).")
+        raise UnsupportedQuery(
+            f"{name}() is not supported in this form. Call it as a plain function, without a "
+            f"dot before its name: {name}(x, ...)."
+        )
     raise UnsupportedQuery(f"The function {name}() is not supported.")
 
 
@@ -254,7 +276,8 @@ def _check_before_text(lexeme: Lexeme, name: str) -> None:
     is_end = lexeme.kind not in {LexemeKind.WORD, LexemeKind.SYMBOL} or lexeme.text in _ENDS
     if is_end or (name and name not in KEYWORDS_BEFORE_TEXT):
         raise UnsupportedQuery(
-            f"{lexeme.text[:40]} is not supported directly before a string literal."
+            f"{lexeme.text[:40]} is not supported directly before a string literal. Check for a "
+            "missing comma or operator. To give a string a type, use CAST('...' AS type)."
         )
 
 

@@ -65,9 +65,10 @@ KEYWORDS: Final = frozenset(_KEYWORD_LIST.split())
 _SHOWN: Final = {"coalesce": "COALESCE", "grouping": "GROUPING", "ifnull": "COALESCE", "try": "TRY"}
 """Functions that DuckDB prints under a different spelling."""
 _CALLED_OTHERWISE: Final = frozenset(["date", "position", "unnest"])
-"""The functions for which `derived_name` gives up, because DuckDB does not print them as plain
-calls: `date(x)` is a cast, `position(x IN y)` has special syntax, and `unnest` may expand a struct
-into several columns.
+"""The functions whose result column name `derived_name` cannot predict.
+
+DuckDB does not print them as plain calls: `date(x)` is a cast, `position(x IN y)` has special
+syntax, and `unnest` may expand a struct into several columns.
 """
 _INTERVALS: Final = {
     "centuries": "CENTURY",
@@ -83,7 +84,10 @@ _INTERVALS: Final = {
     for unit in ("day", "decade", "hour", "minute", "month", "quarter", "second", "week", "year")
     for plural in ("", "s")
 }
-"""The printed form of the part in `extract(days FROM t)`. Other parts are printed as written."""
+"""How DuckDB spells each date part when it names a column such as `extract(days FROM t)`.
+
+Date parts that are not listed keep the spelling that the query uses.
+"""
 _COMPARISONS: Final = {
     "=": "=", "==": "=", "<>": "!=", "!=": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">=",
 }  # fmt: skip
@@ -108,7 +112,10 @@ _SHOWN_TYPES: Final = {
         "SMALLINT", "TIME", "TIMESTAMP", "VARCHAR", "VARIANT",
     )
 }  # fmt: skip
-"""Types that are part of DuckDB's grammar. Other type names are shown as written."""
+"""How DuckDB spells built-in type names when it names a column that contains a cast.
+
+Type names that are not listed keep the spelling that the query uses.
+"""
 _NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
 
 _TOKEN: Final = re.compile(
@@ -125,7 +132,10 @@ class _Unnamed(Exception):
 
 
 def derived_name(text: str) -> str | None:
-    """Return DuckDB's name for the expression `text`, or None if it cannot be derived."""
+    """Return the column name that DuckDB gives to the expression `text` if it has no alias.
+
+    Return None if the expression is too complex to predict the name.
+    """
     try:
         reader = _Reader(_tokens(text))
         name = reader.expression()
@@ -159,7 +169,7 @@ class _Reader:
         self._tokens = tokens
         self._at = 0
         self._parts: dict[tuple[str, str], list[str]] = {}
-        """The operands of each AND or OR expression, by its operator and printed form."""
+        """The operands of each AND or OR parsed so far, by (operator, printed expression)."""
 
     @property
     def is_done(self) -> bool:

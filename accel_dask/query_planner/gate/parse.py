@@ -140,7 +140,7 @@ class _Names:
         between = self._lexemes[first + 1 : last : 2]
         if last - first != 2 * (len(parts) - 1) or any(lexeme.text != "." for lexeme in between):
             raise UnsupportedQuery(
-                "A qualified name has an unsupported form. Write it as schema.table."
+                "A qualified table name has an unsupported form. Write it as schema.table."
             )
         return TableReference(
             start=self._offsets[first],
@@ -160,13 +160,16 @@ class _Names:
         return index
 
     def plain_call(self, call: exp.Expr) -> Iterator[int]:
-        """Yield the lexeme index of the call's name, unless the call uses dot syntax."""
+        """Yield the index of the function name of `call` in the list of lexemes.
+
+        Yield nothing if the call uses dot syntax, as in `x.lpad(...)`.
+        """
         index = self._at.get(call.meta.get("start", -1))
         if index and self._lexemes[index - 1].text != ".":
             yield index
 
     def session_calls(self, tenant: TenantId) -> Iterator[Edit]:
-        """Yield edits that replace calls such as `current_schema()` with the gateway's values."""
+        """Yield edits that replace calls such as `current_schema()` with the session's values."""
         for index, lexeme in enumerate(self._lexemes):
             if lexeme.word not in _SESSION_CALLS:
                 continue

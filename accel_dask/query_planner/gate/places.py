@@ -27,8 +27,9 @@ _CONDITIONS: Final = (
 )  # fmt: skip
 _AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With)
 _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
-"""The clauses of a SELECT whose literals may be substituted. A literal in another clause may
-determine a column name, or the gate may check its value.
+"""The clauses of a SELECT in which literals may be replaced without parsing again.
+
+In other clauses, a literal may determine a column name, or its value may need to be validated.
 """
 _CAST_TYPES: Final = frozenset([
     exp.DType.BIGINT, exp.DType.DATE, exp.DType.DOUBLE, exp.DType.TIMESTAMP,
@@ -65,7 +66,7 @@ def fits(parsed: ParsedQuery, form: Form) -> bool:
 
 
 def values_of(parsed: ParsedQuery, form: Form) -> list[str]:
-    """Return the literals of `form` that replace the substitutable literals of `parsed`.
+    """Return the literals of the statement `form` that must be substituted into `parsed`.
 
     Each is returned as SQL text. `fits(parsed, form)` must be true.
     """
@@ -95,7 +96,7 @@ def with_values(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
 
 
 def set_value(place: ValuePlace, value: str) -> None:
-    """Put the SQL text `value` into the tree at `place`."""
+    """Replace the literal at `place` in the syntax tree with `value`, given as SQL text."""
     node = place.node
     if isinstance(node, exp.In):
         is_string = node.expressions[0].is_string
@@ -106,7 +107,10 @@ def set_value(place: ValuePlace, value: str) -> None:
 
 
 def value_spans(parsed: ParsedQuery) -> Iterator[tuple[int, int]]:
-    """Yield the spans in `parsed.text` of the values in conditions. They may overlap."""
+    """Yield the (start, end) offsets in `parsed.text` of the literals in conditions.
+
+    The ranges may overlap.
+    """
     yield from ((place.start, place.end) for place in parsed.places)
     for offset in _value_nodes(parsed):
         if span := _token_span(parsed, offset):
@@ -137,10 +141,10 @@ def _relocated(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
 
 
 def _place(parsed: ParsedQuery, form: Form, number: int, first: exp.Literal) -> ValuePlace | None:
-    """Return the location of literal `number` of `form` in the parsed text and tree.
+    """Locate the literal `form.literals[number]` in the SQL text and syntax tree of `parsed`.
 
-    `first` is the literal's node, or the first element's node for an IN list. Return None if the
-    parser read the literal differently from the scan that produced `form`.
+    `first` is the literal's node. For an IN list, it is the node of the first element. Return None
+    if the parser and the regular expressions that produced `form` disagree about the literal.
     """
     written = form.literals[number]
     node: exp.Literal | exp.In = first
@@ -160,21 +164,27 @@ def _place(parsed: ParsedQuery, form: Form, number: int, first: exp.Literal) -> 
 
 
 def _token_span(parsed: ParsedQuery, offset: int) -> tuple[int, int] | None:
-    """Return the span in `parsed.text` of the token that was parsed at `offset`."""
+    """Return the (start, end) in `parsed.text` of the token at `offset` in the original statement.
+
+    Return None if no token starts there.
+    """
     token = bisect_left(parsed.token_starts, offset)
     is_found = token < len(parsed.token_spans) and parsed.token_starts[token] == offset
     return parsed.token_spans[token] if is_found else None
 
 
 def _single_spaced(items: str) -> str:
-    """Return a list of literals with its whitespace reduced as in `ParsedQuery.text`."""
+    """Collapse the whitespace between the literals of an IN list to single spaces.
+
+    The result matches the spelling of the list in `ParsedQuery.text`.
+    """
     if not _WIDE_SPACE.search(items):
         return items
     return _STRING_OR_SPACE.sub(lambda match: match[1] or " ", items)
 
 
 def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
-    """Return the literals that are values in conditions, by the offset of their tokens."""
+    """Return the substitutable literals of all conditions, by their offset in the statement."""
     literals = parsed.tree.find_all(exp.Literal)
     return {n.meta["start"]: n for n in literals if "start" in n.meta and _is_value(n)}
 

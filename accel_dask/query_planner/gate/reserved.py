@@ -31,7 +31,7 @@ _NAMED: Final = (exp.Alias, exp.Column, exp.Join, exp.Table, exp.TableAlias)
 
 
 def may_be_reserved(name: exp.Identifier) -> bool:
-    """Return whether `check_names` must check `name`."""
+    """Return whether `name` is an unquoted word that DuckDB may treat as a keyword."""
     return not name.args.get("quoted") and str(name.this).lower() in _NEED_AS
 
 
@@ -39,7 +39,8 @@ def check_names(names: Sequence[exp.Identifier], lexemes: Sequence[Lexeme]) -> N
     """Check that no keyword is used as a name.
 
     Raises:
-        InvalidQuery: If one is. The message gives its position and the correct spelling.
+        InvalidQuery: If a keyword is used as a name. The message gives its position and shows how
+            to write the name.
     """
     before = {lexeme.start: previous.text.lower() for previous, lexeme in pairwise(lexemes)}
     for name in names:

@@ -14,7 +14,7 @@ from typing import Final
 from accel_dask.model.names import folded
 
 MAX_CHARACTERS: Final = 2000
-"""The maximum length of a statement for which a shape is computed."""
+"""The length in characters of the longest statement that `shape_of` processes."""
 
 _TOKEN: Final = re.compile(
     r"""(?P<space>(?:\s|--[^\n]*|/\*.*?\*/)+)|(?P<text>'(?:[^']|'')*')|(?P<quoted>"(?:[^"]|"")*")
@@ -29,7 +29,10 @@ _LIST: Final = re.compile(r"\bin \((0|'[^']*')(?:,\s?(?:0|'[^']*'))+\)")
 
 
 def shape_of(sql: str) -> str | None:
-    """Return the shape of `sql`, or None if the statement is too long."""
+    """Return `sql` with its literals replaced by fixed dummy values, to group similar queries.
+
+    Return None if the statement is too long.
+    """
     if len(sql) > MAX_CHARACTERS:
         return None
     pieces: list[str] = []

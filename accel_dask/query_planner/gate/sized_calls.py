@@ -15,11 +15,14 @@ from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.query_planner.gate.functions import SERIES, SIZED
 
 MAX_WIDTH: Final = 1000
-"""The maximum padding width, and the maximum sum of the widths and precisions in a format."""
+"""The maximum width that `lpad`, `rpad`, `format` or `printf` may request, in characters.
+
+For a format string, the limit applies to the sum of all widths and precisions.
+"""
 MAX_LAMBDA_SIZE: Final = 50
 """The maximum number of names, values and operators in a lambda."""
 MAX_LIST: Final = 1000
-"""The maximum number of elements in a list that is generated for each row."""
+"""The maximum length of a list that is built again for each row, such as `range(10)`."""
 
 _FIELDS: Final = {
     "format": re.compile(r"\{\{|\{((?:t\}|[^}])*)"),
@@ -48,16 +51,18 @@ def is_series(node: object) -> bool:
 
 
 def is_generated(source: exp.Expr) -> bool:
-    """Return whether a FROM item is VALUES or a series, whose rows the SQL text defines."""
+    """Return whether a FROM item is a VALUES list or a call of `range` or `generate_series`."""
     rows = source.this if isinstance(source, exp.Table | exp.Lateral) else source
     return isinstance(rows, exp.Values) or is_series(rows)
 
 
 def check_sized_call(call: exp.Anonymous) -> None:
-    """Check a call of one of the `SIZED` functions, and ignore other calls.
+    """Validate a call whose arguments determine the size of its result, such as `lpad` or `range`.
+
+    Calls of functions that are not in `SIZED` are ignored.
 
     Raises:
-        InvalidQuery: If the call has no arguments, or named ones.
+        InvalidQuery: If the call has no arguments, or has named arguments.
         UnsupportedQuery: If the result size depends on the data.
         TextLimit: If the requested width exceeds the limit.
     """
@@ -75,7 +80,7 @@ def check_sized_call(call: exp.Anonymous) -> None:
     if width > MAX_WIDTH:
         raise TextLimit(
             f"{name}() requests a width of {width:,.0f} characters, which exceeds the limit of "
-            f"{MAX_WIDTH:,}."
+            f"{MAX_WIDTH:,}. Use a smaller width."
         )
 
 
@@ -90,10 +95,10 @@ def _check_series(call: exp.Anonymous) -> None:
         isinstance(part, _VARYING) or called(part) in _VARYING_CALLS for part in parts
     ):
         raise UnsupportedQuery(
-            "A series is supported only outside lambdas, and its bounds may use only "
-            "constants, parameters, current_date and now(). For bounds that depend on the "
-            "data, generate a series that is long enough and add WHERE d BETWEEN (SELECT "
-            "min(day) FROM t) AND (SELECT max(day) FROM t)."
+            "range() and generate_series() cannot be used inside a lambda, and their bounds "
+            "may use only constants, parameters, current_date and now(). If the bounds depend "
+            "on the data, generate a series that is long enough and filter it: WHERE d BETWEEN "
+            "(SELECT min(day) FROM t) AND (SELECT max(day) FROM t)."
         )
 
 
@@ -116,10 +121,10 @@ def _pad_width(name: str, arguments: list[exp.Expr]) -> float:
 
 
 def check_lambda(node: exp.Lambda) -> None:
-    """Check that the memory that a lambda needs is bounded.
+    """Check that a lambda cannot use an unbounded amount of memory.
 
-    DuckDB copies each column that a lambda refers to once per element, so such a lambda needs a
-    list whose length the SQL text bounds.
+    If a lambda refers to a column, DuckDB copies the column's value once per list element. Such a
+    lambda is therefore allowed only if the maximum length of the list is evident from the SQL text.
 
     Raises:
         UnsupportedQuery: If the size of the result is unbounded.
@@ -135,15 +140,15 @@ def check_lambda(node: exp.Lambda) -> None:
         node.find(exp.Column) and not _is_short_list(call.this)
     ):
         raise UnsupportedQuery(
-            "A lambda may use only its parameters and constants. It may also use columns if "
-            "its list is written as [a, b] or is a series. Otherwise, use FROM t, "
-            "unnest(t.items) AS u(item)."
+            "A lambda may use only its parameters and constants. Columns are allowed only if "
+            "the lambda is applied to a list literal such as [a, b] or to a series. For other "
+            "lists, unnest the list instead: FROM t, unnest(t.items) AS u(item)."
         )
     size = sum(1 for _ in node.walk())
     if size > MAX_LAMBDA_SIZE:
         raise TextLimit(
             f"A lambda has {size} names, values and operators, which exceeds the limit of "
-            f"{MAX_LAMBDA_SIZE}."
+            f"{MAX_LAMBDA_SIZE}. Simplify the lambda."
         )
 
 

@@ -1,4 +1,4 @@
-"""Parses one statement and rejects it unless its first word and syntax tree form a query."""
+"""Parses one statement and rejects it unless it is a read-only query in supported syntax."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ UNSUPPORTED_STATEMENTS: Final = {
     "table": "write SELECT * FROM ... instead",
     "explain": "use the action accel.explain or `accel-dask query --explain`",
 }
-"""Unsupported statements, each with its alternative."""
+"""The first word of each unsupported statement, with the advice that its error message gives."""
 _CHANGE_WORDS: Final = """
     alter analyze attach begin call checkpoint comment commit connect copy create deallocate
     delete detach disconnect drop execute export force grant import insert install kill load
@@ -81,10 +81,12 @@ def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Sta
     except ParseError as error:
         raise InvalidQuery(_syntax_error(error)) from error
     except RecursionError as error:
-        raise TextLimit("The SQL text is nested too deeply.") from error
+        raise TextLimit(
+            "The SQL text is nested too deeply. Use fewer levels of subqueries and expressions."
+        ) from error
     except (AttributeError, TypeError, ValueError, KeyError, IndexError) as error:
         # sqlglot raises these exceptions for some malformed input.
-        raise InvalidQuery("The SQL text cannot be parsed.") from error
+        raise InvalidQuery("The SQL text cannot be parsed. Check it for syntax errors.") from error
     trees = [tree for tree in parsed if tree is not None]
     if len(trees) != 1:
         raise UnsupportedQuery("The SQL text must contain exactly one statement.")
@@ -99,7 +101,7 @@ _STRUCTURE: Final = frozenset([
     "all", "and", "as", "by", "distinct", "from", "group", "having", "in", "is", "join", "limit",
     "not", "null", "on", "or", "order", "select", "union", "using", "where", "with",
 ])  # fmt: skip
-"""Keywords that are rarely intended as names."""
+"""The common keywords for which a syntax error does not suggest quoting the word as a name."""
 
 
 def _check_nested_with(lexemes: list[Lexeme]) -> None:
@@ -141,7 +143,8 @@ def _check_first_word(first: Lexeme) -> None:
         return
     if word in {"describe", "show"}:
         raise UnsupportedQuery(
-            f"{word.upper()} has no query plan. Send it as a separate statement."
+            f"{word.upper()} has no query plan, so it cannot be used here. Send it as a "
+            "separate statement."
         )
     if word in UNSUPPORTED_STATEMENTS:
         raise UnsupportedQuery(f"{word.upper()} is not supported; {UNSUPPORTED_STATEMENTS[word]}.")
@@ -165,7 +168,7 @@ _COMPREHENSION: Final = re.compile(r"\[.*\bfor\b.+\bin\b", re.IGNORECASE | re.DO
 
 def _syntax_error(error: ParseError) -> str:
     if not error.errors:
-        return "The SQL text cannot be parsed."
+        return "The SQL text cannot be parsed. Check it for syntax errors."
     first = error.errors[0]
     words = _LAST_WORD.findall(str(first.get("start_context", "")).rstrip())
     words.append(str(first.get("highlight", "")))
@@ -222,7 +225,7 @@ _INSTEAD: Final[dict[type[exp.Expr], str]] = {
     exp.HistoricalData: "End the statement with AS OF dataset@epoch instead.",
     exp.PositionalColumn: "Use the column's name.",
 }
-"""The alternatives to some of the unsupported constructs."""
+"""The advice that the error message gives for some of the unsupported constructs."""
 TYPE_NAMES: Final = """
     ARRAY BIGINT BIT BLOB BOOLEAN BPCHAR CHAR DATE DATETIME DECIMAL DOUBLE ENUM FLOAT INT INT128
     INTERVAL JSON LIST MAP NCHAR NULL NVARCHAR SMALLINT STRUCT TEXT TIME TIMESTAMP TIMESTAMPLTZ
@@ -291,7 +294,7 @@ def check_tree(tree: exp.Expr, lexemes: list[Lexeme], quota: Quota) -> tuple[int
         if isinstance(node, exp.In) and len(node.expressions) > MAX_IN_LIST:
             raise TextLimit(
                 f"An IN list has {len(node.expressions):,} values, which exceeds the limit of "
-                f"{MAX_IN_LIST:,}."
+                f"{MAX_IN_LIST:,}. Split the values across several queries."
             )
     check_complexity(joins, set_operations, quota)
     if lambdas and lambdas > sum(lexeme.word == "lambda" for lexeme in lexemes):
@@ -325,7 +328,10 @@ def _nodes(tree: exp.Expr) -> Iterator[exp.Expr]:
     while pending:
         node, depth = pending.pop()
         if depth > MAX_TREE_DEPTH:
-            raise TextLimit(f"The query exceeds the expression depth limit of {MAX_TREE_DEPTH}.")
+            raise TextLimit(
+                f"The query exceeds the expression depth limit of {MAX_TREE_DEPTH}. Shorten "
+                "long chains of operators, for example by replacing OR with IN."
+            )
         yield node
         pending.extend((child, depth + 1) for child in node.iter_expressions())
 
@@ -349,7 +355,7 @@ def _check_node(node: exp.Expr) -> None:
         if node.this is exp.DType.ENUM and not all(label.is_string for label in node.expressions):
             raise UnsupportedQuery("The labels of an ENUM must be string literals.")
     elif isinstance(node, exp.CTE) and node.args.get("key_expressions"):
-        raise UnsupportedQuery("USING KEY is not supported.")
+        raise UnsupportedQuery("USING KEY is not supported in a CTE.")
     elif isinstance(node, exp.Placeholder) and node.this and not str(node.this).isdigit():
         raise UnsupportedQuery("Named parameters are not supported. Use ? instead.")
 

@@ -17,10 +17,10 @@ _NEVER_KEYWORDS: Final = frozenset([
     _T.NULLABLE, _T.OBJECT, _T.REF, _T.REVOKE, _T.RLIKE, _T.ROLLBACK, _T.STRAIGHT_JOIN,
     _T.TINYTEXT, _T.UNCACHE, _T.UNKNOWN, _T.VARIANT, _T.VECTOR, _T.XOR,
 ])  # fmt: skip
-"""The sqlglot keywords that are always treated as names.
+"""The words that are keywords in sqlglot but are always treated as names here.
 
-They have no meaning in a DuckDB query, except that some are unsupported types. A cast to such a
-type is rejected whether or not the word is a keyword.
+In a DuckDB query, they either have no special meaning or name an unsupported type. Casts to
+unsupported types are still rejected.
 """
 _CALLED: Final = frozenset([
     _T.CUBE, _T.CURRENT_CATALOG, _T.CURRENT_ROLE, _T.CURRENT_SCHEMA, _T.CURRENT_USER, _T.ROLLUP,

@@ -1,4 +1,4 @@
-"""Parses shard statistics into comparable bounds, once per epoch and column."""
+"""Parses the minimum and maximum values in shard statistics, and caches them for pruning."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), (NULL,))
 
 
 class NullRow(NamedTuple):
-    """The row of NULLs that an outer join supplies for a table, modeled as a shard."""
+    """A pseudo-shard with one row of NULLs, which an outer join produces if there is no match."""
 
     table: int
 
@@ -176,7 +176,7 @@ _INSTANTS: Final[dict[str, _Parse]] = {
 
 
 def _stepped(bounds: Bounds, step: Step) -> Bounds:
-    """Return the bounds that result from applying the function `step` to values within `bounds`."""
+    """Return each shard's minimum and maximum of the function `step`, such as `year(x)`."""
     pairs = [
         (lower, upper)
         if lower is HIGHEST  # the shard has only NULLs
@@ -250,10 +250,10 @@ _CYCLES: Final = {"quarter": (1, 4), "month": (1, 12), "day": (1, 31)}
 
 
 def _cyclic(part: str, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
-    """Return the range of the quarter, month or day number for dates from `lower` to `upper`.
+    """Return the minimum and maximum of a date part for the dates from `lower` to `upper`.
 
-    If the dates span several years (or several months, for the day), this is the full range, such
-    as 1 to 12.
+    `part` is "quarter", "month" or "day". If the dates span several years, the month can have any
+    value, so the result is 1 to 12. The quarter and the day are treated likewise.
     """
     if not isinstance(lower, int) or not isinstance(upper, int):
         return _CYCLES[part]

@@ -40,8 +40,9 @@ from accel_dask.query_planner.prune.predicates import (
 )
 
 Resolve = Callable[[exp.Column], Operand | None]
-"""A function that maps a column reference to the table columns behind it, or to None if they are
-uncertain.
+"""A function that traces a column reference to the table columns that supply its values.
+
+It returns None if they cannot be determined.
 """
 
 OPERATORS: Final[dict[type[exp.Expr], str]] = {
@@ -56,7 +57,7 @@ FLIPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<
 
 
 def predicate_of(node: exp.Expr, resolve: Resolve) -> Predicate:
-    """Return the predicate that the condition `node` imposes on columns."""
+    """Convert the SQL condition `node` to a `Predicate` for testing against shard statistics."""
     convert = _CONVERSIONS.get(type(node))
     return UNKNOWN if convert is None else convert(node, resolve)
 
@@ -266,7 +267,10 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
 
 
 def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
-    """Return the function that `node` applies, the kind of its result, and its argument."""
+    """Decompose a date function such as `year(d)` into (function, result type category, argument).
+
+    Return None if shard pruning does not support the function.
+    """
     match node:
         case exp.Cast() if has_only(node, "this", "to", "safe"):
             if is_plain_type(node.to, DATE_TYPES):

@@ -31,8 +31,9 @@ _DECIMAL: Final = re.compile(r"(\d*)\.(\d*)", re.ASCII)
 _DOUBLE: Final = re.compile(r"\d+(?:\.\d*)?[eE][+-]?\d+", re.ASCII)
 _MAX_INTEGER: Final = 2**63
 _MAX_DECIMAL_DIGITS: Final = 18
-"""The maximum number of digits of a decimal constant. With more, a comparison could exceed the
-precision of DECIMAL.
+"""The maximum number of digits of a decimal constant that is used for pruning.
+
+With more digits, DuckDB might have to round the values to compare them.
 """
 _DOUBLE_SLACK: Final = 1e-12
 _FLOAT_SLACK: Final = 1e-6
@@ -50,7 +51,7 @@ class Constant(NamedTuple):
 
 
 def day_start(text: str) -> int | None:
-    """Return an ISO date in microseconds since 1970, or None if `text` is not such a date."""
+    """Convert an ISO date to microseconds since 1970. Return None if `text` is not a valid date."""
     if not _DATE.fullmatch(text):
         return None
     try:
@@ -60,7 +61,10 @@ def day_start(text: str) -> int | None:
 
 
 def instant(text: str) -> int | None:
-    """Return an ISO date or timestamp without time zone in microseconds since 1970, or None."""
+    """Convert an ISO date or timestamp to microseconds since 1970.
+
+    Return None if `text` is invalid or has a time zone.
+    """
     match = _TIMESTAMP.fullmatch(text)
     if match is None:
         return day_start(text)
@@ -72,10 +76,10 @@ def instant(text: str) -> int | None:
 
 
 def calendar_day(microseconds: int) -> date:
-    """Return the day that contains an instant.
+    """Return the date of a timestamp that is given in microseconds since 1970.
 
     Raises:
-        ValueError, OverflowError: If the instant is outside the years 1 to 9999.
+        ValueError, OverflowError: If the timestamp is outside the years 1 to 9999.
     """
     return date.fromordinal(_EPOCH_DAY + microseconds // DAY_MICROSECONDS)
 
@@ -118,7 +122,10 @@ def _literal(node: exp.Literal) -> Constant | None:
 
 
 def literal_constant(text: str, *, is_string: bool) -> Constant | None:
-    """Return the constant for a literal, whose `text` excludes the quotes."""
+    """Convert a number or string literal to a `Constant`, or return None if it is not supported.
+
+    For a string, `text` is the content without the quotes.
+    """
     if is_string:
         return Constant("string", text)
     if _INTEGER.fullmatch(text):
@@ -288,11 +295,11 @@ def _months_later(at: int, months: int) -> int:
 
 
 def ranges_for(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range] | None:
-    """Convert `constants` to ranges that can be compared with the bounds of a column.
+    """Convert `constants` to ranges that can be compared with a column's minimum and maximum.
 
-    `kind` and `scale` describe the column's type; see `kind_of`. A range is a single value unless
-    DuckDB may round the constant or shift it by a time zone. Return None if it is uncertain how
-    DuckDB compares the column with these constants.
+    `kind` and `scale` describe the column's type; see `kind_of`. Each range is normally a single
+    value. It is wider if DuckDB may round the constant or shift it by a time zone. Return None if
+    it is uncertain how DuckDB compares the column with these constants.
     """
     if not constants:
         return []
@@ -330,7 +337,10 @@ def _numbers(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range
 
 
 def _numbers_of_strings(kind: str, scale: int, constants: Sequence[Constant]) -> list[Range] | None:
-    """Return the ranges of numeric strings, or None if the cast to the column type may round."""
+    """Convert strings such as '42' to ranges that can be compared with a numeric column.
+
+    Return None if a string is not a number, or would be rounded when cast to the column's type.
+    """
     ranges = []
     for constant in constants:
         match = _SIGNED_NUMBER.fullmatch(str(constant.value))

@@ -17,7 +17,7 @@ from accel_dask.query_planner.prune.predicates import TRUE, Predicate, operands
 
 @dataclass(eq=False, slots=True)
 class TableInstance:
-    """One use of a dataset in a query. A table in a CTE has one instance per CTE reference."""
+    """One use of a dataset in a query. If a CTE is referenced twice, its tables are used twice."""
 
     number: int
     node: exp.Table
@@ -30,7 +30,10 @@ class TableInstance:
 def table_instances(
     bindings: Bindings, tables: Iterable[tuple[exp.Table, DatasetRoute]]
 ) -> tuple[TableInstance, ...]:
-    """Return every instance of `tables` with its predicates, or () if binding was incomplete."""
+    """Return a `TableInstance`, with its filter predicates, for each use of a dataset in the query.
+
+    Return an empty tuple if the query's names could not be fully resolved.
+    """
     if not bindings.is_complete:
         return ()
     routes = {id(node): route for node, route in tables}

@@ -22,7 +22,7 @@ ANY: Final = TRUE | FALSE | NULL
 
 
 class Extreme:
-    """A value that sorts below, or above, every value of every type."""
+    """A sentinel that compares lower than all other values (`LOWEST`) or higher (`HIGHEST`)."""
 
     __slots__ = ("_is_highest",)
 
@@ -53,9 +53,10 @@ Bound = int | float | Decimal | str | Extreme
 
 
 class Bounds(NamedTuple):
-    """The bounds of each shard, whose non-null values all lie in `lowers[i] .. uppers[i]`.
+    """The minimum and maximum of one column in each shard.
 
-    If a shard has no such values, its lower bound is HIGHEST and its upper bound is LOWEST.
+    All non-null values of shard `i` lie between `lowers[i]` and `uppers[i]`. If a shard has only
+    NULLs, its lower bound is HIGHEST and its upper bound is LOWEST.
     """
 
     lowers: tuple[Bound, ...]
@@ -75,7 +76,10 @@ class Shards(Protocol):
 
 
 class Range(NamedTuple):
-    """An interval that certainly contains a constant. Usually `low` equals `high`."""
+    """The range of values that a constant may have after DuckDB converts it for a comparison.
+
+    Usually the conversion is exact, and `low` equals `high`.
+    """
 
     low: Value
     high: Value
@@ -96,7 +100,7 @@ UNKNOWN: Final = Known(ANY)
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """The predicate `operand operator constant`, for the operators =, <, <=, > and >=."""
+    """A comparison of a column with a constant, using one of the operators =, <, <=, > and >=."""
 
     operand: Operand
     operator: str

@@ -65,9 +65,9 @@ def _index_of(route: DatasetRoute, only: ShardRef) -> int:
 def _fencing_shard(route: DatasetRoute) -> tuple[int, ...]:
     """Return the index of one shard to read even though pruning has ruled out all shards.
 
-    The pruning may have used the bounds of an outdated epoch. An executor rejects a request for a
-    shard of a retired epoch, so reading one shard detects this. The shard that is on the most
-    executors is preferred, and then the smallest.
+    The gateway may have pruned with the statistics of an outdated epoch, in which case an empty
+    result could be wrong. Reading one shard detects this, because executors reject requests for a
+    retired epoch. The shard with the most replicas is chosen, with ties going to the smallest.
     """
     holders = Counter(
         attachment.shard_id

@@ -32,7 +32,7 @@ class RemainingShards:
     """The shards of one table reference that remain after pruning."""
 
     shards: tuple[int, ...]
-    """The ascending indexes of the shards in the route."""
+    """The indexes of the shards in `DatasetRoute.shards`, in ascending order."""
     columns: tuple[str, ...] = ()
     """The columns whose bounds were used for pruning."""
 
@@ -43,9 +43,10 @@ def prune_shards(
     cache: BoundsCache = BOUNDS,
     facts: FormFacts | None = None,
 ) -> tuple[RemainingShards, ...]:
-    """Return the shards to read for each of `tables`, the nodes of `tree` that refer to datasets.
+    """Return the shards to read for each table in `tables`.
 
-    All other tables in `tree` must be CTEs. `facts` caches the bindings of the tree.
+    `tables` must list every table node of `tree` that refers to a dataset rather than a CTE.
+    `facts` caches the result of name resolution.
     """
     try:
         instances = table_instances(bind(tree, tables, facts or FormFacts()), tables)
@@ -78,9 +79,10 @@ def _all_shards(route: DatasetRoute) -> RemainingShards:
 
 
 def _union(one: RemainingShards, other: RemainingShards) -> RemainingShards:
-    """Return the shards and columns that are in either pruning result.
+    """Return the union of two pruning results for the same table.
 
-    A table in a CTE is pruned once per reference to the CTE, but must read the shards for all.
+    A table inside a CTE is pruned separately for each reference to the CTE. The CTE must then read
+    every shard that any reference needs.
     """
     return RemainingShards(
         shards=tuple(sorted({*one.shards, *other.shards})),

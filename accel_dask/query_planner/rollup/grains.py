@@ -44,7 +44,10 @@ _PARTS: Final = {
     "quarter": "quarter",
     **dict.fromkeys(["year", "decade", "century", "millennium"], "year"),
 }
-"""For each date part, the coarsest grain within which the part is constant."""
+"""For each date part, the coarsest time unit from which it can still be computed.
+
+For example, the day of the week needs timestamps that are truncated to no more than the day.
+"""
 _FUNCTIONS: Final = {
     **{part: grain for part, grain in _PARTS.items() if part not in {"dow", "doy"}},
     "dayname": "day",
@@ -84,9 +87,10 @@ _CONTEXT_CHARACTERS: Final = 80
 
 
 def is_derived(grain: str, text: str, start: int, end: int) -> bool:
-    """Return whether the function applied to the column at `text[start:end]` needs only `grain`.
+    """Return whether the expression around a time column is unaffected by truncation to `grain`.
 
-    For example, `year(ts)` gives the same result if `ts` is first truncated to the month.
+    The column is at `text[start:end]`. For example, `year(ts)` gives the same result if `ts` is
+    first truncated to the month.
     """
     before, after = (
         text[max(0, start - _CONTEXT_CHARACTERS) : start],
@@ -115,10 +119,10 @@ def _is_format_derived(template: str, derived: frozenset[str]) -> bool:
 
 
 def is_aligned_comparison(grain: str, column: exp.Expr) -> bool:
-    """Return whether the comparison around `column` is unaffected by truncating it to `grain`.
+    """Return whether the comparison on `column` gives the same result after truncation to `grain`.
 
-    This holds for IS NULL, and for `>=` or `<` with the start of a grain, such as `ts >=
-    '2025-03-01'` for the grain month.
+    This holds for IS NULL. It also holds for `>=` and `<` if the constant is on a boundary of the
+    time unit `grain`. An example for months is `ts >= '2025-03-01'`.
     """
     parent = column.parent
     if isinstance(parent, exp.Is):
@@ -131,7 +135,7 @@ def is_aligned_comparison(grain: str, column: exp.Expr) -> bool:
 
 
 def _begins(grain: str, constant: exp.Expr) -> bool:
-    """Return whether `constant` is certainly the start of a `grain`."""
+    """Return whether `constant` is known to be the start of a `grain`, such as a month."""
     while isinstance(constant, exp.Paren):
         constant = constant.this
     if isinstance(constant, exp.Sub | exp.Add) and _is_days(constant.expression):

@@ -55,7 +55,7 @@ _RANDOM: Final = re.compile(r"\b(random|gen_random_uuid|uuid|uuidv4|uuidv7)\b", 
 
 
 class NoMatch(Exception):
-    """Raised with the reason why a SELECT cannot use a rollup."""
+    """Raised if a SELECT cannot use a rollup. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,13 +68,14 @@ class Fact:
     """The table's columns, by lowercase name."""
     dimensions: dict[str, Dimension] = field(default_factory=dict)
     measures: dict[tuple[str, str], str] = field(default_factory=dict)
-    """The rollup's measure columns, by function and lowercase column name. For `count(*)`, the
-    column name is empty.
+    """The names of the rollup's aggregate columns, by (function, lowercase input column).
+
+    For `count(*)`, the input column is ''.
     """
 
 
 class RollupMatch:
-    """Matches one SELECT against rollups of the table `scan`."""
+    """Determines whether one SELECT can read a rollup in place of one of its tables."""
 
     def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
         """Analyze `select`.
@@ -162,7 +163,7 @@ class RollupMatch:
         joins = self._select.args.get("joins") or ()
         preserves_rows = self._bound.bindings.keeps_rows(self._scan.reference.node, self._select)
         if not preserves_rows or any(join.method for join in joins):
-            raise NoMatch("a join may add rows or compare all columns")
+            raise NoMatch("this type of join needs the individual rows")
         self._joined = frozenset(
             folded(column.name) for join in joins for column in join.args.get("using") or ()
         )
@@ -171,7 +172,7 @@ class RollupMatch:
         if isinstance(node, _REFUSED):
             raise NoMatch(f"the query uses {type(node).__name__.upper()}")
         if isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count):
-            raise NoMatch("the query uses *")
+            raise NoMatch("the query selects all columns with *")
         if is_unnamed_field(node) and self._scope.resolve(node) is None:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
@@ -264,7 +265,7 @@ class RollupMatch:
         argument = _argument_of(call, name)
         if isinstance(argument, exp.Distinct):
             if name not in _OF_DISTINCT or argument.args.get("on"):
-                raise NoMatch(f"{name} of distinct values needs the individual rows")
+                raise NoMatch(f"{name}(DISTINCT ...) needs the individual rows")
             self._check_inside(argument, fact)
             return None
         suffix = self._text.cut(close, end)
@@ -313,8 +314,9 @@ class RollupMatch:
         return None if measure is None else f"{name}({self._measure(fact, measure)}){suffix}"
 
     def _own_column(self, node: exp.Expr | None, fact: Fact) -> str | None:
-        """Return the lowercase column name if `node` is a column of the table `fact`, otherwise
-        None.
+        """Return the lowercase name of the column `node` if it belongs to the table `fact`.
+
+        Return None for any other column or expression.
         """
         found = self._scope.resolve(node) if node is not None else None
         is_own = found is not None and found[0] == fact.name and found[1] in fact.columns
@@ -325,7 +327,10 @@ class RollupMatch:
         return f"coalesce(CAST(sum({measure}){suffix} AS BIGINT), 0)"
 
     def _counted(self, argument: exp.Expr, suffix: str, fact: Fact) -> str:
-        """Return SQL for `count` of an expression that is constant within each rollup row."""
+        """Return SQL that computes `count(argument)` from the row counts that the rollup stores.
+
+        `argument` may use only the rollup's dimensions and the columns of other tables.
+        """
         own = self._own_column(argument, fact)
         if own not in fact.dimensions:  # truncating a time value does not change whether it is NULL
             self._check_inside(argument, fact)

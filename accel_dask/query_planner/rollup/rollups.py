@@ -1,7 +1,7 @@
 """Planner pass 5: rewrites SELECTs to read a matching rollup instead of the table's rows.
 
-The rewritten statement passes through the gate again and then through the remaining passes, using
-routes whose shards have the rollup's columns and row counts.
+The rewritten statement is parsed and validated again. The remaining passes then see the rollup's
+columns and row counts in place of the table's.
 """
 
 from __future__ import annotations
@@ -86,7 +86,10 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def is_resident(scan: Scan, context: PlanContext) -> bool:
-    """Return whether every shard of the scan is in memory on an executor not in `context.avoid`."""
+    """Return whether every shard of the scan is in memory on some executor.
+
+    Executors in `context.avoid` do not count.
+    """
     attached = frozenset[Attachment]().union(
         *(
             executor.attachments
@@ -150,9 +153,9 @@ def _smallest(match: RollupMatch, scan: Scan) -> tuple[_Chosen | None, str]:
 
 
 def _rollup_route(scan: Scan, table: RollupTable, number: int) -> DatasetRoute | None:
-    """Return the route for reading the rollup.
+    """Return a copy of the dataset's route that has the columns and row counts of the rollup.
 
-    Return None if a required shard lacks the rollup, or the rollup has no fewer rows than the
+    Return None if a required shard lacks the rollup, or if the rollup is not smaller than the
     table.
     """
     route = scan.route

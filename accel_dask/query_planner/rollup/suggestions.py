@@ -1,4 +1,4 @@
-"""Derives candidate rollups from a tenant's queries, for `accel-dask suggest` to measure."""
+"""Derives candidate rollups from a tenant's queries. `accel-dask suggest` then evaluates them."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Candidate:
 
 @dataclass
 class _Block:
-    """One SELECT of a recorded query, with the dimensions and measures that its rollup needs."""
+    """One SELECT of a recorded query, and the dimensions and measures that it requires."""
 
     shape: QueryShape
     match: RollupMatch
@@ -158,13 +158,14 @@ class _Uses:
     """The ways in which a SELECT uses one column outside aggregates."""
 
     grains: set[str] = field(default_factory=lambda: {*GRAINS, ""})
-    """The time grains to which the column could be truncated without changing the result. The empty
-    string stands for no truncation.
+    """The time units to which the column could be truncated without changing the result.
+
+    The empty string stands for no truncation.
     """
 
 
 class _Requirements(RollupMatch):
-    """Records the dimensions and measures that a SELECT needs, instead of checking a rollup."""
+    """Collects the dimensions and measures that a rollup must have for a SELECT to use it."""
 
     def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
         super().__init__(select, scan, text, names)
