@@ -45,7 +45,7 @@ log = logging.getLogger(__name__)
 
 DRAIN_SECONDS: Final = 10.0
 _SHARES_SECONDS: Final = 5.0
-"""How long a starting gateway waits to be assigned its share of each tenant's concurrency limit."""
+"""How long a gateway waits at startup for its share of each tenant's concurrency limit."""
 
 
 class GatewayApp:

@@ -129,7 +129,11 @@ class ExecutorProcess:
         )  # fmt: skip
 
     def _next_command(self) -> Message:
-        """Wait for the host's next message. The process exits if it finishes draining first."""
+        """Wait for the next command from the host and return it.
+
+        If the executor is being replaced and its last query finishes during the wait, the process
+        exits.
+        """
         while not self._inbox:
             if self._drain_deadline is not None:
                 self._end_if_drained()
@@ -172,9 +176,8 @@ class ExecutorProcess:
     def _check_address_space(self) -> None:
         """Exit if the address space stays nearly exhausted while the executor is idle.
 
-        In that state, the executor cannot start threads and so cannot run queries. It would still
-        respond
-        to pings, so the host would not notice the problem and replace it.
+        In that state, the executor cannot start threads and so cannot run queries. The host would
+        not replace such an executor, because it would still respond to pings.
         """
         assert self._handler is not None
         left = self._address_space_bytes - virtual_bytes()

@@ -64,8 +64,9 @@ class ExecutorSpec:
     shard files in memory.
     """
     unread: tuple[tuple[str, str], ...] = ()
-    """The read failures that the tenant's earlier executors on this host reported
-    (`Executor.unread`). The new executor keeps reporting them until they are resolved.
+    """The failures to read source files that the tenant's earlier executors on this host reported.
+
+    The new executor keeps reporting these failures until they are resolved. See `Executor.unread`.
     """
     inspections: tuple[Inspection, ...] = ()
     quota: Quota
@@ -75,8 +76,10 @@ class ExecutorSpec:
     host: str = "127.0.0.1"
     """The address to listen on. The operating system chooses the port."""
     grace_seconds: float = 300.0
-    """How long to keep serving after the host's lease has expired. Until the host reports a lease
-    deadline, this time counts from the executor's start.
+    """How long the executor keeps serving after the host's lease has expired.
+
+    If the host has not yet reported when its lease expires, this period starts when the executor
+    starts.
     """
     stuck_seconds: float = 1.0
     """The executor exits if a query uses this much CPU time after being interrupted."""

@@ -19,9 +19,10 @@ _NO_TLS: Final = ("wrong version number", "WRONG_VERSION_NUMBER")
 
 
 def trusted_certificates(file: str | None = None) -> bytes:
-    """Return the CA certificates in `file`, or else in the file named by ACCEL_TLS_CA_FILE.
+    """Return the CA certificates in a PEM file.
 
-    If neither is set, the result is empty and the system's trust store applies.
+    `file` defaults to the environment variable `ACCEL_TLS_CA_FILE`. If neither is set, the result
+    is empty and the system's trust store applies.
 
     Raises:
         ConfigError: If the file cannot be read or contains no certificate.

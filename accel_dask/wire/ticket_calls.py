@@ -53,7 +53,7 @@ _READ_SECONDS: Final = 60.0
 _REPING_SECONDS: Final = 1.0
 """The interval between pings while a caller is waiting for an unresponsive executor."""
 _SILENT_SECONDS: Final = 5.0
-"""How long an executor is tried only after other executors once it has failed a ping."""
+"""How long callers prefer other executors after an executor has failed to respond to a ping."""
 _PING_HISTORY_SECONDS: Final = 60.0
 """How long the outcome of a ping is retained."""
 _NEVER: Final = (0.0, 0.0)
@@ -286,10 +286,10 @@ class Connections:
             return idle.pop()[0] if idle else None
 
     def _reserve(self) -> None:
-        """Count one more connection against the limit `MAX_OPEN`.
+        """Count a new connection against the limit `MAX_OPEN`.
 
-        First close the idle connections that have expired or whose executor has exited. Exited
-        executors are common, because every refresh of a dataset replaces executors.
+        Before that, close each idle connection that has expired or that leads to an executor that
+        has exited. Executors exit often, because they are replaced whenever a dataset is refreshed.
         """
         with self._lock:
             since = time.monotonic() - (0 if self._open >= MAX_OPEN else _IDLE_SECONDS)

@@ -61,8 +61,8 @@ class Authenticator:
     def log_in(self, credential: Credential, *, is_handshake: bool = False) -> Login:
         """Verify `credential` and count one login against the tenant's rate limit.
 
-        Set `is_handshake` if `admit_connection` will follow for the same connection, so that the
-        login is not counted twice.
+        Set `is_handshake` if the caller will also call `admit_connection` for the same connection.
+        The login is then counted only once.
 
         Raises:
             Unauthenticated: If the credential is not valid.

@@ -24,9 +24,9 @@ from accel_dask.model.tenant import Quota
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 BURST_SECONDS: Final = 2.0
-"""The size of a burst of logins that is admitted without delay.
+"""The size of a burst of logins that is admitted without delay, expressed in seconds.
 
-The size is this number of seconds multiplied by the allowed logins per second.
+Multiply this value by the allowed logins per second to get the number of logins.
 """
 MAX_WAIT_SECONDS: Final = 5.0
 MAX_WAITING: Final = 128
@@ -51,7 +51,9 @@ class _Bucket:
     """
     waiting: int = 0
     handshake_credits: int = 0
-    """The number of handshakes that counted as logins and whose first call has not arrived."""
+    """The number of connections whose handshake was counted as a login, but that have not made a
+    call yet.
+    """
     connections: dict[str, None] = field(default_factory=dict)
     """The client addresses of the admitted connections, oldest first."""
 

@@ -82,10 +82,10 @@ class SessionTokens:
             return None
 
     def renew(self, claims: SessionClaims) -> str | None:
-        """Return a renewed token as an `authorization` header value, or None if none is due.
+        """Renew a session token, and return the new token as an `authorization` header value.
 
-        A token is renewed once half of its lifetime has passed. Clients switch to the token that
-        they receive in a response, so a session that is in use does not expire.
+        Return None if less than half of the token's lifetime has passed. Clients switch to the
+        token that they receive in a response, so a session that is in use does not expire.
 
         Raises:
             Unauthenticated: If the token has expired.

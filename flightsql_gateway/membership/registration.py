@@ -170,8 +170,9 @@ class Registration:
 def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:
     """Return the metastore revision that the master is waiting for gateways to apply.
 
-    This is the latest revision between the views `old` and `view` at which a dataset switched
-    epochs or an epoch began to retire. Return 0 if there is none.
+    The master waits whenever a dataset switches epochs or an epoch begins to retire. Return the
+    revision of the latest such change between the cluster views `old` and `view`, or 0 if there was
+    no such change.
     """
     revisions = [new.mod_revision for _, _, new in view.changes_since(old, Serving) if new]
     revisions += [

@@ -130,11 +130,12 @@ def _ms_per_byte(
 ) -> tuple[float, float] | None:
     """Return the query's time per byte read from memory, and per byte read from the source.
 
-    Both values are in milliseconds per byte of source files. The time of each executor is the
-    greater of its elapsed time and its CPU time.
+    Both values are in milliseconds per byte of source files. For each executor, the time that
+    counts is its elapsed time or its CPU time, whichever is greater.
 
-    Return None if the query did not run as planned. This happens if shards that were planned as hot
-    were read cold, or if parts were canceled because a LIMIT was reached.
+    Return None if the query did not run as planned. This happens if shards that were expected in
+    memory were read from the source, or if parts of the query were canceled because a LIMIT was
+    reached.
     """
     inputs = plan.fragments[0].inputs
     parts = [part for source in inputs for part in source.parts]

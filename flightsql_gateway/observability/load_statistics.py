@@ -95,6 +95,6 @@ def _latency(tenant: str, ordered: Sequence[float]) -> TenantLatency:
 def quantile(ordered: Sequence[float], share: float) -> float:
     """Return a quantile of the sorted values, or 0 if there are no values.
 
-    `share` selects the quantile. For example, 0.5 selects the median.
+    The `share` argument selects the quantile. For example, 0.5 selects the median.
     """
     return ordered[min(int(share * len(ordered)), len(ordered) - 1)] if ordered else 0.0

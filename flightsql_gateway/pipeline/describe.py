@@ -68,9 +68,9 @@ class Descriptions:
     ) -> tuple[QueryPlan, pa.Schema]:
         """Return the plan of `query` and the schema of its result.
 
-        If the query has no parameter values, NULL is used for each parameter. In that case the
-        schema is also cached, and is reused for queries that differ only in literals and read the
-        same epochs.
+        If the query has no parameter values, NULL is used for each parameter, and the schema is
+        cached. Another query reuses the cached schema if it differs only in its literals and reads
+        the same epochs.
 
         Raises:
             AccelError: In the same cases as `Pipeline.run`.

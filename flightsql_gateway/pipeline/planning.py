@@ -93,10 +93,11 @@ class Planner:
             record: The record to update, if the query is going to run.
             table: The routing table to use instead of the current one.
             avoid: The addresses of executors to leave out if possible.
-            is_cancelled: Ends the wait for the tenant's turn to compile.
+            is_cancelled: Returns True to abort the wait for permission to compile the query.
 
         Raises:
-            AccelError: If the query has no plan, or none with its pins and parameters.
+            AccelError: If the query cannot be planned, a pinned epoch is unavailable, or the
+                parameter values do not fit the query.
         """
         started = time.monotonic()
         tenant, transaction = query.principal.tenant, query.transaction

@@ -74,7 +74,8 @@ class QueryResult:
     def _cause_of(self, error: BaseException) -> BaseException:
         """Return the error to report for a failed read.
 
-        If the query was canceled or timed out, return the error for that. Otherwise return `error`.
+        If the query was canceled or timed out, return the cancellation or timeout error. Otherwise
+        return `error`.
         """
         try:
             self._scope.check()

@@ -53,8 +53,8 @@ class RunningQuery:
     def raise_if_ended(self) -> bool:
         """Raise an error if the query was canceled or timed out, and otherwise return False.
 
-        This method can be passed as an `is_cancelled` callback. Because it raises the error itself,
-        a timeout is reported as a timeout rather than as a cancellation.
+        This method can be passed as an `is_cancelled` callback. It raises instead of returning
+        True, so that a timeout is not reported as a cancellation.
         """
         self.scope.check()
         return False

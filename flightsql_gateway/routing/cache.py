@@ -147,7 +147,9 @@ class RoutingCache:
         return key
 
     def wait_newer(self, than: RoutingTable, timeout_seconds: float) -> None:
-        """Wait until the routing table given as `than` is replaced, or the timeout expires."""
+        """Wait for a routing table that is newer than the given table, or until the timeout
+        expires.
+        """
         with self._changed:
             self._changed.wait_for(lambda: self._table is not than, timeout_seconds)
 

@@ -77,10 +77,11 @@ def check_names(table: RoutingTable, tenant: TenantId, pins: Pins) -> None:
 def seen_by(
     table: RoutingTable, tenant: TenantId, pins: Pins, transaction: Transaction | None
 ) -> tuple[RoutingTable, Wanted]:
-    """Return the routing table as a query sees it, with its pinned epochs in place.
+    """Return the routing table to use for a query that pins epochs.
 
-    Epochs are pinned by `pins` and by the query's transaction. The second result is the epoch that
-    `pins` selects for each dataset.
+    In the returned table, each pinned epoch replaces the serving epoch of its dataset. Epochs are
+    pinned by the `pins` argument and by the query's transaction. The second result maps each
+    dataset to the epoch that `pins` selects for it.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.
@@ -95,8 +96,8 @@ def seen_by(
 def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
     """Return the epoch that `pins` selects for each dataset.
 
-    Pinning one dataset of an epoch set also pins the other datasets of that set, to the epochs that
-    were served at the same time.
+    If a pinned dataset belongs to an epoch set, the other datasets of the set are pinned too. Each
+    gets the epoch that was served together with the pinned epoch.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.

@@ -106,9 +106,8 @@ class CatalogDatabase:
     def _check_sources(self, sql: str, values: list[Any] | None) -> None:
         """Reject a statement that scans a dataset or calls a table function that is not permitted.
 
-        This database has no rows, so a scan would wrongly find the dataset empty. The check uses
-        the
-        unoptimized plan, because the optimizer removes scans of empty tables.
+        The tables in this database have no rows, so a scan would wrongly find the dataset empty.
+        The check uses the unoptimized plan, because the optimizer removes scans of empty tables.
         """
         plans = dict(self._engine.execute(f"EXPLAIN (FORMAT json) {sql}", values).fetchall())
         for function, table in _scans(json.loads(plans["logical_plan"])):

@@ -1,8 +1,8 @@
 """Terminate a process when its parent exits, by means of a pipe.
 
 Only the parent has the pipe's write end, and the kernel sends SIGKILL to the child when that end
-closes. This works regardless of how the parent exited or which of its threads started the child,
-and even if the child is stopped.
+closes. This works no matter how the parent exited or which of its threads started the child. It
+also works if the child is stopped.
 
 For an executor, the write end belongs to the host agent, not to the process that forked the
 executor (the zygote). The executor therefore keeps running if the zygote exits.

@@ -15,7 +15,10 @@ from accel_dask.errors import ExecutorUnavailable
 from accel_dask.model.tenant import MIB
 
 OOM_SCORE_ADJ = 600
-"""The OOM score adjustment that makes the kernel kill an executor before the host agent."""
+"""The OOM score adjustment of an executor.
+
+When memory runs out, the kernel then kills an executor rather than the host agent.
+"""
 ENGINE_STACK_BYTES = 16 * MIB
 """The stack size of query threads. The most deeply nested plans that DuckDB allows fit in 8 MiB,
 but not in 2 MiB.

@@ -49,9 +49,8 @@ class SentSchema:
 class SentSchemas:
     """A thread-safe cache that converts DuckDB's result schemas to `SentSchema`.
 
-    Converting a schema requires a search for dictionary types. Most queries repeat an earlier
-    schema,
-    so the cache usually avoids that search.
+    Converting a schema requires a search for dictionary types. Most queries have the same schema as
+    an earlier query, so the cache usually avoids that search.
     """
 
     def __init__(self) -> None:
@@ -129,8 +128,8 @@ def _has_interval(kind: pa.DataType) -> bool:
 def _has_overflowed(column: pa.Array) -> bool:
     """Return whether an interval overflowed in the conversion to Arrow's nanoseconds.
 
-    DuckDB stores microseconds, so a correct value is a multiple of 1,000 nanoseconds. An overflow
-    breaks this property, for any interval of up to 72,000 years.
+    DuckDB stores microseconds, so a correct value is a multiple of 1,000 nanoseconds. A value that
+    has overflowed is not such a multiple. This test works for intervals of up to 72,000 years.
     """
     if pa.types.is_interval(column.type):
         valid = column.drop_null()

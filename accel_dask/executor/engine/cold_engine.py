@@ -149,9 +149,10 @@ class ColdEngine(Engine):
         return read_part(path, start, end)
 
     def rehearse(self) -> int:
-        """Check that the shards marked `is_needed` can be read, and return their files' row count.
+        """Check that the required shards can be read, and return the number of rows in their files.
 
-        The check reads the Parquet footers of the shards' source files.
+        A shard is required if its `is_needed` flag is set. The check reads the Parquet footers of
+        the shards' source files.
 
         Raises:
             ColdReadFailed: If one of these shards cannot be read.
@@ -325,8 +326,7 @@ class ColdEngine(Engine):
         """Exit the executor if a source file has a new device or inode number.
 
         This happens when a file system is remounted. The executor's Landlock sandbox allows only
-        the
-        inodes that existed at startup, so only a new executor can read the files again.
+        the inodes that existed at startup, so only a new executor can read the files again.
         """
         if any(_file_id(path) not in (None, original) for path, original in self._file_ids.items()):
             self._on_stuck("the files of its snapshot have new inodes, for example after a remount")
@@ -427,11 +427,9 @@ class ColdEngine(Engine):
     def _refuse_files(self, sql: str) -> None:
         """Reject SQL that refers to a source file by name.
 
-        A source file can contain rows and columns that the dataset excludes. DuckDB must be allowed
-        to open
-        the file, so it would not reject such a query itself. The gateway already rejects these
-        queries;
-        this is a second line of defense.
+        A source file can contain rows and columns that the dataset excludes. DuckDB has permission
+        to open the file, so DuckDB itself would not reject such a query. The gateway already
+        rejects these queries. This check is a second line of defense.
         """
         for match in _MAY_BE_FILE.finditer(sql):
             quoted = match[1] if match[1] is not None else match[2]
@@ -466,7 +464,8 @@ def _file_id(path: str) -> tuple[int, int] | None:
 def source_paths(shards: Iterable[ColdShard]) -> tuple[frozenset[str], frozenset[str]]:
     """Return the source files of `shards`, and the directories that DuckDB must be able to list.
 
-    DuckDB lists a directory and its subdirectories when a path below it contains glob characters.
+    If a file's path contains glob characters, DuckDB lists directories in order to expand the
+    pattern.
     """
     paths = frozenset(_paths(shard.task for shard in shards))
     return paths, frozenset(match[1] or "/" for path in paths if (match := _LISTED.match(path)))

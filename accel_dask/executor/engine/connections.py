@@ -25,8 +25,10 @@ from accel_dask.executor.parts.part_types import typed_columns, types_to_cast
 
 SMALL_ROWS: Final = 10_000
 """The maximum number of rows that a query may fetch from other executors and still use a pooled
-connection. For more rows, DuckDB needs row counts to choose a good plan, and the views of a pooled
-connection do not provide them.
+connection.
+
+With larger tables, DuckDB needs their row counts to choose a good plan. The views of a pooled
+connection do not provide row counts.
 """
 _MAX_IDLE: Final = 32
 

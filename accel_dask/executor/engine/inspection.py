@@ -133,12 +133,12 @@ def measure_watermark(
     relation_of: Callable[[LoadTask], str],
     skip_from: float,
 ) -> Watermark:
-    """Return the maximum of `column`. `shards` contains pairs of a shard and its upper bound.
+    """Return the maximum value of `column` in the given shards.
 
-    Shards are read in descending order of their upper bounds. At first, no shard is skipped.
-    Skipping
-    starts after `ROWS_READ_REGARDLESS` rows, or at the monotonic time `skip_from`. From then on, a
-    shard is skipped if its upper bound does not exceed the maximum so far.
+    Each item of `shards` is a shard and an upper bound on its values. Shards are read in descending
+    order of their upper bounds. At first, no shard is skipped. Skipping starts after
+    `ROWS_READ_REGARDLESS` rows, or at the monotonic time `skip_from`. From then on, a shard is
+    skipped if its upper bound does not exceed the maximum so far.
 
     The result is always a value that was read from a row, never a bound from the statistics.
     """

@@ -72,7 +72,10 @@ class ReadFailures:
                 self._failures[_key(token)] = _Failure(reason, sql, shards, self._clock())
 
     def succeeded(self, token: EpochToken, sql: str) -> None:
-        """Clear the recorded failure of an epoch if the same query has now read the same shards."""
+        """Record that the query `sql` has succeeded.
+
+        If the same query failed earlier on the same shards, that failure is cleared.
+        """
         with self._lock:
             known = self._failures.get(_key(token))
             if known is not None and known.sql == sql and known.shards.issubset(token.shards):

@@ -239,9 +239,8 @@ class RunningQuery:
     def _gather(self) -> None:
         """Fetch the partial results that this query needs from other executors.
 
-        The caller must already have acquired a query thread. As a result, the concurrency limit
-        also
-        limits how many queries keep partial results in memory.
+        The caller must already have acquired a query thread. The number of query threads therefore
+        also limits how many queries keep partial results in memory.
         """
         fetch = self._fetch = Fetch(self._engine.peers, self._ticket)
         try:
@@ -468,10 +467,10 @@ def _start_thread(work: Callable[[], None]) -> bool:
 
 
 def _max_rows(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """Return the maximum number of rows that the ticket's query may return.
+    """Return the maximum number of rows that the requested query may return.
 
-    The tenant's quota limits a final result. A partial result for another executor is limited only
-    by its ticket.
+    The tenant's quota applies to a final result. It does not apply to a partial result for another
+    executor, which has only the limit that is stated in the request (`ticket`).
     """
     if ticket.is_part:
         return ticket.max_result_rows

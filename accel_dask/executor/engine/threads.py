@@ -106,10 +106,10 @@ class EngineThread:
 
 
 class Reservation:
-    """A claim on a query thread that is about to read a request and run its query.
+    """A reservation of a query thread for the next request on a connection.
 
-    When the reserved thread calls `EngineThreads.acquire` for that query, the pool returns the same
-    thread. This avoids a switch between threads.
+    The reserved thread reads the request and then calls `EngineThreads.acquire` to run the query.
+    The pool returns the reserved thread itself, which avoids a switch between threads.
     """
 
     def __init__(self, thread: EngineThread) -> None:
@@ -140,8 +140,8 @@ class EngineThreads:
         self._by_ident = {thread.ident: thread for thread in self._all}
         self._lock = threading.Lock()
         self.free = list(self._all)
-        """The free threads. Threads that are waiting on a connection are at the front. Threads are
-        taken from the end, so those threads are taken last.
+        """The free threads. Threads that are waiting on a connection are at the front of the list.
+        The pool takes threads from the end of the list, so it takes the waiting threads last.
         """
         self._queue: deque[_Waiter] = deque()
         self._is_closed = False
@@ -207,8 +207,7 @@ class EngineThreads:
         """Make the idle `thread` wait for data on `connection`. Call this from that thread.
 
         Return a reservation of the thread once data has arrived. Return None if another query took
-        the
-        thread in the meantime.
+        the thread in the meantime.
         """
         with self._lock:
             if self._is_closed or thread not in self.free:
@@ -277,9 +276,9 @@ def _run_catching(work: Callable[[], None]) -> BaseException | None:
 def _without_frames(error: BaseException) -> BaseException:
     """Remove the tracebacks from `error` and its causes.
 
-    A traceback keeps the query's plan alive. Freeing a deeply nested plan needs a large stack, so
-    it
-    must happen now, on the query thread, and not later on a thread with a small stack.
+    A traceback keeps the query's plan alive, and freeing a deeply nested plan needs a large stack.
+    The plan must therefore be freed now, on the query thread, and not later on a thread with a
+    small stack.
     """
     if not isinstance(error, AccelError):
         log.error("A task on a query thread failed unexpectedly", exc_info=error)

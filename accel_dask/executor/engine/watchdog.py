@@ -55,10 +55,11 @@ class Watched(Protocol):
 
 
 def is_stuck(stuck_seconds: float, seconds: float, cpu_seconds: float) -> bool:
-    """Return whether a stopped query that is still running should be considered stuck.
+    """Return whether a query that keeps running after an interrupt should be considered stuck.
 
-    `seconds` and `cpu_seconds` are the elapsed time and the CPU time since it was stopped. CPU time
-    matters because, on a busy machine, the query may simply not have been scheduled.
+    `seconds` is the time that has elapsed since the interrupt, and `cpu_seconds` is the CPU time
+    that the query has used since then. CPU time matters because, on a busy machine, the query may
+    simply not have been scheduled.
     """
     if seconds <= stuck_seconds:
         return False

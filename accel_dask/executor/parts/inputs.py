@@ -53,9 +53,10 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.1
 _GRACE_SECONDS: Final = 0.02
-"""How long to wait for a request to another executor whose result is no longer needed. Canceling
-the request would close its connection. If the request finishes instead, the connection can be
-reused.
+"""How long to let a request to another executor continue after its result is no longer needed.
+
+Canceling the request would close its connection. If the request finishes instead, the connection
+can be reused.
 """
 _THREADS_PER_QUERY: Final = 16
 _SPARE_THREADS: Final = 16
@@ -247,9 +248,8 @@ class Fetch:
         """Request a partial result from the next executor that has the data.
 
         Raises:
-            AccelError: If all executors have failed and the query cannot finish without this
-                result.
-                The error is that of the last executor.
+            AccelError: If all executors have failed and the query needs this result. The error of
+                the last executor is raised.
         """
         while piece_fetch.sources:
             piece_fetch.attempts += 1
@@ -398,9 +398,10 @@ class Fetch:
         self._peers.memory.check(content)
 
     def _take_schema(self, piece_fetch: _PieceFetch, schema: pa.Schema) -> bool:
-        """Check that a partial result has the same schema as the other results for its table.
+        """Check that a partial result has the same schema as the other partial results of the same
+        table.
 
-        Return whether the query needs the rows as well as the schema.
+        Return True if the query needs the rows, and False if it needs only the schema.
         """
         piece_fetch.schema = schema
         others = [

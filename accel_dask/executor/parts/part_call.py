@@ -142,8 +142,8 @@ class PartCall:
     ) -> bool:
         """Process the frames that have arrived, and return whether the response is complete.
 
-        `on_schema` receives the schema and returns whether rows are needed. If so, `on_batch`
-        receives each batch.
+        The callback `on_schema` receives the schema and returns True if the rows are needed. In
+        that case, the callback `on_batch` receives each batch of rows.
 
         Raises:
             AccelError: If the peer failed to deliver the part, or a callback raised an error.

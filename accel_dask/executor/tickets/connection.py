@@ -182,8 +182,7 @@ class TicketConnection:
         """Run the request `ticket` on this query thread, and then the connection's later requests.
 
         Return when a response cannot be sent without blocking, when another kind of request
-        arrives, or
-        when another query needs the thread.
+        arrives, or when another query needs the thread.
         """
         threads = self._threads[kind]
         following: tuple[Reservation, bytes] | None = (reservation, ticket)
@@ -214,8 +213,7 @@ class TicketConnection:
         """Wait on this query thread for the connection's next request of type `kind`.
 
         Return the thread's reservation and the request. Return None if the connection's own thread
-        must
-        handle the next request instead.
+        must handle the next request instead.
         """
         threads = self._threads[kind]
         reservation = threads.park(thread, self._connection)
@@ -235,8 +233,9 @@ class TicketConnection:
     # Methods that run on either thread
 
     def _begin(self, signed: bytes) -> _Reply:
-        """Start the query and return the beginning of its response. Errors become an error
-        response.
+        """Start the query and return the beginning of its response.
+
+        If the query fails to start, return an error response.
         """
         try:
             query, close = self._start_query(signed, self._has_ended, time.monotonic())

@@ -40,18 +40,16 @@ class LeaseStatus:
         """Decide whether to accept a query from a gateway that cannot reach the metastore.
 
         Such a gateway may have outdated information. Its query is accepted only if this host cannot
-        reach
-        the metastore either. The host normally renews its lease early, so it counts as disconnected
-        once
-        half of the lease time has passed.
+        reach the metastore either. A connected host renews its lease before half of the lease time
+        has passed. If this host has not done so, it counts as disconnected.
 
         Raises:
             StoreUnavailable: If this host can reach the metastore.
         """
         if time.monotonic() < (self._extended_at + self.lease_deadline) / 2:
             raise StoreUnavailable(
-                "This gateway has lost its connection to the metastore, which other processes "
-                "can still reach. Send the query to another gateway."
+                "This gateway has lost its connection to the metastore, but other processes "
+                "are still connected. Send the query to another gateway."
             )
 
     def check(self) -> None:

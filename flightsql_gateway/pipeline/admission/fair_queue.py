@@ -154,8 +154,8 @@ class FairQueue(Generic[W]):
     def end(self, line: Line[W], predicted_seconds: float, seconds: float) -> None:
         """Release the slot of a query that ran for `seconds`.
 
-        The tenant was charged `predicted_seconds` when the query started. This method corrects the
-        tenant's virtual finish time by the difference.
+        When the query started, its predicted duration (`predicted_seconds`) was counted as the
+        tenant's usage. This method replaces the prediction with the actual duration.
         """
         self.running -= 1
         line.running -= 1

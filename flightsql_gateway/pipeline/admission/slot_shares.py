@@ -44,9 +44,14 @@ _DRAIN_SECONDS: Final = 0.05
 _PAUSE_SECONDS: Final = 0.02
 """The minimum pause between two rounds of adjusting the shares."""
 _PAUSE_FACTOR: Final = 10
-"""The minimum pause after a round of adjusting the shares, as a multiple of its CPU time."""
+"""The minimum pause after a round of adjusting the shares, as a multiple of the CPU time that the
+round used.
+"""
 _PEAK_SECONDS: Final = 2.0
-"""How long a peak in a tenant's concurrent queries determines the share that is requested."""
+"""How long the gateway remembers a peak in a tenant's number of concurrent queries.
+
+The gateway uses the peak to decide how many of the tenant's slots to request.
+"""
 
 
 @dataclass(slots=True)
@@ -124,7 +129,11 @@ class Shares:
             )
 
     def applied(self, view: ClusterView) -> None:
-        """Store the latest cluster view, and rebalance if gateways, quotas or shares changed."""
+        """Store the latest cluster view.
+
+        If gateways, quotas or slot shares have changed, schedule an adjustment of this gateway's
+        shares.
+        """
         old, self._view = self._view, view
         if old.names(Gateway) != view.names(Gateway) or _changed_tenants(old, view):
             self._wake.set()
@@ -194,7 +203,9 @@ class Shares:
         return bool(self._unsettled)
 
     def _follow(self, view: ClusterView, lease: Lease) -> None:
-        """Mark the tenants whose shares may need to change after a new view or a new lease."""
+        """Mark the tenants whose slot shares must be checked because the cluster view or the lease
+        has changed.
+        """
         old, old_lease = self._followed
         self._unsettled |= _changed_tenants(old, view)
         if lease is not old_lease or old.names(Gateway) != view.names(Gateway):

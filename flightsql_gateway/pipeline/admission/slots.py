@@ -151,8 +151,9 @@ class AdmissionController:
             raise self._shed(
                 line,
                 ShedReason.PREDICTED_WAIT,
-                f"The expected wait is {wait * 1000:.0f} ms with {waiting} queued, but "
-                f"queue_wait_ms and the query's deadline allow only {allowed * 1000:.0f} ms.",
+                f"The expected wait is {wait * 1000:.0f} ms (queries ahead: {waiting}). "
+                f"This query may wait only {allowed * 1000:.0f} ms, as limited by queue_wait_ms "
+                "or by its deadline.",
             )
 
     def _slots_of(self, line: Line[_Waiter]) -> int:
@@ -238,11 +239,10 @@ class AdmissionController:
                     waiter.turn.set()
 
     def demand(self, tenant: TenantId) -> Demand:
-        """Return the tenant's numbers of running and waiting queries, and reset their peak.
+        """Return the tenant's numbers of running and waiting queries, and reset the recorded peak.
 
-        If the caller has just lowered the tenant's limit, the result includes every query that was
-        admitted under the old limit. This is guaranteed because admission takes the same lock as
-        this method.
+        This method takes the same lock as `admit`. If the caller has just lowered the tenant's
+        limit, the result therefore includes every query that was admitted under the old limit.
         """
         with self._lock:
             line = self._queue.lines.get(tenant)
@@ -251,7 +251,7 @@ class AdmissionController:
             return Demand(line.running, line.running + len(line.waiting), line.take_peak())
 
     def busy(self) -> set[TenantId]:
-        """Return the tenants that have had queries since `demand` was last called for them."""
+        """Return the tenants that have had queries since the `demand` method last reported them."""
         with self._lock:
             return {tenant for tenant, line in self._queue.lines.items() if line.peak}
 

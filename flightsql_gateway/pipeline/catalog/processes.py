@@ -130,7 +130,9 @@ class Catalogs:
     def execute(
         self, query: Query, flavor: CatalogFlavor, table: RoutingTable, scope: CancelScope
     ) -> CatalogResult:
-        """Run `query` against a catalog of the tenant's datasets in `table`.
+        """Run a catalog query on the metadata of the tenant's datasets.
+
+        The datasets are taken from the routing table `table`.
 
         Raises:
             QueryError: If the statement is invalid, reads a dataset's rows or exceeds a limit.

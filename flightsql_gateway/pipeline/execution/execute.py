@@ -56,7 +56,9 @@ class Order:
     parameters: bytes
     describe_only: bool
     plan: QueryPlan | None
-    """The query's plan, or None if planning failed. It is based on the table `planned_on`."""
+    """The query's plan, or None if planning failed. The plan is based on the routing table in
+    `planned_on`.
+    """
     planned_on: RoutingTable
     replan: Callable[[RoutingTable, frozenset[str]], QueryPlan]
     """A function that plans the query again on a given routing table.

@@ -14,7 +14,9 @@ from accel_dask.query_planner.plan import Fragment, Part, PartInput, QueryPlan
 
 TICKET_VERSION: Final = 1
 COUNTED_ROWS: Final = 5_000_000
-"""The estimated number of scanned rows per executor at which DuckDB starts to count them."""
+"""The threshold for counting scanned rows. DuckDB does not count them if a query is estimated to
+scan fewer than this many rows per executor.
+"""
 _SPARE_MS: Final = 1000
 
 
@@ -105,9 +107,10 @@ def _piece(ticket: Ticket, source: PartInput, part: Part, context: TicketContext
 
 
 def select_parameters(parameters: bytes, wanted: tuple[int, ...] | None) -> bytes:
-    """Return the query parameters at the positions in `wanted`, or all of them if it is None.
+    """Return the query parameters at the positions in `wanted`.
 
-    Both `parameters` and the result are Arrow IPC streams with one row.
+    If `wanted` is None, return all parameters. Both `parameters` and the result are Arrow IPC
+    streams with one row.
     """
     if not parameters or wanted is None:
         return parameters

@@ -47,7 +47,9 @@ class Breaker:
         return max((self.rest_until or now) - now, 0.1)
 
     def began(self, now: float, seconds: float) -> Breaker:
-        """Return the breaker's new state after the start of a query with a timeout of `seconds`."""
+        """Return the breaker's new state after a query has started. `seconds` is the query's
+        timeout.
+        """
         if self.rest_until is None:
             return self
         return replace(self, probe_until=now + seconds)

@@ -110,7 +110,7 @@ class Fallback:
         return self._tenants[tenant]
 
     def engines(self) -> tuple[TenantEngine, ...]:
-        """Return one handle for each pair of a tenant and a fallback engine that it has used."""
+        """Return the handles of all tenants. A tenant has one for each fallback engine it uses."""
         return self.pool.engines()
 
     def close(self) -> None:
@@ -280,7 +280,8 @@ def _breaker_error(error: AccelError | None, ends_at: float) -> AccelError | Non
 def combine_errors(memory: AccelError | None, engine: BaseException) -> BaseException:
     """Return the error for a query that failed both in memory and on its fallback engine.
 
-    `memory` is the first error, and `engine` is the second.
+    The `memory` argument is the error of the attempt in memory. The `engine` argument is the error
+    of the fallback engine.
     """
     if memory is None or isinstance(engine, FallbackForbidden):
         return engine

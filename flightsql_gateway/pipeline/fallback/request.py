@@ -37,14 +37,14 @@ def fallback_request(
     error: AccelError | None,
     statement_of: Callable[[Query], ParsedQuery],
 ) -> FallbackRequest | None:
-    """Decide whether the query runs on a fallback engine. Return the request if so, or else None.
+    """Return the request to send to a fallback engine, or None if the query does not fall back.
 
     If `error` is None, the query has not been tried in memory yet. It then falls back if any of its
-    datasets has the policy ALWAYS. Otherwise it falls back if all of its datasets allow a fallback
-    for `error`.
+    datasets has the policy ALWAYS. If the query has failed in memory with `error`, it falls back if
+    all of its datasets allow a fallback after that error.
 
-    `statement_of` parses the query. It is called only if the decision depends on the query's
-    tables.
+    The function `statement_of` parses the query. It is called only if the decision depends on the
+    query's tables.
 
     Raises:
         QueryError: If `error` is None and the gate rejects the statement.

@@ -19,10 +19,10 @@ class EngineSlots:
         """The queries that hold a slot, followed by the waiting queries in order of arrival."""
 
     def acquire(self, owner: object, limit: int, until: float, check: Callable[[], None]) -> bool:
-        """Wait until `owner` gets a slot. There are `limit` slots in total.
+        """Wait for a free slot and assign it to `owner`. There are `limit` slots in total.
 
-        Return False if no slot becomes free before the monotonic time `until`. `check` is called
-        periodically, and can abort the wait by raising an exception.
+        Return False if no slot becomes free before the monotonic time `until`. The function `check`
+        is called periodically, and can abort the wait by raising an exception.
         """
         with self._changed:
             self.queue.append(owner)

@@ -71,7 +71,9 @@ class CancelScope:
         self._clock = monitor.clock
         self._client_limit = client_limit
         self._client_until: float | None = None
-        """The time by which the client must request the next batch, or None unless paused."""
+        """The time by which the client must request the next batch. None if the query is not
+        waiting for its client.
+        """
         self._monitor = monitor
         self.is_cancelled: Final = is_cancelled
         self._deadline_text = deadline_text
@@ -264,10 +266,11 @@ class NamedQueries:
     def watched(
         self, principal: Principal, name: str, is_cancelled: Callable[[], bool]
     ) -> Callable[[], bool]:
-        """Register a query under `name`, and return a function that reports its cancellation.
+        """Register a query under `name`, and return a function that reports whether the query was
+        canceled.
 
-        The function returns True if `is_cancelled` returns True, or if `cancel` was called with
-        `name`. The name stays registered until the function is garbage-collected.
+        The returned function returns True if `is_cancelled` returns True, or if `cancel` was called
+        with `name`. The name stays registered until the returned function is garbage-collected.
         """
         if not name:
             return is_cancelled

@@ -74,7 +74,8 @@ def lowered_at_engine(quota: Quota, requested: RequestedLimits) -> Quota:
 
 
 def limit_origin(quota: Quota, requested: RequestedLimits, name: str, tenant: str) -> str:
-    """Return a phrase that says whether the client or the tenant's quota set the limit `name`.
+    """Return a phrase that says where the limit `name` comes from: the client or the tenant's
+    quota.
 
     The phrase is the end of an error message, and includes the final period.
     """

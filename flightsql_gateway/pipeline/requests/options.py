@@ -115,5 +115,8 @@ def parse_shard(text: str, tenant: str) -> ShardRef:
 
 
 def pin_of(shard: ShardRef | None) -> Pins:
-    """Return the dataset and epoch of `shard` as a list of pins, which is empty for None."""
+    """Return the pins that make a query read the epoch of `shard`.
+
+    A pin is a pair of a dataset name and an epoch number. If `shard` is None, the result is empty.
+    """
     return () if shard is None else ((shard.dataset, shard.epoch),)

@@ -17,7 +17,7 @@ from flightsql_gateway.routing.transactions import Transaction
 
 @dataclass(frozen=True, slots=True)
 class CatalogFlavor:
-    """The catalog objects that a protocol's clients expect in addition to DuckDB's."""
+    """The catalog objects that DuckDB lacks but that the clients of a protocol expect."""
 
     name: str
     setup: Callable[[TenantId, Sequence[DatasetRoute]], Iterable[str]]

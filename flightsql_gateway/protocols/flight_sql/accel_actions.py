@@ -13,11 +13,11 @@ from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 
 def receipts(body: bytes, call: FlightCall) -> bytes:
-    """Return receipts. The body is `{"last": 10}`, `{"query_id": ...}` or `{"request": ...}`.
+    """Return the receipts that the JSON request body selects.
 
-    `last` selects the tenant's newest receipts, or only the caller's with `"mine": true`.
-    `query_id` selects one query by its ID, and `request` by the name that the caller sent in the
-    x-accel-request header.
+    The body `{"last": 10}` selects the tenant's newest receipts. Add `"mine": true` to get only the
+    caller's own receipts. The body `{"query_id": ...}` selects one query by its ID. The body
+    `{"request": ...}` selects one query by the name in its `x-accel-request` header.
     """
     fields = read_body(body)
     tenant = call.principal.tenant

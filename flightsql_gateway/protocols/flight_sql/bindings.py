@@ -1,7 +1,8 @@
 """Caches the parameter values of prepared statements, for older Flight SQL drivers.
 
-Binding returns a new handle that contains the values, and newer drivers use that handle. Older
-drivers ignore it, so the gateway that they are connected to also caches the values.
+When a driver binds values, the gateway returns a new statement handle that contains them. Newer
+drivers use the new handle. Older drivers keep using the original handle, so the gateway also caches
+the values.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Converts errors to Flight errors that drivers display correctly.
 
-Drivers should show the right status, and should show the message only once.
-
-Flight appends a "detail" to each message. For Flight's own exceptions the detail is one word, but
-for other exceptions it repeats the message. Go drivers ignore both message and detail if there is a
-gRPC status trailer, so this module sends that trailer to them.
+Drivers should show the right status, and should show the message only once. Flight appends a
+"detail" to each message. For Flight's own exceptions the detail is one word, but for other
+exceptions it repeats the message. Go drivers avoid the repetition if the response has a gRPC status
+trailer, because they then show the trailer instead. This module therefore sends that trailer to Go
+drivers.
 """
 
 from __future__ import annotations
@@ -54,10 +54,11 @@ def refusal(
         error: The error to report.
         context: The call that failed.
         user_agent: The user agent of the client library.
-        prepares: Whether the call prepares a statement. Drivers take "not implemented" there to
-            mean that the server has no prepared statements. They continue without them and then
-            fail with a misleading error.
-        describes: Whether the call is GetSchema, where Flight does not recognize its own errors.
+        prepares: Whether the call prepares a statement. Such a call must not fail with "not
+            implemented". Drivers would conclude that the server has no prepared statements, and
+            would later fail with a misleading error.
+        describes: Whether the call is GetSchema. In that call, Flight does not recognize its own
+            exception classes.
     """
     if isinstance(error, AccelError):
         context.add_trailer(_CODE_TRAILER, error.code)
@@ -95,9 +96,11 @@ def _status(raised: Exception, code: int) -> bytes:
 
 
 def _single_message_class(base: type[Exception]) -> Any:
-    """Return a subclass of `base` whose `str()` returns the message only on the first call.
+    """Return a subclass of the exception class `base` that reports its message only once.
 
-    Arrow calls `str()` a second time to build the detail, which then contains only the class name.
+    Arrow calls `str()` on an exception twice: first for the message, and then for the error's
+    detail. The subclass omits the message from the second call, so the detail contains only the
+    class name.
     """
 
     def store_text(self: Any, text: str, *extra: bytes) -> None:

@@ -32,7 +32,7 @@ def shards(body: bytes, call: FlightCall) -> bytes:
         )
     routes = {scan.route.dataset_id: scan.route for scan in scans}
     if len(routes) != 1:
-        raise InvalidQuery("Only a query on exactly one dataset can be read shard by shard.")
+        raise InvalidQuery("A query must read exactly one dataset to be split into shards.")
     (route,) = routes.values()
     indexes = sorted({index for scan in scans for index in scan.shards})
     response = {

@@ -1,15 +1,15 @@
 """Keeps the Python thread state of each Flight thread alive until the thread exits.
 
-Each time a thread that Python did not create calls into Python, the interpreter creates a thread
-state and maps memory for its frames, and it frees both when the call returns. This happens five
-times per query and costs 0.2 ms. One extra call to PyGILState_Ensure pins the state (see
-"Non-Python created threads" in Python's C API). The matching PyGILState_Release runs at thread exit
-through glibc's `__cxa_thread_atexit_impl` (see "Destructor support for thread_local variables"). If
-the C library lacks that function, threads are not pinned.
+Flight's threads are not created by Python. Each time such a thread calls into Python, the
+interpreter creates a thread state and maps memory for its frames. It frees both when the call
+returns. This happens five times per query and costs 0.2 ms. One extra call to PyGILState_Ensure
+pins the state (see "Non-Python created threads" in Python's C API). The matching PyGILState_Release
+runs at thread exit through glibc's `__cxa_thread_atexit_impl` (see "Destructor support for
+thread_local variables"). If the C library lacks that function, threads are not pinned.
 
-A pinned thread needs the GIL to exit, and Arrow holds the GIL while it waits for the threads of a
-server that is being freed, which would deadlock. Threads are therefore pinned only in a process
-that never frees its server and declares this by calling `allow_pinning`.
+Pinning can cause a deadlock when a Flight server is freed. Arrow then holds the GIL while it waits
+for the server's threads, and a pinned thread needs the GIL to exit. Threads are therefore pinned
+only in a process that never frees its server. Such a process calls `allow_pinning`.
 """
 
 from __future__ import annotations

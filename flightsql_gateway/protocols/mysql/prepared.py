@@ -62,9 +62,9 @@ class PreparedStatements:
     def next_id(self) -> int:
         """Allocate an ID for a new statement.
 
-        An ID is allocated even if preparing the statement then fails. A client can execute the most
-        recently prepared statement without naming its ID, and must not get an older statement
-        instead.
+        A client can execute its latest prepared statement without naming the ID. If preparing that
+        statement failed, the client must not run an older statement by mistake. An ID is therefore
+        allocated even for a statement that fails to prepare.
         """
         self._last = self._last % (_LAST - 1) + 1
         return self._last

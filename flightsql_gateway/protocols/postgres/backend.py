@@ -77,7 +77,7 @@ class Backend:
         return output
 
     def ready(self) -> bytes:
-        """End a query cycle, and return the messages that tell the client so.
+        """End a query cycle, and return the messages that announce the end to the client.
 
         These are a ParameterStatus message for each changed setting, followed by ReadyForQuery.
         """

@@ -53,10 +53,11 @@ def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
 
 
 def packed(values: NDArray[Any], nulls_of: pa.Array | None = None) -> pa.Array:
-    """Convert a NumPy array to an Arrow binary column that contains its raw bytes.
+    """Convert a NumPy array to an Arrow binary column that contains the array's raw bytes.
 
-    Each item of `values` becomes one value, or each row if the array has two dimensions. The dtype
-    determines the width and byte order. The result is NULL wherever the column `nulls_of` is NULL.
+    Each item of a one-dimensional array becomes one value. Each row of a two-dimensional array
+    becomes one value. The dtype determines the width and byte order. The result is NULL wherever
+    the column `nulls_of` is NULL.
     """
     width = values.itemsize * (values.shape[1] if values.ndim == 2 else 1)
     offsets = np.arange(len(values) + 1, dtype=np.int32) * width
@@ -68,7 +69,7 @@ def packed(values: NDArray[Any], nulls_of: pa.Array | None = None) -> pa.Array:
 
 
 def lengths(cells: pa.Array, null: int = -1) -> NDArray[np.int32]:
-    """Return the length of each cell in bytes. The argument `null` is the length of a NULL."""
+    """Return the length of each cell in bytes. For a NULL cell, return the `null` argument."""
     return np.asarray(pc.binary_length(cells).fill_null(null), dtype=np.int32)
 
 

@@ -125,8 +125,9 @@ class Link:
         queued.
 
         Raises:
-            DeadlineExceeded: If the client stops reading for `write_limit`. The rest of `data` is
-                still sent when it resumes, so an error message can follow.
+            DeadlineExceeded: If the client stops reading for longer than `write_limit`. If the
+                client resumes, it still receives the rest of `data`, so an error message can
+                follow.
         """
         self._finish_backlog()
         self._enqueue(data)

@@ -120,7 +120,8 @@ def _serialized(route: DatasetRoute) -> bytes:
 def _type_metadata(column: Column) -> dict[str, str]:
     """Return the metadata that describes the type of `column`, such as its time zone.
 
-    Unlike metadata about NULLs, it remains valid for any result column that copies the values.
+    This metadata is also valid for any result column that copies the values of `column`. Metadata
+    about NULLs is not, so it is not included.
     """
     return {
         **({ZONE: column.zone} if column.zone else {}),

@@ -73,8 +73,9 @@ def _framed_by_value(columns: Sequence[Sequence[bytes | None]]) -> bytes:
 def _framed(cells: Sequence[pa.Array]) -> memoryview:
     """Build the DataRow messages from the encoded cells.
 
-    The cells are joined with four-byte gaps, and the lengths are then written into the gaps. This
-    joins half as many pieces as adding the lengths as separate columns would.
+    Each cell must be preceded by its length. The cells are joined with four-byte gaps, and the
+    lengths are then written into the gaps. Joining the lengths as separate columns would double the
+    number of pieces to join.
     """
     head = pa.scalar(b"D\0\0\0\0" + len(cells).to_bytes(2), pa.binary())
     columns = (column.view(pa.binary()) for column in cells)

@@ -67,7 +67,7 @@ def _datetimes(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
     if (pc.min(ticks).as_py() or 0) < first and pc.any(
         pc.match_substring_regex(text, r"^(-\d|0000)")
     ).as_py():
-        raise not_supported("a date before the year 1 in the text format")
+        raise not_supported("text output of dates before the year 1")
     if kind == types.DATE:
         return text
     if kind == types.TIMESTAMP:
