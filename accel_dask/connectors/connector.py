@@ -122,7 +122,7 @@ class Connector:
         table_format: str,  # noqa: ARG002
         directory: str,  # noqa: ARG002
     ) -> Mapping[str, str] | None:
-        """Return the options with which this connector reads the table in `directory`.
+        """Return the connector options that are needed to read the table in `directory`.
 
         Return None if the connector does not support the table's format.
 

@@ -68,16 +68,17 @@ def check_source(dataset: Dataset) -> None:
     for name, value in dataset.source.options:
         if name.endswith(ENV_SUFFIX) and not value.startswith(VARIABLE_PREFIX):
             raise ConfigError(
-                f"{dataset.dataset_id}: The name of the environment variable in option {name} "
-                f"must begin with {VARIABLE_PREFIX}."
+                f"{dataset.dataset_id}: The {name!r} option must name an environment variable "
+                f"that begins with {VARIABLE_PREFIX}."
             )
     connector.check_declaration(dataset)
     for name in plain_secrets(dataset):
         raise ConfigError(
-            f"{dataset.dataset_id}: Option {name} contains a secret, which anyone with access to "
-            "the metastore could read. Put it in an environment variable of the scheduler and set "
-            f"{name}{ENV_SUFFIX}={VARIABLE_PREFIX}..., or put it in a file on the scheduler's "
-            f"machine and set {name}{FILE_SUFFIX}=/path."
+            f"{dataset.dataset_id}: The {name!r} option contains a secret, which anyone with "
+            "access to the metastore could read. Put the secret in an environment variable of "
+            f"the scheduler and set {name}{ENV_SUFFIX}={VARIABLE_PREFIX}... instead. "
+            "Alternatively, put it in a file on the scheduler's machine and set "
+            f"{name}{FILE_SUFFIX}=/path."
         )
 
 

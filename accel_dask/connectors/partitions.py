@@ -98,7 +98,7 @@ def partition_keys(
     Args:
         where: The prefix for error messages.
         found: The keys and values of each file.
-        declared: The types from the option `schema`, by case-folded name.
+        declared: The types from the `schema` option, by case-folded name.
         stored: The types of the columns in the files.
 
     Raises:
@@ -140,7 +140,8 @@ def _type_of(
         if invalid:
             raise SchemaUnsupported(
                 f"{where}: The partition value {key}={invalid[0]} is not a {wanted}, which is "
-                "the type declared in the option schema. Declare it as VARCHAR instead."
+                "the type declared in the 'schema' option. Declare the column as VARCHAR "
+                "instead."
             )
         return wanted
     in_files = next((kind for name, kind in stored.items() if folded(name) == folded(key)), "")

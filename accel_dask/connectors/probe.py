@@ -94,7 +94,7 @@ class Probe:
     def select_first_table(
         self, list_tables: Callable[[Dataset], Sequence[str]], credentials: str = ""
     ) -> None:
-        """List the tables, and set the option `table` to the first one for the remaining steps."""
+        """List the tables, and set the `table` option to the first one for the remaining steps."""
         names = self.step(
             "tables", lambda: list_tables(with_secrets(self.dataset)), _describe_tables, credentials
         )

@@ -72,10 +72,10 @@ def resolve_secrets(
             value = environ.get(reference) if reference.startswith(VARIABLE_PREFIX) else None
             if value is None:
                 raise AccessRefused(
-                    f"{where}: Environment variable {reference} is not set, but the option "
-                    f"{name} refers to it. Set it both where you run this command and where the "
-                    "cluster is started. Then restart the cluster with `accel-dask down` and "
-                    "`accel-dask up`."
+                    f"{where}: Environment variable {reference} is not set, but the {name!r} "
+                    "option refers to it. Set the variable in this shell and in the "
+                    "environment that starts the cluster. Then restart the cluster with "
+                    "`accel-dask down` and `accel-dask up`."
                 )
             values[name.removesuffix(ENV_SUFFIX)] = value
         elif name.endswith(FILE_SUFFIX) and name != _CA_FILE:

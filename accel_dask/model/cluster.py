@@ -167,8 +167,8 @@ class ClusterView(View):
     def workers(self) -> Mapping[WorkerId, Versioned[Worker]]:
         """The live hosts.
 
-        The create revision of a host's record is called the host's incarnation. It changes whenever
-        the host registers again.
+        The metastore revision at which a host's record was created is called the host's
+        incarnation. It changes whenever the host registers again.
         """
         return Lookup(lambda worker: self.read(worker_path(worker)), lambda: self.names(Worker))
 
@@ -185,7 +185,7 @@ class ClusterView(View):
         return tuple(filter(self.is_ready, self.replicas_of(shard_id)))
 
     def is_ready(self, replica: Replica) -> bool:
-        """Return whether `replica` is READY and was reported since its host last registered."""
+        """Return whether `replica` is READY and was reported after its host last registered."""
         host = self.get(worker_path(replica.worker))
         is_current = host is not None and host.create_revision == replica.worker_incarnation
         return is_current and replica.state is ReplicaState.READY

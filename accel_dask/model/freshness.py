@@ -15,7 +15,8 @@ from accel_dask.model.ids import DatasetId
 def stale_seconds(view: ClusterView, dataset: DatasetId, now_ns: int) -> float:
     """Return how many seconds the dataset has been behind its source, or 0 if it is up to date.
 
-    The time is measured from when the oldest change that is not yet served was noticed.
+    The time starts when a change at the source is noticed. If several changes are waiting to be
+    served, the oldest one counts.
     """
     epochs = (view.open_epoch(dataset), view.last_failure(dataset))
     times = [epoch.noticed_ns for epoch in epochs if epoch is not None]

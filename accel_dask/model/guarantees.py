@@ -51,8 +51,8 @@ class HostPromises:
     executors: Mapping[tuple[TenantId, ExecutorKind], int]
     """The memory reserved on the host for each tenant's executors.
 
-    This is the amount in the tenant's current quota. If an executor that was started with a larger
-    quota is still running, it is that larger amount.
+    The amount normally comes from the tenant's current quota. If a running executor was started
+    with a larger quota, the larger amount is reserved instead.
     """
     cpu: Mapping[TenantId, int]
     """Each tenant's CPU guarantee, in percent of one core."""

@@ -68,13 +68,14 @@ class LedgerEntry:
     """The lower bound of the shard's values in the column `DatasetLedger.key_column`."""
     upper: str | None = None
     formerly: tuple[ShardId, ...] = ()
-    """The shards that this one replaced. Gateways may still report reads of them."""
+    """The shards that this shard replaced. Gateways may still report reads of the replaced shards.
+    """
     is_hot: bool = False
     is_pinned: bool = False
     since_ns: int = 0
     because: str = ""
-    """Why the shard was loaded into memory or evicted at `since_ns`. Empty if the shard has not
-    moved since it was published.
+    """The reason why the shard was most recently loaded into memory or evicted. `since_ns` is the
+    time of that change. Empty if neither has happened since the shard was published.
     """
 
 

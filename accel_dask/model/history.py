@@ -12,7 +12,7 @@ from accel_dask.model.ids import Path
 class LongHistory:
     """A warning that the metastore's history is not being compacted.
 
-    The warning is removed once compaction has passed the revision at which it was written.
+    The warning is removed once the history has been compacted past the warning's own revision.
     """
 
     KIND: ClassVar[str] = "long_history"

@@ -190,7 +190,9 @@ class Share:
     wanted: int = 0
     """The number of queries that the gateway would run concurrently without a limit."""
     served_at: Revision = _NEVER
-    """The metastore revision at which this gateway's number of slots last rose from zero."""
+    """The metastore revision at which this gateway most recently went from having no slots to
+    having at least one.
+    """
 
     @property
     def path(self) -> Path:

@@ -17,10 +17,10 @@ LOADER_SLACK_BYTES: Final = 2 * PROCESS_BYTES
 
 
 def executor_limit_bytes(quota: Quota, shard_bytes: int) -> int:
-    """Return an executor's memory limit: the tenant's per-host quota minus its shard files.
+    """Return an executor's memory limit: the tenant's per-host quota minus the shard files' size.
 
-    Shard files are subtracted because the kernel counts their memory against the loader that wrote
-    them, not against the executor.
+    Shard files count toward the quota, but the kernel charges their memory to the loader that wrote
+    them. The executor's limit must therefore leave room for them.
     """
     left = quota.memory_bytes_per_host - shard_bytes
     return max(left, quota.executor_memory_bytes, MIN_EXECUTOR_BYTES)

@@ -81,7 +81,9 @@ class DatasetRoute:
     cold_because: str = ""
     """A message that explains why some shards are cold."""
     missing_because: str = ""
-    """A message that explains why executors currently lack some shards. Empty if they have all."""
+    """A message that explains why some shards are currently not available on any executor. Empty if
+    no shards are missing.
+    """
     epoch_set: str = ""
     same_rows_as: EpochNumber | None = None
     merges_between: tuple[EpochNumber, ...] = ()
@@ -158,8 +160,8 @@ class RoutingTable:
         self.revision = Revision(revision)
         self.datasets = ByDataset[DatasetRoute]().changed(datasets)
         self.replaced = ByDataset[Mapping[EpochNumber, DatasetRoute]]()
-        """The routes of replaced epochs whose shards are all still available. Open transactions and
-        `AS OF` queries use them.
+        """The routes of replaced epochs that can still be queried, because all of their shards are
+        available. Open transactions and `AS OF` queries use these routes.
         """
         self.quotas = quotas
         self.users = users

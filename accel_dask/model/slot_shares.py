@@ -69,7 +69,7 @@ def divide(concurrency: int, claims: tuple[Claim, ...]) -> dict[GatewayId, int]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holding:
-    """The numbers of a tenant's query slots that one gateway has, uses and wants."""
+    """One gateway's query slots for a tenant: how many it has, uses and wants."""
 
     tenant: TenantId
     gateway: GatewayId
@@ -100,8 +100,8 @@ def aim(view: ClusterView, holding: Holding, shares: Iterable[Share]) -> int:
 def next_move(view: ClusterView, holding: Holding, shares: tuple[Share, ...]) -> Move:
     """Return the next change that a gateway must make to its share of a tenant's query slots.
 
-    `shares` must be all of the tenant's shares in `view`. The gateway must already have been
-    enforcing its current target when it counted `holding.running`.
+    `shares` must be all of the tenant's shares in `view`. The gateway must start enforcing its
+    current target before it counts the running queries for `holding.running`.
     """
     concurrency = concurrency_of(view, holding.tenant)
     stored = _own(shares, holding)

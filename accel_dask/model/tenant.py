@@ -59,9 +59,9 @@ class Quota:
     max_scan_bytes: int = 8 * 1024 * MIB
     """The maximum total size of the shards that a query reads, in bytes of source files."""
     max_gather_rows: int = 4_000_000
-    """The maximum number of rows that a query's coordinator can fetch from other executors. With
-    the defaults, rows of three numeric columns reach this limit and `max_gather_bytes` at about the
-    same point.
+    """The maximum number of rows that a query's coordinator can fetch from other executors. The
+    default roughly matches the default of `max_gather_bytes` for rows that have three numeric
+    columns.
     """
     max_gather_bytes: int = 96 * MIB
     """The maximum amount of data that a query's coordinator can fetch from other executors,

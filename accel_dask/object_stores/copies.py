@@ -57,8 +57,8 @@ class Copy:
     version: str
     """The version of the object that was copied."""
     filled_from: int
-    """The offset from which the copy is complete up to the end of the file. 0 means that the whole
-    object has been downloaded.
+    """The offset at which the downloaded tail of the file begins. All bytes from this offset onward
+    are present, so 0 means that the whole object has been downloaded.
     """
 
 
@@ -160,8 +160,7 @@ def _write(location: str, path: str, offset: int, content: memoryview) -> None:
     """Write all of `content` at `offset`, repeating the write until it is complete.
 
     On a nearly full disk, a write can be partial without reporting an error. The unwritten bytes
-    would
-    then read as zeros and could be mistaken for data.
+    would then read as zeros and could be mistaken for data.
     """
     try:
         file = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)

@@ -113,7 +113,9 @@ class Objects:
     def read(
         self, location: str, start: int, end: int, version: str = ""
     ) -> tuple[memoryview, str]:
-        """Return an object's bytes from `start` up to but excluding `end`, and its version.
+        """Return a byte range of an object, and the object's version.
+
+        The range includes `start` and excludes `end`.
 
         Args:
             version: The required version, or an empty string for any version.

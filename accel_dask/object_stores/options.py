@@ -36,8 +36,8 @@ _STORES: Final = MappingProxyType(
         "wasbs": "adls",
     }
 )
-"""Maps a URI scheme, such as `gs`, to the prefix of that object store's option names, such as
-`gcs`.
+"""Maps each URI scheme to the prefix of its object store's option names. For example, the options
+for `gs` URIs begin with `gcs`.
 """
 
 _NAMES: Final[Mapping[str, str]] = MappingProxyType(
@@ -117,7 +117,8 @@ _EXPIRIES: Final = (
     "adls.sas-token-expires-at-ms",
     "gcs.oauth2.token-expires-at",
 )
-"""Prefixes of the option names under which a catalog reports when its temporary credentials expire.
+"""Name prefixes of the options that contain the expiration time of a catalog's temporary
+credentials.
 """
 
 _SECRETS: Final = ("key-id", "key", "token", "secret", "file", "anonymous", "string")

@@ -19,13 +19,13 @@ def collect_deletes(
     deleted_rows: str = DELETED_ROWS,
     path_of: PathOf = local_path,
 ) -> int:
-    """Create the relation `deleted_rows` from the position delete files, and return its row count.
+    """Collect the rows of the position delete files in a relation, and return their number.
 
-    The relation is a temporary table if it has the default name, and a view otherwise.
+    `deleted_rows` is the name of the relation. It is a temporary table if it has the default name,
+    and a view otherwise.
 
     A delete file applies only to the data files that the snapshot associates with it. Its entries
-    for
-    other data files, such as newer files or files of other shards, are ignored.
+    for other data files, such as newer files or files of other shards, are ignored.
     """
     pairs = [
         f"({quoted_text(path_of(delete.path))}, {quoted_text(path_of(file.path))}, "

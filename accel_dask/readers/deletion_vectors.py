@@ -192,7 +192,10 @@ def _bits_from_positions(positions: Sequence[int]) -> bytes:
 
 
 def _bits_from_runs(runs: Sequence[int]) -> bytes:
-    """Convert a Roaring run container to a bitset. `runs` alternates start and length - 1."""
+    """Convert a Roaring run container to a bitset.
+
+    `runs` has two numbers for each run: the run's start, and its length minus one.
+    """
     bits = 0
     for start, more in zip(runs[::2], runs[1::2], strict=True):
         bits |= ((2 << more) - 1) << (65535 - start - more)

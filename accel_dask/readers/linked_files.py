@@ -84,8 +84,7 @@ class LinkedFiles(AbstractFileSystem):  # type: ignore[misc]
             urls: The signed URL of every file to be read, by location.
             files: The data files that DuckDB reads, including their delete files.
             query_seconds: The query timeout. Request timeouts are set lower, so that an
-                unresponsive
-                object store is reported before the query times out.
+                unresponsive object store is reported before the query times out.
         """
         super().__init__()
         known = tuple(files)

@@ -70,7 +70,9 @@ _CHUNKS_SQL = (
     "(stats_min IS NOT NULL AND stats_min_value IS NULL) OR "
     "(stats_max IS NOT NULL AND stats_max_value IS NULL))) FROM parquet_metadata($1) GROUP BY 1"
 )
-"""Selects `Footer.rows` and `Footer.signed_bounds` for each Parquet file that has row groups."""
+"""SQL that computes `Footer.rows` and `Footer.signed_bounds` for each Parquet file. Files without
+row groups are omitted.
+"""
 
 EqualityJoins = Callable[[Mapping[int, str]], str]
 """A function that builds the SQL joins that apply equality deletes.

@@ -175,7 +175,7 @@ def spec(engine: str = "flightsql", **options: str) -> FallbackSpec:
         (spec(uri="grpc://h:99999"), "with a port up to 65535"),
         (spec(uri="grpc://me:secret@h:1"), "uri.*credentials"),
         (spec(uri="grpc://h:1", password="secret"), "no option 'password'"),
-        (spec(uri="grpc://h:1", password_env="HOME"), "must begin with ACCEL_ENGINE_"),
+        (spec(uri="grpc://h:1", password_env="HOME"), "ACCEL_ENGINE_"),
         (spec(uri="grpc://h:1", pool_size="many"), "a number from 1 to 64"),
         (spec(uri="grpc://h:1", dialect="mariadb"), "flightsql.*mariadb.*spark"),
         (spec(uri="grpc://h:1", dialect="basic"), "'basic'"),

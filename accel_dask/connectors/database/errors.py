@@ -19,14 +19,17 @@ from accel_dask.errors import (
 )
 
 _LOGIN: Final = (
-    "The database rejected the login. Check the options user, password_env and password_file."
+    "The database rejected the login. Check the 'user', 'password_env' and 'password_file' options."
 )
 _RIGHTS: Final = "The user lacks permission to read the table. Use GRANT SELECT to allow it."
 _MISSING: Final = "The table does not exist. Check its name and schema."
 _CHANGED: Final = "The table's columns changed while it was being read. Publish again."
 _COLUMN: Final = "A column does not exist."
 _SQL: Final = "The database rejected the query."
-_TIME: Final = "Reading the table timed out. Filter it with --query, or raise option.seconds."
+_TIME: Final = (
+    "Reading the table timed out. Filter the table with --query, or increase the timeout with "
+    "option.seconds."
+)
 
 # Maps a PostgreSQL SQLSTATE or SQLSTATE class, or a MySQL error number, to an error and its
 # message.

@@ -73,7 +73,7 @@ _INTEGERS: Final = {
 }
 _FLOAT, _DOUBLE, _TIMESTAMP, _DATE, _TIME, _DATETIME, _BIT = 4, 5, 7, 10, 11, 12, 16
 _NO_SCALE: Final = 31
-"""The scale of a floating-point column that is declared without one."""
+"""The scale that MySQL reports for a floating-point column that is declared without a scale."""
 _DECIMALS: Final = frozenset({0, 246})
 _TYPES: Final = {
     _FLOAT: pa.float32(),

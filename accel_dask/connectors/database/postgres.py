@@ -59,8 +59,8 @@ ORDER BY place
 """
 """SQL that returns the name of each collation.
 
-For the default collation, it returns the database's locale. The catalog column that stores the
-locale depends on the PostgreSQL version.
+For the default collation, it returns the database's locale. Different PostgreSQL versions store
+that locale in different catalog columns.
 """
 _BYTE_ORDER: Final = frozenset(
     {"c", "posix", "c.utf8", "c.utf-8", "ucs_basic", "pg_c_utf8", "pg_unicode_fast"}

@@ -62,7 +62,9 @@ _CAST: Final = {
     "money": ("numeric", pa.decimal128(22, 3)),
     "oid": ("bigint", pa.int64()),
 }
-"""Maps each type to the type that it is cast to in PostgreSQL, and to its Arrow type."""
+"""Maps each PostgreSQL type that must be cast before it is read to a pair: the target type of the
+cast, and the resulting Arrow type.
+"""
 _INTERVAL: Final = (
     "CASE WHEN isfinite({0}) THEN "
     "(extract(year FROM {0})::bigint * 12 + extract(month FROM {0})::bigint) || ' months ' "

@@ -188,7 +188,9 @@ def database_table(dataset: Dataset) -> DatabaseTable:
     option, where = dataset.source.option, str(dataset.dataset_id)
     table, query = option("table") or "", option("query") or ""
     if bool(table) == bool(query):
-        raise ConfigError(f"{where}: Set exactly one of the options table and query.")
+        raise ConfigError(
+            f"{where}: Set either the 'table' option or the 'query' option, but not both."
+        )
     return DatabaseTable(
         settings=engine_settings(dataset),
         dialect=option("dialect") or "",
@@ -219,6 +221,7 @@ def _seconds(dataset: Dataset, option: str, default: float) -> float:
         seconds = 0.0
     if not seconds > 0:
         raise ConfigError(
-            f"{dataset.dataset_id}: Option {option} must be a number greater than 0, not {text!r}."
+            f"{dataset.dataset_id}: The {option!r} option must be a number greater than 0, not "
+            f"{text!r}."
         )
     return seconds

@@ -38,8 +38,8 @@ class ReadColumn:
     there is no difference.
     """
     served_type: str = ""
-    """The column's DuckDB type, if Parquet has no matching type and the values are therefore stored
-    as strings. Otherwise empty.
+    """The DuckDB type of a column whose values are stored as strings because Parquet has no
+    matching type. Empty for all other columns.
     """
     collation: str = ""
     """The name of the column's collation. Empty if strings are compared byte by byte."""

@@ -38,15 +38,16 @@ _RELATION: Final = """concat_ws('/', c.oid, c.xmin, pg_relation_filenode(c.oid),
         WHERE a.attrelid = c.oid),
     pg_stat_get_tuples_inserted(c.oid), pg_stat_get_tuples_updated(c.oid),
     pg_stat_get_tuples_deleted(c.oid))"""
-"""SQL for the version of one table, from its catalog rows and its write counters. The `xmin` of a
-catalog row changes with every ALTER and GRANT that affects the row.
+"""SQL that computes a table's version string from the table's catalog rows and write counters. The
+`xmin` of a catalog row changes with every ALTER and GRANT that affects the row.
 """
 _DATABASE: Final = """concat_ws('/', pg_postmaster_start_time(),
     (SELECT stats_reset FROM pg_stat_database WHERE datname = current_database()),
     (SELECT string_agg(e.xmin::text, ' ' ORDER BY e.oid) FROM pg_enum e))"""
-"""SQL for the part of a version that concerns the whole database. It detects restarts and
-statistics resets, after which counters can repeat earlier values. It also covers enum labels, which
-can change without a write to the table.
+"""SQL for the database-wide part of a table's version string.
+
+This part changes after a restart or a statistics reset, because the write counters can then repeat
+earlier values. It also includes enum labels, which can change without a write to the table.
 """
 _POSTGRES_SQL: Final = f"""
 SELECT CASE WHEN {_COUNTERS_SUFFICE}

@@ -65,8 +65,8 @@ _TYPES: Final = MappingProxyType(
 _DECIMAL: Final = re.compile(r"decimal\((\d+),\s*(\d+)\)")
 _PHYSICAL_NAME, _FIELD_ID = "delta.columnMapping.physicalName", "delta.columnMapping.id"
 _MAPPING_VERSION: Final = 2
-"""The Delta Lake reader version that always supports column mapping. With later versions, a table
-must list column mapping among its features.
+"""The Delta Lake reader version in which column mapping is always available. With a later reader
+version, column mapping is available only if the table lists it as a feature.
 """
 _Z85: Final = string.digits + string.ascii_letters + ".-:+=^!/*?&<>()[]{}@%$#"
 _B85: Final = (
@@ -169,9 +169,9 @@ def _mapping_mode(planned: PlanInputs) -> str:
     is_listed = "columnMapping" in (protocol.reader_features or ())
     if mode != "none" and not is_listed and protocol.min_reader_version != _MAPPING_VERSION:
         raise NotAcceleratable(
-            f"{planned.where} sets delta.columnMapping.mode={mode}, but its protocol lacks the "
-            "columnMapping feature. The column names in its data files therefore cannot be "
-            "determined. Rewrite the table without column mapping."
+            f"{planned.where} sets delta.columnMapping.mode={mode}, but the table's protocol "
+            "does not list the columnMapping feature. The column names in the data files "
+            "therefore cannot be determined. Rewrite the table without column mapping."
         )
     return mode
 

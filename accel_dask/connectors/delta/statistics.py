@@ -30,10 +30,10 @@ _REPLACEMENT: Final = "\ufffd"
 a multibyte character.
 """
 _SUFFIXES: Final = f"{_REPLACEMENT}?\x7f"
-"""The characters that writers can leave at the end of a truncated maximum string.
+"""Characters that a writer may append when it truncates the maximum of a string column.
 
-They are removed before the maximum is used, because they do not always make it an upper bound. For
-example, U+FFFD sorts before every emoji.
+These characters are removed before the maximum is used, because appending them does not always
+produce an upper bound. For example, U+FFFD sorts before every emoji.
 """
 _SUPPLEMENTARY: Final = re.compile("[\U00010000-\U0010ffff]")
 """Matches the characters above U+FFFF, which deltalake 1.7 can misread as lower code points. The

@@ -25,7 +25,10 @@ _NESTED: Final = ("auth.", "ssl.")
 
 
 def catalog_type(options: Mapping[str, str]) -> str:
-    """Return the option `catalog_type`, or infer the type from the URI. The default is `sql`."""
+    """Return the value of the `catalog_type` option.
+
+    If the option is not set, the type is inferred from the URI. The default is `sql`.
+    """
     scheme = options.get("catalog_uri", "").partition(":")[0].lower()
     return options.get("catalog_type", _SCHEMES.get(scheme, "sql")).lower()
 

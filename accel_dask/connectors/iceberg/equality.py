@@ -43,9 +43,10 @@ def delete_keys(planned: PlanInputs, live: Iterable[LiveFile]) -> Mapping[int, N
 def unselected_keys(
     keys: Iterable[NestedField], fields: Sequence[NestedField]
 ) -> tuple[NestedField, ...]:
-    """Return the key columns of equality deletes that are not among the loaded `fields`.
+    """Return the columns that equality deletes compare, but that the dataset does not load.
 
-    A key column is renamed if one of `fields` already has its name.
+    `fields` are the loaded columns. A returned column is renamed if a loaded column already has the
+    same name.
     """
     selected = {field.field_id for field in fields}
     taken = {field.name for field in fields}
@@ -92,7 +93,10 @@ def _may_have_nulls(file: ManifestFile, key: NestedField) -> bool:
 
 
 def _may_reach(one: ManifestFile, other: ManifestFile, key: NestedField) -> bool:
-    """Return whether the first file's maximum of `key` may be at least the second's minimum."""
+    """Return whether the first file's maximum may be at or above the second file's minimum.
+
+    Both bounds are those of the column `key`.
+    """
     greatest, least = _bound(key, one.upper_bounds), _bound(key, other.lower_bounds)
     if greatest is None or least is None:
         return True
@@ -110,7 +114,8 @@ def _bound(key: NestedField, bounds: Mapping[int, bytes] | None) -> Any:
 def _key(planned: PlanInputs, field_id: int) -> NestedField:
     """Return the column with `field_id`, which an equality delete uses as a key.
 
-    If the column has been dropped, it is taken from the schema in which its type is widest.
+    If the column has been dropped, it is looked up in the table's earlier schemas. The definition
+    with the widest type is used.
 
     Raises:
         NotAcceleratable: If the column is nested or its values cannot be compared.

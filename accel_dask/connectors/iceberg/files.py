@@ -31,11 +31,11 @@ from accel_dask.connectors.iceberg.vectors import deletion_vector, read_deletes
 from accel_dask.model.datasets.snapshot import DeletionVector
 
 _PATH_IDS: Final = (2147483546, 2147483646)
-"""The field IDs under which a position delete file records the minimum and maximum of its data file
-paths.
+"""The field IDs of the column in a position delete file that contains data file paths. They are
+used to look up the minimum and maximum path.
 
-The first ID is the standard one. DuckDB mistakenly writes the second, which is the ID of the column
-`_file`.
+The first ID is the standard one. DuckDB mistakenly writes the second, which is the ID of the
+`_file` column.
 """
 EVERYWHERE = ""
 """The partition key of deletes that apply to all partitions."""
@@ -126,9 +126,9 @@ def _entries(table: Table, snapshot: Snapshot) -> Iterator[ManifestEntry]:
 
 
 def _only_path(deletes: DataFile) -> str | None:
-    """Return the path of the data file that the position delete file `deletes` applies to.
+    """Return the path of the only data file that a position delete file applies to.
 
-    Return None if it may apply to several data files.
+    Return None if the delete file may apply to several data files.
 
     The delete file's partition is not used to find the data file, because DuckDB can write a delete
     file to a different partition than its data file.

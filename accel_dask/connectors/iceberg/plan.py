@@ -321,8 +321,9 @@ def _names_in_file(
     duplicates = _find_names(tuple(mapping), pa.struct(schema), names)
     if duplicates:
         raise NotAcceleratable(
-            f"{planned.where}: {location} has both {duplicates[0]!r} and {duplicates[1]!r}, "
-            "which the table's name mapping maps to the same column. Rewrite the file."
+            f"{planned.where}: {location} has the columns {duplicates[0]!r} and "
+            f"{duplicates[1]!r}, but the table's name mapping assigns both names to the same "
+            "column. Rewrite the file."
         )
     if not names:
         raise NotAcceleratable(

@@ -53,7 +53,7 @@ class PlanInputs:
 def newest_snapshot(dataset: Dataset, table: Table) -> PlanInputs:
     """Return the latest snapshot of the branch or tag that the dataset follows.
 
-    This is the main branch, unless the option `ref` is set.
+    This is the main branch, unless the `ref` option is set.
 
     Raises:
         ConfigError: If the branch or tag does not exist.

@@ -43,7 +43,9 @@ def read_deletes(manifest: ManifestFile, io: FileIO) -> list[ManifestEntry]:
 
 
 def deletion_vector(file: DataFile) -> tuple[str, DeletionVector]:
-    """Return the path of a data file and its deletion vector, given the vector's manifest entry.
+    """Read the manifest entry of a deletion vector.
+
+    Return the path of the data file that the vector applies to, and the vector.
 
     Raises:
         ValueError: If the entry lacks the vector's position or its data file.

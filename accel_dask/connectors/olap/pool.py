@@ -40,7 +40,7 @@ class Pool(Generic[C]):
                 if remaining <= 0 or not self._changed.wait(remaining):
                     raise EngineUnavailable(
                         f"All {self._size} connections to the {self._name} are busy. Retry "
-                        "later, or raise the fallback option pool_size."
+                        "later, or increase the fallback engine's 'pool_size' option."
                     )
             if self._is_closed:
                 raise EngineUnavailable(f"The connection pool for the {self._name} is closed.")

@@ -153,20 +153,20 @@ def engine_settings(spec: FallbackSpec, context: str) -> EngineSettings:
         )
     if parts.username or parts.password:
         raise ConfigError(
-            f"{context}: The fallback engine's uri must not contain credentials. Put the user "
-            "name in the option user, and supply the password with password_env or "
-            "password_file."
+            f"{context}: The fallback engine's uri must not contain credentials. Set the user "
+            "name with the 'user' option, and supply the password with the 'password_env' or "
+            "'password_file' option."
         )
     variable = spec.option("password_env")
     if variable and not variable.startswith(PASSWORD_PREFIX):
         raise ConfigError(
-            f"{context}: The name of the environment variable in option password_env must begin "
-            f"with {PASSWORD_PREFIX}."
+            f"{context}: The 'password_env' option must name an environment variable that "
+            f"begins with {PASSWORD_PREFIX}."
         )
     size = spec.option("pool_size", "8")
     if not size.isdecimal() or not 1 <= int(size) <= 64:
         raise ConfigError(
-            f"{context}: Option pool_size must be a number from 1 to 64, not {size!r}."
+            f"{context}: The 'pool_size' option must be a number from 1 to 64, not {size!r}."
         )
     return EngineSettings(
         kind=spec.engine,

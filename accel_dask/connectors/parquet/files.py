@@ -46,8 +46,8 @@ _MAX_CACHED_COLUMNS: Final = 300_000
 """The capacity of the footer cache, as a total number of columns. A full cache uses about 100 MiB.
 """
 _SETTLED_NS: Final = 1_000_000_000
-"""How old a file must be before its footer is cached. A newer file could be modified again without
-a change in its timestamp.
+"""The minimum age of a file whose footer may be cached. A newer file could be modified again
+without a change in its timestamp, so the cache would miss the modification.
 """
 # The statistics of these types do not round-trip through strings.
 _NO_BOUNDS: Final = ("BLOB", "UUID", "INT96")

@@ -110,8 +110,9 @@ def _distinct_values(place: Place, file: ListedFile, name: str) -> Iterator[str 
                     yield from map(_text, column.unique().to_pylist())
     except (pa.ArrowException, OSError, OverflowError) as error:
         raise NotAcceleratable(
-            f"Cannot compare column {name!r} of {file.path} with the directory of the same "
-            f"name: {error}. Set the option hive_conflict to 'file' or 'directory'."
+            f"Cannot read column {name!r} of {file.path} to compare it with the partition value "
+            f"in the file's path: {error}. To skip the comparison, set the 'hive_conflict' "
+            "option to 'file' or 'directory'."
         ) from error
 
 

@@ -43,7 +43,7 @@ class _Column:
     path: str = ""
     """The path of the file that determined the type."""
     is_in_nonempty_file: bool = False
-    """Whether the column occurs in a file that has rows. If so, its type in files without rows is
+    """Whether the column occurs in a non-empty file. If so, the column's type in empty files is
     ignored.
     """
     has_unknown_zone: bool = False
@@ -55,7 +55,7 @@ class _Column:
     zones: set[str] = field(default_factory=set)
     nullable: set[bool] = field(default_factory=set)
     declared: str = ""
-    """The type from the option `schema`, if any."""
+    """The type from the `schema` option, if any."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class DirectorySchema:
 
 
 def declared_schema(where: str, option: str) -> Mapping[str, str]:
-    """Parse the option `schema`, such as `zip VARCHAR, "the price" DECIMAL(12,2)`.
+    """Parse the `schema` option, such as `zip VARCHAR, "the price" DECIMAL(12,2)`.
 
     Raises:
         ConfigError: If the syntax is invalid or a type cannot be declared.
@@ -93,13 +93,13 @@ def declared_schema(where: str, option: str) -> Mapping[str, str]:
         kind = known_type(text)
         if not name or kind is None:
             raise ConfigError(
-                f"{where}: Invalid entry {f'{name} {text}'.strip()!r} in the option schema. Use "
-                "a comma-separated list of NAME TYPE pairs. Supported types: "
+                f"{where}: Invalid entry {f'{name} {text}'.strip()!r} in the 'schema' option. "
+                "Use a comma-separated list of NAME TYPE pairs. Supported types: "
                 f"{', '.join(TEXT_TYPES)}."
             )
         if folded(name) in map(folded, types):
             raise ConfigError(
-                f"{where}: The option schema lists {name!r} twice. Remove one of the entries."
+                f"{where}: The 'schema' option lists {name!r} twice. Remove one of the entries."
             )
         types[name] = kind
     return types
@@ -114,7 +114,7 @@ def common_schema(
 
     Args:
         files: The path and footer of each file, oldest first.
-        declared: The types from the option `schema`, by case-folded name.
+        declared: The types from the `schema` option, by case-folded name.
     """
     columns: dict[str, _Column] = {}
     seen: set[tuple[tuple[FileColumn, ...], bool]] = set()
@@ -282,11 +282,11 @@ class ColumnMapping:
     """Maps a dataset's columns to the columns in a group of files that have the same schema."""
 
     names: tuple[tuple[str, str], ...] | None
-    """Pairs of a dataset column's name and its name in the files, for the columns that the files
-    have.
+    """Pairs of names: a column's name in the dataset, and its name in the files. Columns that the
+    files lack are omitted.
 
-    None if no mapping is needed. That is the case if the files have all columns under the same
-    names and do not store a partition key as a column.
+    None if no mapping is needed. That is the case if the files use the dataset's names for all
+    columns and do not store a partition key as a column.
     """
     columns: tuple[tuple[str, str, FileColumn | None], ...]
     """The name, type and matching file column of each dataset column.

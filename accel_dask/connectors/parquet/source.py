@@ -99,7 +99,7 @@ class ParquetSource(SnapshotSource):
         Args:
             place: The files, if another connector provides them.
             display_name: The name of that connector's source, for messages.
-            types: Column types that replace the option `schema`.
+            types: Column types that replace the `schema` option.
 
         Raises:
             ConfigError: If an option is invalid or the directory does not exist.
@@ -125,8 +125,8 @@ class ParquetSource(SnapshotSource):
     def current_version(self) -> str:
         """Return the snapshot ID, followed by a hash of the paths of any empty files.
 
-        Empty files are not part of the snapshot, but a change to them must update the notice about
-        them.
+        Empty files are not part of the snapshot, but users are warned about them. The hash ensures
+        that the warning is updated when the set of empty files changes.
         """
         listing = self._list()
         snapshot = _snapshot_of(listing.files)
@@ -381,15 +381,15 @@ class ParquetSource(SnapshotSource):
             )
 
     def _check_declared(self, available: Sequence[str]) -> None:
-        """Raise `ConfigError` if the option `schema` declares a column that does not exist."""
+        """Raise `ConfigError` if the `schema` option declares a column that does not exist."""
         for name in self._types:
             if folded(name) not in map(folded, available):
                 hint = (
                     did_you_mean(name, available) or f". Available columns: {', '.join(available)}."
                 )
                 raise ConfigError(
-                    f"{self._where}: The option schema lists {name!r}, which is not a column in "
-                    f"the files or directory names{hint}"
+                    f"{self._where}: The 'schema' option lists {name!r}, which is not a column "
+                    f"in the files or directory names{hint}"
                 )
 
     def _keys(
@@ -425,8 +425,8 @@ def _choice(dataset: Dataset, option: str, default: str, *others: str) -> str:
     if value != default and value not in others:
         allowed = " or ".join(map(repr, others))
         raise ConfigError(
-            f"{dataset.dataset_id}: Option {option} must be {allowed} (default: {default!r}), "
-            f"not {value!r}."
+            f"{dataset.dataset_id}: The {option!r} option must be {allowed} (default: "
+            f"{default!r}), not {value!r}."
         )
     return value
 
@@ -484,7 +484,8 @@ def _data_file(
                 raise SchemaUnsupported(
                     f"{file.path} has no column {name!r}, so the value {text!r} is taken from "
                     f"the directory name. That value is not a {kind}, which is the column's "
-                    "type in the other files. Set hive=false or hive_conflict=directory."
+                    "type in the other files. Set the option hive=false or "
+                    "hive_conflict=directory."
                 )
             types[name] = kind
             constants += ((name, value),)

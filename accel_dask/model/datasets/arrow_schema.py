@@ -89,11 +89,11 @@ def arrow_zones(value: bytes) -> Mapping[str, str]:
 
 @lru_cache(maxsize=256)
 def arrow_extensions(value: bytes) -> Mapping[str, str]:
-    """Map each top-level column that uses an unsupported Arrow extension type to that type's name.
+    """Return the names of the unsupported Arrow extension types, keyed by top-level column.
 
     An extension type is unsupported if its values lose their meaning when they are read as the
-    plain storage type. If a column contains several, the first is returned. `value` is the same as
-    for `arrow_kinds`.
+    plain storage type. If a column contains several unsupported types, the first is returned.
+    `value` is the same as for `arrow_kinds`.
     """
     return MappingProxyType({name: kind for name, kind in _read(value, _extension) if kind})
 

@@ -156,8 +156,9 @@ class Dataset:
     retain_epochs: int = 0
     """The number of replaced epochs that stay in memory for `AS OF` queries and rollbacks."""
     retain_seconds: float = 0.0
-    """How long a replaced epoch stays in memory. With 0, it stays until `retain_epochs` is
-    exceeded. If `retain_epochs` is not set, up to 32 epochs are retained.
+    """How long a replaced epoch stays in memory. With 0 there is no time limit, and only
+    `retain_epochs` limits the retained epochs. If `retain_epochs` is not set, up to 32 epochs are
+    retained.
     """
 
     @property
@@ -206,9 +207,8 @@ class PublishRequest:
     snapshot: str | None = None
     """The snapshot's ID at the source, or None for the latest snapshot."""
     turn: int = 0
-    """This request's position in a series of back-to-back requests for the dataset. It is 0 if no
-    other request was pending. A request that is queued behind another has that request's number
-    plus one.
+    """This request's position in a series of back-to-back requests for the dataset. The position is
+    0 if no other request was pending, and increases by one with each queued request.
     """
     next: PublishRequest | None = None
     """A request that arrived while this one was pending, and that runs afterward.
@@ -243,7 +243,8 @@ class PublishRequest:
 def snapshot_to_publish(dataset: Dataset, request: PublishRequest) -> str | None:
     """Return the ID of the snapshot to publish, or None to publish the latest snapshot.
 
-    A snapshot that the request names takes precedence over the snapshot of the dataset's hold.
+    If the request names a snapshot, that snapshot is used even if the dataset is held at another
+    one.
     """
     return request.snapshot or (dataset.hold.snapshot if dataset.hold else None)
 

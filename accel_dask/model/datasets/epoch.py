@@ -71,8 +71,8 @@ class ShardSummary:
     rows: int | None
     source_bytes: int
     stats: tuple[ColumnStats, ...] = ()
-    """The column statistics that let queries skip this shard. If they would take too much space,
-    only those of the most selective columns are kept.
+    """The column statistics that let queries skip this shard. To save space, they may be limited to
+    the most selective columns.
     """
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""
@@ -130,7 +130,8 @@ class Epoch:
     contradictions: tuple[Contradiction, ...] = ()
     """Columns whose source statistics are known to be wrong, and are not used."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE
-    """How Iceberg delete files were treated if their statistics showed that they match no rows."""
+    """How this epoch treats Iceberg delete files that match no rows according to their statistics.
+    """
     watermark: Watermark | None = None
     """The maximum value of the dataset's watermark column, measured before this epoch began
     serving. None if the dataset had no watermark column.
@@ -154,12 +155,12 @@ class Epoch:
     publish_nonce: str = ""
     """The unique ID (`nonce`) of the publish request that created this epoch."""
     same_rows_as: EpochNumber | None = None
-    """If this epoch was created by merging shards, the number of the published epoch that has the
-    same rows. Otherwise None.
+    """For an epoch that was created by merging shards, the number of the originally published
+    epoch. Both epochs have the same rows. None for any other epoch.
     """
     merges_between: tuple[EpochNumber, ...] = ()
-    """The numbers of the epochs that earlier merges created between `same_rows_as` and this epoch.
-    All of them have the same rows as this epoch.
+    """The numbers of any intermediate epochs, which earlier merges created after the epoch in
+    `same_rows_as`. All of them have the same rows as this epoch.
     """
     busy_hosts: tuple[WorkerId, ...] = ()
     """The hosts that cannot start loading this epoch's shards, because their Dask worker is busy

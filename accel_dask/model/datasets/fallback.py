@@ -7,7 +7,10 @@ from enum import StrEnum
 
 
 class FallbackPolicy(StrEnum):
-    """When the fallback engine is used. Each policy also covers the cases of earlier ones."""
+    """The conditions under which the fallback engine is used.
+
+    Each policy also includes the conditions of the policies that are listed before it.
+    """
 
     NEVER = "never"
     """The fallback engine is never used."""
@@ -30,7 +33,7 @@ class FallbackReason(StrEnum):
     BREACH = "breach"
     """The query exceeded a limit before it returned its first batch."""
     OVERLOAD = "overload"
-    """The wait for a slot was, or was predicted to be, too long (`ResourceExhausted`)."""
+    """The actual or predicted wait for a query slot was too long (`ResourceExhausted`)."""
     ERROR = "error"
     POLICY = "policy"
 

@@ -47,12 +47,14 @@ class LoadTask:
     shard from them instead of reading the source.
     """
     without: tuple[ValueRange, ...] = ()
-    """The value ranges to delete when this shard is built by copying the only shard in `made_of`.
-    Rows in these ranges came from source files that are no longer part of the shard.
+    """The value ranges to delete when this shard is built by copying an existing shard.
+
+    The existing shard is the single entry of `made_of`. Its rows in these ranges came from source
+    files that are not part of the new shard.
     """
     trimmed_bytes: int = 0
-    """The total size of the source files whose rows were deleted from this shard, in this or an
-    earlier refresh (see `without`). The deleted rows may still occupy space in the shard file.
+    """The total size of the source files whose rows were deleted from this shard by any refresh so
+    far. The deleted rows may still occupy space in the shard file. See the `without` field.
     """
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""

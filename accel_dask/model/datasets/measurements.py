@@ -13,7 +13,9 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import EpochNumber
 
 ALL_COLUMNS: Final = ""
-"""The column name in a `Contradiction` that applies to a whole file, such as a wrong row count."""
+"""The placeholder column name for a `Contradiction` that concerns a whole file, such as a wrong row
+count.
+"""
 _DETAIL_CHARACTERS: Final = 160
 _MAX_COLUMNS: Final = 64
 """The maximum number of `Contradiction` entries that a replica, executor or epoch record stores."""
@@ -52,8 +54,8 @@ class InspectionResult:
     dataset: str
     epoch: EpochNumber
     shard_count: int
-    """The number of the epoch's shards that were cold when it was inspected. More shards can become
-    cold before the epoch is served, but never fewer.
+    """The number of the epoch's shards that were cold at the time of the check. The number of cold
+    shards can increase before the epoch is served, but it cannot decrease.
     """
     contradictions: tuple[Contradiction, ...] = ()
     watermark: Watermark | None = None

@@ -63,7 +63,9 @@ _NAMED: Final = MappingProxyType(
         "BOOL8": "BOOLEAN",
     }
 )
-"""Maps Parquet column types to the dataset type that they are loaded as, where the two differ."""
+"""Maps Parquet column types to the dataset types that they are loaded as. Types that are loaded
+unchanged are not listed.
+"""
 _REFUSED: Final = MappingProxyType(
     {
         "DURATION": "write it as a number of seconds or microseconds",
@@ -76,7 +78,9 @@ _REFUSED: Final = MappingProxyType(
 INT96_AS: Final = "int96_as='struct'"
 """The `read_parquet` argument that preserves the nanoseconds of INT96 timestamps."""
 CONVERSION_ERROR_MARKER: Final = "of a Parquet file contains"
-"""A phrase in the error message of a failed conversion, by which callers recognize that error."""
+"""A fixed phrase in the error message of a failed conversion. Callers search for this phrase to
+recognize the error.
+"""
 _AMBIGUOUS: Final = "{ambiguous}"
 LOSS: Final = "values that would lose precision"
 
@@ -316,7 +320,7 @@ def _declared(kind: str, target: str) -> Conversion | None:
     if kind == "VARCHAR" and enum_labels(target):
         found = _checked(kind, f"{{0}}::{target}", f"TRY_CAST({{0}} AS {target}) IS NOT NULL")
         return replace(
-            found, refuses="strings that are not labels of its ENUM; see the option schema"
+            found, refuses="strings that are not labels of its ENUM; see the 'schema' option"
         )
     pattern = pattern_of(target)
     if pattern is None or kind not in {"VARCHAR", "JSON"}:

@@ -138,13 +138,15 @@ def read_rollups(text: str) -> tuple[Rollup, ...]:
         parts = [(table["name"], table["dimensions"], table["measures"]) for table in tables]
     except (tomllib.TOMLDecodeError, KeyError, TypeError) as error:
         raise ConfigError(
-            f"Invalid rollup file: {error!r}. It must contain [[rollup]] tables with name, "
-            "dimensions and measures."
+            f"Invalid rollup file: {error!r}. The file must contain [[rollup]] tables with the "
+            "keys 'name', 'dimensions' and 'measures'."
         ) from error
     for name, *lists in parts:
         strings = [name, *(text for one in lists for text in one)]
         if not all(isinstance(text, str) for text in strings) or any(map(_is_text, lists)):
-            raise ConfigError(f"Rollup {name!r}: dimensions and measures must be lists of strings.")
+            raise ConfigError(
+                f"Rollup {name!r}: The 'dimensions' and 'measures' keys must be lists of strings."
+            )
     return tuple(
         Rollup(name=name, dimensions=tuple(dimensions), measures=tuple(measures))
         for name, dimensions, measures in parts
@@ -194,8 +196,9 @@ def check_rollups(dataset: DatasetId, rollups: Sequence[Rollup]) -> None:
         duplicate = next((name for name, count in columns.items() if count > 1), None)
         if duplicate is not None:
             raise ConfigError(
-                f"{where}: Column {duplicate!r} is used in two dimensions. Keep only the one "
-                "with the smaller time unit. Queries that group by larger units can use it too."
+                f"{where}: Column {duplicate!r} is used in two dimensions. Keep only the "
+                "dimension with the smaller time unit. The rollup will still work for queries "
+                "that group by larger units."
             )
         for text in rollup.measures:
             _measure(where, text)

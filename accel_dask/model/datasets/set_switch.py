@@ -1,4 +1,4 @@
-"""The record that tracks the publish of an epoch set until its datasets switch epochs."""
+"""The record that tracks the progress of publishing an epoch set."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ metastore transaction.
 class SetSwitch:
     """A publish in progress for all datasets (members) of an epoch set.
 
-    It handles one publish request for each member. The record is stored under the name of the first
-    member. The master completes the publish when it processes that member.
+    The publish covers one request for each member. This record is stored under the name of the
+    first member, and the master completes the publish when it processes that member.
     """
 
     KIND: ClassVar[str] = "set_switch"

@@ -29,7 +29,9 @@ class Column:
     """The type as DuckDB prints it, such as `BIGINT` or `STRUCT(a DECIMAL(12,2), b DATE[])`."""
     nullable: bool = True
     source_name: str = ""
-    """The column's name in data files without field IDs. Empty if it equals `name`."""
+    """The name under which the column is stored in data files that have no field IDs. Empty if that
+    name is the same as the `name` field.
+    """
     field_id: int | None = None
     """The Iceberg field ID, or None if the column is matched by name."""
     zone: str = ""
@@ -41,7 +43,8 @@ class Column:
     wrote. It affects only how the client compares missing values.
     """
     default: str | None = None
-    """The value for files that lack the column, as a string that DuckDB can cast. None means NULL.
+    """The default value, which is used for files that lack the column. It is a string that DuckDB
+    can cast, or None for NULL.
     """
     is_ordered: bool = False
     """For an ENUM column, whether the source compares values by the order of the labels. This is
@@ -179,10 +182,10 @@ class DataFile:
     """The file's partition values, formatted as a string by which files can be sorted."""
     matching: Matching = Matching.NAME
     names: tuple[tuple[str, str], ...] | None = None
-    """Pairs of a dataset column's name and that column's name in this file, for the columns that
-    the file has. It is used with `Matching.NAME`.
+    """Pairs of names: a column's name in the dataset, and its name in this file. Columns that the
+    file lacks are omitted. The pairs are used with `Matching.NAME`.
 
-    None means that the file has all columns, under their `source_name` or `name`.
+    None means that the file has every column, stored under the column's `source_name` or `name`.
     """
     part_names: tuple[tuple[int, str], ...] | None = None
     """Pairs of a nested field's ID and that field's name in this file. It is used together with

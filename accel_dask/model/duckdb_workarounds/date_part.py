@@ -28,8 +28,8 @@ _SPELLINGS: Final = {
 GROWING_PARTS: Final[Mapping[str, str]] = {
     spelling: part for part, spellings in _SPELLINGS.items() for spelling in spellings.split()
 }
-"""Maps each spelling of a date part that triggers the bug to the equivalent function, such as `yr`
-to `year`.
+"""Maps the date parts that trigger the DuckDB bug to the equivalent functions. Every spelling is
+listed, so that `yr` maps to `year`, for example.
 """
 
 

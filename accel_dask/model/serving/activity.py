@@ -14,8 +14,8 @@ RECENT_MINUTES: Final = 5
 up to one minute longer.
 """
 FAILURE_SECONDS: Final = 60.0
-"""The number of seconds without a recurrence after which a query failure is considered resolved.
-This does not apply if the cause is known to still exist.
+"""A query failure is considered resolved if it has not recurred for this many seconds, unless its
+cause is known to still exist.
 """
 
 
@@ -45,7 +45,10 @@ class Failures:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetFailure:
-    """A group of queries on one dataset that fail because of a cluster problem, not their SQL."""
+    """A group of queries on one dataset that fail because of a problem in the cluster.
+
+    Queries that fail because of an error in their SQL are not included.
+    """
 
     tenant: str
     dataset: str

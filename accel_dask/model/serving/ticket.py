@@ -50,7 +50,7 @@ class EpochToken:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """Another executor's address, and the signed ticket that requests a partial result from it."""
+    """The address of another executor, and a signed ticket that requests a partial result."""
 
     address: str
     ticket: bytes

@@ -22,10 +22,10 @@ W = TypeVar("W", bound=View)
 class Incremental(Generic[V]):
     """Caches the result of a function for each subject, such as each dataset. Not thread-safe.
 
-    A subject is identified by the first `depth` parts of a record's path in one of `sources`, for
-    example a tenant name and a dataset name. Its result is recomputed when a record that the
-    function read has changed. It is also recomputed at the time that the function passed to
-    `View.expire`.
+    Subjects come from the records in `sources`. The first `depth` parts of a record's path identify
+    a subject, for example a tenant name and a dataset name. A subject's result is recomputed when
+    any record that the function read has changed. The function can also set an expiration time for
+    its result by calling `View.expire`.
     """
 
     def __init__(self, sources: Iterable[type | Index[Any, Any]], depth: int) -> None:
@@ -36,14 +36,15 @@ class Incremental(Generic[V]):
         self.decided = 0
         """The number of times that a result has been computed."""
         self._roots: dict[object, Any] = {}
-        """The root node, in the previous view, of each record kind and index that has been read.
-        Comparing it with the new root shows what has changed.
+        """The previous view's root node for each record kind and index that has been read.
+        Comparing these nodes with the new view's root nodes shows what has changed.
         """
         self._own = set(self._sources)
-        """The record kinds and indexes in which a subject has read records under its own path.
+        """The record kinds and indexes in which subjects read their own records.
 
-        The path of a changed record then identifies the affected subject directly. Most reads are
-        of this kind, and they need no entry in `_readers`.
+        A subject's own records have paths that begin with the subject's path, so a changed record
+        identifies the affected subject directly. Most reads are like this, and they need no entry
+        in `_readers`.
         """
         self._read: dict[Path, tuple[Address, ...]] = {}
         self._readers: dict[Address, set[Path]] = {}
@@ -88,7 +89,7 @@ class Incremental(Generic[V]):
         return [self.results[subject] for subject in sorted(self.results)]
 
     def follow(self, view: View, now: float = 0.0) -> bool:
-        """Mark the results that `view` or the time `now` makes outdated.
+        """Mark results as outdated if their inputs differ in `view` or they have expired by `now`.
 
         Return whether any result must be recomputed.
         """

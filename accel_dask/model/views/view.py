@@ -76,8 +76,8 @@ class _Derived:
     value: object
     reads: Reads
     checked: object
-    """The `stamp` of the last view in which `reads` was found to be unchanged. The check is skipped
-    for a view with the same stamp.
+    """The `stamp` of the most recent view against which this cached result was validated.
+    Validation is skipped for a view with the same stamp.
     """
 
 
@@ -116,7 +116,7 @@ class View:
         return view
 
     def tracked(self, reads: Reads | None) -> Self:
-        """Return a copy of this view that logs each access to the object `reads`."""
+        """Return a copy of this view that records every access in the given `Reads` object."""
         view = object.__new__(type(self))
         view._revision = self._revision
         view._root = self._root
@@ -131,10 +131,10 @@ class View:
         return self._reads
 
     def expire(self, at: float = -math.inf) -> None:
-        """Set the monotonic time at which the cached result that is now being computed expires.
+        """Set the expiration time of the cached result that is currently being computed.
 
-        By default the result expires immediately, so it is computed again the next time it is
-        needed.
+        `at` is a monotonic time. By default the result expires immediately, so it is computed again
+        the next time it is needed.
         """
         if self._reads is not None:
             self._reads.until = min(self._reads.until, at)
@@ -196,9 +196,10 @@ class View:
         return values_of(self.read((index, *under)))
 
     def names(self, source: type | Index[Any, Any], *under: str) -> tuple[str, ...]:
-        """Return the sorted names of the children of a path in a record type or an index.
+        """Return the sorted names that are directly below the path `under`.
 
-        `under` is the path. For example, `names(Dataset, tenant)` returns a tenant's dataset names.
+        `source` is the record type or index to search. For example, `names(Dataset, tenant)`
+        returns a tenant's dataset names.
         """
         node: Node = self.read((head_of(source), *under)) or EMPTY
         return node.names
@@ -206,7 +207,7 @@ class View:
     def changes_since(
         self, old: View, record_type: type[R]
     ) -> Iterator[tuple[Path, Versioned[R] | None, Versioned[R] | None]]:
-        """Yield the path, old entry and new entry of each record that changed since `old`.
+        """Yield the path, old entry and new entry of each record that differs from the view `old`.
 
         Only records of the given type are compared.
         """
