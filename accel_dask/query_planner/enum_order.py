@@ -49,7 +49,7 @@ _ELEMENT: Final = (exp.Bracket, exp.Explode, exp.ArrayMax, exp.ArrayMin)
 _ELEMENT_NAMES: Final = frozenset(["array_extract", "list_element", "list_extract"])
 _NESTING: Final = (exp.ApproxTopK, exp.Dot, exp.Map, exp.Struct, exp.ToMap, exp.Tuple)
 _NESTING_NAMES: Final = re.compile(r"arbitrary|histogram|row|(array|list|map|struct)_\w+")
-"""Matches the names of functions that can return an ENUM argument inside a list, map or struct.
+"""Matches the names of functions that can wrap an ENUM argument in a list, map or struct.
 
 `_NESTING` lists the sqlglot node types that can do the same.
 """

@@ -75,8 +75,8 @@ class SplicedText:
     def cut(self, start: int, end: int, more: Iterable[Edit] = ()) -> str:
         """Return the text from `start` to `end` with the edits in that range applied.
 
-        `more` contains additional edits for this call only. If one of them replaces text that
-        contains a stored edit, the stored edit is ignored.
+        `more` contains additional edits for this call only. A stored edit is ignored if it lies
+        inside text that an additional edit replaces.
         """
         more = [edit for edit in more if start <= edit.start and edit.end <= end]
         within = [
@@ -155,8 +155,8 @@ def parameter_edits(parsed: ParsedQuery) -> list[Edit]:
 def number_parameters(sql: str) -> tuple[str, tuple[int, ...]]:
     """Replace the temporary markers from `parameter_edits` with `$1`, `$2` and so on.
 
-    Return the new SQL and a tuple of indexes. For `$1`, `$2` and so on, the tuple gives the 0-based
-    index of the corresponding parameter in the user's query.
+    Return the new SQL and a tuple with one element for each new parameter. Each element is the
+    0-based index of that parameter in the user's query.
     """
     order: dict[str, int] = {}
 

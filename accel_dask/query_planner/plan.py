@@ -152,11 +152,14 @@ class PartInput:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fragment:
-    """The SQL that one executor runs, and the queries that other executors run to supply it."""
+    """The SQL that one executor runs, and the queries that fetch its input from other executors."""
 
     kind: FragmentKind
     sql: str
-    """The SQL that the executor runs, in which shards and inputs have replaced the table names."""
+    """The SQL that the executor runs.
+
+    The user's table names are replaced with local shards and with the tables in `inputs`.
+    """
     tokens: tuple[EpochToken, ...]
     candidates: tuple[ExecutorRoute, ...]
     """The executors that can run the SQL, in order of preference."""
@@ -271,7 +274,7 @@ class ParsedQuery:
     tree: exp.Expr
     """The syntax tree, which passes must not modify."""
     token_spans: tuple[tuple[int, int], ...]
-    """The start and end in `text` of each parser token."""
+    """The start and end offsets of each parser token in `text`."""
     token_starts: tuple[int, ...]
     """The offset of each token in the statement as the client sent it."""
     joins: int = 0
@@ -348,7 +351,7 @@ class SpreadRoute:
     shares: tuple[Share, ...]
     """The shards that the coordinator lacks, in groups. Each shard is in exactly one group."""
     everywhere: frozenset[DatasetId]
-    """The datasets for which every participating executor has all shards that the query reads."""
+    """The datasets whose required shards are all present on every participating executor."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

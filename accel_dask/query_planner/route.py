@@ -368,11 +368,11 @@ def _all_shares(
     peers: list[ExecutorRoute],
     coordinator: ExecutorRoute,
 ) -> tuple[Share, ...]:
-    """Group the shards that the coordinator lacks by the executors that will read them.
+    """Assign the shards that the coordinator lacks to other executors, in groups.
 
     Shards that are in memory are assigned to executors that have them, with a cold read as the last
-    resort. The `missing` shards are not in memory, and are assigned to executors that read source
-    files. Every chosen executor must also have the shards in `whole`.
+    resort. The shards in `missing` are not in memory, and are assigned to executors that read
+    source files. Every chosen executor must also have the shards in `whole`.
     """
     attached = placement.attached
     hot_capable = [
@@ -403,10 +403,10 @@ def _shares(
     peers: list[ExecutorRoute],
     capable: list[ExecutorRoute],
 ) -> tuple[Share, ...]:
-    """Assign the `missing` shards to `peers`, and return one `Share` per group of shards.
+    """Assign the `missing` shards to the executors in `peers`, with one `Share` per group.
 
-    A peer's shards are grouped by which executors in `capable` have replicas of them. If the peer
-    fails, each group can then be read from one of those executors.
+    Two shards of a peer are in the same group if the same executors in `capable` have replicas of
+    both. If the peer fails, any one of those executors can then read the whole group.
     """
     shares: list[Share] = []
     for peer in peers:

@@ -138,7 +138,8 @@ def _check_list(call: exp.Expr, count: int | None, max_values: int) -> None:
 def _is_unnested(call: exp.Expr) -> bool:
     """Return whether `call` is the argument of an `unnest` that is evaluated only once.
 
-    This is the case in FROM and in a SELECT without FROM. Elsewhere, it runs for each table row.
+    An `unnest` is evaluated once if it is in a FROM clause, or in a SELECT that has no FROM clause.
+    Anywhere else, it is evaluated for each table row.
     """
     parent, select = call.parent, call.parent_select
     if not isinstance(parent, exp.Unnest | exp.Explode) or select is None:

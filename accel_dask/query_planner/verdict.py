@@ -1,4 +1,4 @@
-"""Estimates from statistics the maximum number of rows that a query scans and returns.
+"""Uses statistics to estimate the maximum number of rows that a query scans and returns.
 
 The estimate, a `Verdict`, also names the query's operations, such as join and group by.
 """

@@ -138,9 +138,10 @@ class Bindings(NamedTuple):
         return known[1].type_of(known[0]) if known is not None else ""
 
     def names_of(self, types: Set[str]) -> frozenset[str]:
-        """Return the lowercase names of the columns and struct fields that have one of `types`.
+        """Return the lowercase names of the columns and struct fields whose type is in `types`.
 
-        A name is omitted if the query also uses it for a column of another or unknown type.
+        If the query reads several columns with the same name, the name is returned only if all of
+        them are known to have a type in `types`.
         """
         found: dict[str, bool] = {}
         for column, joined in self.columns.values() if self.is_complete else ():
@@ -149,10 +150,10 @@ class Bindings(NamedTuple):
         return frozenset(name for name, are_all in found.items() if are_all)
 
     def keeps_rows(self, table: exp.Table, select: exp.Select) -> bool:
-        """Return whether each row of the FROM clause of `select` comes from one row of `table`.
+        """Return whether every row that `select` reads is derived from one row of `table`.
 
-        This is false if an outer join can put NULLs in place of a row of `table`, or if a join
-        chooses among its rows, as ASOF JOIN does.
+        This is false if an outer join can put NULLs in place of a row of `table`. It is also false
+        if a join chooses among the rows of `table`, as ASOF JOIN does.
         """
         joined = self.scopes.get(id(select), Joined())
         return any(member.source.node is table and member.is_certain for member in joined.members)
@@ -339,9 +340,9 @@ class _Binder:
         return [column.type for column in columns if folded(column.name) == name]
 
     def _nested(self, node: exp.Expr, names: Iterable[str], joined: Joined) -> None:
-        """Resolve the column references and subqueries in the clauses of `node` listed in `names`.
+        """Resolve the column references and subqueries in some clauses of the query `node`.
 
-        Subqueries in FROM are not handled here, but by `_item`.
+        `names` lists those clauses. Subqueries in FROM are resolved by `_item` instead.
         """
         for part in names_in(node.args.get(name) for name in names):
             column = column_at(part)
@@ -565,10 +566,11 @@ class _Binder:
 
 
 def _sampled(joined: Joined, node: exp.Expr) -> Joined:
-    """Disable filter pushdown to the tables in `joined` if `node` samples them, as in `10 ROWS`.
+    """Disable filter pushdown to the tables in `joined` if `node` has a sample clause.
 
-    Filtering the tables first would change the rows from which the sample is drawn. Samples that
-    select each row independently are not affected. The updated join tree is returned.
+    Filtering the tables first would change the rows from which a sample such as `10 ROWS` is drawn.
+    Pushdown stays enabled if the sample selects each row independently. Return the updated join
+    tree.
     """
     sample = node.args.get("sample")
     if sample is None or is_by_chance(sample):
@@ -664,7 +666,7 @@ def _alias_of(item: exp.Expr) -> str:
 
 
 def _named(item: exp.Expr, output: Output) -> Joined:
-    """Wrap the FROM item `item`, whose columns are `output`, in a join tree of its own."""
+    """Return a join tree that contains only the FROM item `item`, with the columns `output`."""
     return Joined.of(Source(_alias_of(item), output.with_alias(item.args.get("alias"))))
 
 

@@ -35,9 +35,10 @@ For example, the column `sum(x)` is called "sum(x)". Such a name is never a plai
 
 
 def selected(select: exp.Select, joined: Joined, types: Types) -> Output:
-    """Return the output columns of `select`, whose FROM clause is `joined`.
+    """Return the output columns of the query `select`.
 
-    `types` returns the types of the columns with a given name in all tables.
+    `joined` describes the query's FROM clause. `types` is a function that takes a column name and
+    returns the type of that column in each table that has it.
     """
     columns: list[OutputColumn] = []
     is_complete = True

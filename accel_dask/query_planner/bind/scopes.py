@@ -124,7 +124,8 @@ class SelectScope:
     def is_plain(self) -> bool:
         """Whether the FROM clause is simple enough to analyze and rewrite.
 
-        Each table or subquery must have a unique name, and no PIVOT, sample or nested join.
+        Each table or subquery must have a unique name. The clause must not contain a PIVOT, a
+        sample or a nested join.
         """
         return len({source.name for source in self.sources}) == len(self._nodes) and all(
             node.alias_or_name
@@ -196,7 +197,7 @@ class SelectScope:
 
 
 def _is_constant(source: exp.Expr) -> bool:
-    """Return whether `source` is a series or VALUES list without columns or subqueries in it."""
+    """Return whether `source` is a series or VALUES list that uses no columns or subqueries."""
     return is_generated(source) and not source.find(exp.Column, exp.Dot, exp.Query)
 
 

@@ -37,10 +37,10 @@ For columns of these types, pruning uses only the null counts.
 
 
 def kind_of(column_type: str) -> tuple[str, int]:
-    """Return the category in which shard pruning compares values of `column_type`, and its scale.
+    """Return the type category, such as "integer" or "text", and the scale of `column_type`.
 
-    A category, such as "integer" or "text", covers all types that are compared in the same way. The
-    scale is 0 unless the type is a decimal.
+    Shard pruning compares the values of all types in one category in the same way. The scale is 0
+    unless the type is a decimal.
     """
     if column_type in INTEGERS:
         return "integer", 0
@@ -455,9 +455,9 @@ class Joined:
                     yield name, self.unqualified(name) if is_merged else (source, name)
 
     def is_own(self, column: exp.Column, source: Source) -> bool:
-        """Return whether the qualified name `column` means `tenant.table.column` for `source`.
+        """Return whether the reference `column` names the table `source` as `tenant.table.column`.
 
-        The same syntax can also refer to a struct field, as in `table.column.field`.
+        A three-part name can also refer to a struct field, as in `table.column.field`.
         """
         if not source.tenant:
             return False
@@ -573,7 +573,7 @@ class EqualColumns:
 
 
 class Resolver:
-    """Maps the column references in one condition to the table columns that it may filter."""
+    """Traces the column references in one condition to table columns, for shard pruning."""
 
     def __init__(
         self, scope: Joined, targets: Iterable[Member], classes: EqualColumns | None = None
@@ -583,8 +583,7 @@ class Resolver:
         self._classes = classes
         self._known: dict[int, Operand | None] = {}
         self.nullable: set[int] = set()
-        """The tables seen so far in the condition whose rows an outer join may replace with NULLs.
-        """
+        """The tables in the condition so far that are on the nullable side of an outer join."""
 
     def source_of(self, table: exp.Table) -> Source | None:
         """Return the `Source` for `table` if the condition may be applied before the join.
@@ -602,9 +601,10 @@ class Resolver:
         return type_of(key) if key is not None and key[0] is source else ""
 
     def operand(self, column: exp.Column) -> Operand | None:
-        """Return an `Operand` that lists the table columns that a filter on `column` applies to.
+        """Trace the reference `column` to the table columns that supply its values.
 
-        Return None if the column cannot be traced to a table that the condition may filter.
+        Return those columns as an `Operand`. Return None if the reference cannot be traced to a
+        table that the condition may filter.
         """
         if id(column) not in self._known:
             self._known[id(column)] = self._operand(column)

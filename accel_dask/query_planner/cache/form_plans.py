@@ -44,7 +44,7 @@ class PlanInputs:
     """
 
     routing: RoutingTable
-    """The most recent routing table in which `routes` were found to be unchanged."""
+    """The latest routing table that was checked and still contained the same `routes`."""
     quota: Quota
     routes: tuple[DatasetRoute, ...]
     """The datasets that the plans read. If empty, the plans depend on the whole routing table."""

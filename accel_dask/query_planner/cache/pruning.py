@@ -179,9 +179,10 @@ class _Condition:
         ]
 
     def _ranges(self, operand: Operand, own: Values) -> list[Range] | None:
-        """Convert the literals `own` to ranges that can be compared with the bounds of `operand`.
+        """Convert the literals in `own` to value ranges, for comparison with shard statistics.
 
-        Return None if the result of a conversion is uncertain.
+        `operand` is the column that the literals are compared with. Return None if it is uncertain
+        how DuckDB would convert one of the literals.
         """
         constants = []
         try:

@@ -243,7 +243,10 @@ class BlockReader:
         return Block(select, scope, scan, tuple(self._others(parts, scan)))
 
     def _others(self, parts: list[exp.Expr], spread: Scan) -> Iterator[Scan]:
-        """Yield the scan of each table in the clauses `parts`, except the scan `spread`."""
+        """Yield the scan of each table that the clauses in `parts` read.
+
+        The scan of the distributed table, which is passed as `spread`, is skipped.
+        """
         for table in (table for part in parts for table in part.find_all(exp.Table)):
             if is_generated(table):
                 continue
@@ -327,9 +330,9 @@ class BlockReader:
                         raise NotMergeable(f"{name or 'an aggregate'} depends on the row order")
 
     def _check_columns(self, block: Block, parts: list[exp.Expr]) -> None:
-        """Check that the SELECT is uncorrelated and that `parts` use only table columns.
+        """Check that the SELECT is uncorrelated and that its clauses use only table columns.
 
-        The clauses in `parts` must not refer to aliases of the select list.
+        `parts` lists the clauses to check. They must not refer to aliases of the select list.
         """
         if not self._names.is_closed(block.select):
             raise NotMergeable("the table that a column belongs to cannot be determined")

@@ -160,7 +160,7 @@ def may_be_distinct(types: Iterator[str]) -> bool:
 
 
 def _outer(select: exp.Select) -> Iterator[exp.Select]:
-    """Yield the outer SELECTs that contain the subquery `select` in their WHERE or select list.
+    """Yield each outer SELECT whose WHERE clause or select list contains the subquery `select`.
 
     The result of the subquery is irrelevant for rows that an outer SELECT discards. The conditions
     of the outer SELECTs can therefore be used to filter the subquery's tables.

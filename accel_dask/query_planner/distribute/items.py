@@ -93,7 +93,10 @@ def check_order(block: Block, names: Sequence[str]) -> None:
 
 
 def _given_name(end: int, text: SplicedText) -> str:
-    """Return the ` AS name` that an earlier edit inserts at offset `end`, or '' if none does."""
+    """Return the alias that an earlier edit inserted at the offset `end` of the SQL text.
+
+    The result has the form ` AS name`. It is empty if no alias was inserted there.
+    """
     return next(
         (e.replacement for e in text.edits
          if e.start == e.end == end and e.replacement.startswith(" AS ")), ""

@@ -24,8 +24,9 @@ _NOT_PER_ROW: Final = AGGREGATES | {"unnest"}
 def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
     """Return how many rows of `query` are enough to fill its LIMIT, or None if all are needed.
 
-    The count includes the OFFSET. The LIMIT may also belong to an enclosing query that neither
-    filters nor aggregates the rows: a plain SELECT, a UNION ALL, or the only reader of a CTE.
+    The count includes the OFFSET. The LIMIT may also belong to an enclosing query, provided that
+    this query neither filters nor aggregates the rows. Examples are a plain SELECT, a UNION ALL,
+    and a query that contains the only reference to a CTE.
     """
     node: exp.Expr | None = query
     while node is not None and not node.args.get("order"):
@@ -55,7 +56,8 @@ def is_projection(select: exp.Select, text: SplicedText) -> bool:
 def _reader_of(node: exp.Expr, text: SplicedText) -> exp.Expr | None:
     """Return the enclosing query or table reference that receives the rows of `node`.
 
-    Return None if it may filter or combine the rows, or if the rows are read in several places.
+    Return None if the enclosing query may filter or combine the rows, or if the rows are read in
+    several places.
     """
     match parent := node.parent:
         case exp.Subquery() if node.arg_key == "this":

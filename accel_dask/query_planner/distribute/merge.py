@@ -123,7 +123,10 @@ class Merge:
 
 
 def prepare(block: Block, text: SplicedText, names: Names) -> Merge:
-    """Return the `Merge` from which the partial queries and the merge query of `block` are written.
+    """Prepare the SELECT `block` to run on several executors.
+
+    The returned `Merge` has everything needed to generate each executor's partial query and the
+    query that merges their results.
 
     Raises:
         NotMergeable: If a name or expression cannot be preserved.
@@ -439,9 +442,10 @@ class _Writer:
         return PartColumn(name, _BRACED.sub(r"{of_\1}", template), spans, call.phases.state)
 
     def _piece(self, call: exp.Expr, word: str) -> tuple[int, int]:
-        """Return the span of SQL text within `call` that replaces `{word}` in a template.
+        """Return the start and end of one piece of the aggregate call `call` in the SQL text.
 
-        `word` is "call", "rest", "filter" or the index of an argument; see `Aggregate.parts`.
+        `word` names the piece. It is "call", "rest", "filter" or the index of an argument. These
+        words are the placeholders of the templates in `Aggregate.parts`.
         """
         start, end = span_of(call, self._text)
         if word == "call":

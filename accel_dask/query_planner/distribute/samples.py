@@ -34,7 +34,7 @@ class Sample:
     is_percent: bool
 
     def of_part(self, rows: str) -> str:
-        """Return the SQL with which one executor samples its rows. `rows` is the query for them."""
+        """Return the SQL with which one executor samples the result of the query `rows`."""
         if self.is_percent:
             return f"FROM ({rows}) AS {self.key} USING SAMPLE {self.size} PERCENT (bernoulli)"
         return f"FROM ({rows}) SELECT *, random() AS {self.key} {self._lowest}"

@@ -98,7 +98,7 @@ def spread_fragment(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 @dataclass(frozen=True, slots=True)
 class _PartSql:
-    """The query for one executor. It becomes a `Part` once its parameters are renumbered."""
+    """The query for one executor, before its parameters are renumbered to build a `Part`."""
 
     executors: tuple[ExecutorRoute, ...]
     sql: str
@@ -373,14 +373,15 @@ class _Splitter:
         self._text.edits.append(table_edit(scan.reference, f"({relation})"))
 
     def _shares_of(self, scan: Scan, enough: int | None) -> tuple[tuple[ShardId, ...], _Shares]:
-        """Divide the shards of `scan` into those read directly and those read by separate queries.
+        """Decide which shards of `scan` the coordinator reads directly, and which need a query.
 
-        Return the coordinator's own shards, and a list of (executors, shards) for the separate
-        queries.
+        Return a pair. The first element lists the shards that are read directly. The second lists
+        (executors, shards) for each separate query.
 
-        `enough` is the number of rows that satisfies the query's LIMIT, or None. If it is small,
-        the coordinator's own shards also get a separate query. Their rows then count toward the
-        LIMIT, so the query may finish without waiting for other executors.
+        `enough` is the number of rows that satisfies the query's LIMIT, or None if all rows are
+        needed. If that number is small, the coordinator's own shards also get a separate query.
+        Their rows then count toward the LIMIT, so the query may finish without waiting for other
+        executors.
         """
         own, shares = self._by_executor(scan)
         max_rows = min(_MAX_OWN_PART_ROWS, self._limits.max_gather_rows // (len(shares) + 1))
@@ -427,7 +428,10 @@ class _Splitter:
         return name
 
     def _free_input_name(self) -> str:
-        """Return a table name `input_N` that no other input and no CTE of the statement uses."""
+        """Return an unused name of the form `input_N` for a table of rows from other executors.
+
+        The name also differs from the names of the statement's CTEs.
+        """
         taken = {source.name for source in self.inputs}
         if "input_" in self._parsed.text.lower():
             taken |= {folded(cte.alias) for cte in self._parsed.tree.find_all(exp.CTE)}

@@ -214,9 +214,10 @@ def _is_repeatable(where: exp.Expr, text: SplicedText) -> bool:
 
 
 def _is_of_table(where: exp.Expr, scope: SelectScope) -> bool:
-    """Return whether every name in `where` is a column of the tables in `scope`.
+    """Return whether every name in the condition `where` is a column of a table in `scope`.
 
-    Dot syntax such as `name.upper()` gives False, because `name` is not parsed as a column there.
+    Return False for a call with dot syntax, such as `name.upper()`, because `name` is not parsed as
+    a column there.
     """
     return not where.find(exp.Dot, exp.Columns) and all(
         map(scope.resolve, where.find_all(exp.Column))

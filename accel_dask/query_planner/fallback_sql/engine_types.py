@@ -19,10 +19,11 @@ _ARROW_INT: Final = re.compile(r"u?int(?:8|16|32)|int64")
 
 
 def _decimal(kind: SqlType, name: str) -> bool:
-    """Return whether the fallback engine's type `name` is a decimal that fits the scale of `kind`.
+    """Return whether the fallback engine's type `name` is compatible with the decimal `kind`.
 
-    With a larger scale, the values would have been rounded when they were loaded into memory, and
-    the two copies would differ.
+    It must be a decimal whose scale is no larger than the scale of `kind`. With a larger scale, the
+    values would have been rounded when they were loaded into memory. They would then differ from
+    the values in the fallback engine.
     """
     match = _NUMBER.fullmatch(name)
     return match is not None and int(match[2]) <= kind.scale

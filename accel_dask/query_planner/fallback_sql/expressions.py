@@ -438,10 +438,11 @@ def contains_aggregate(node: Node) -> bool:
 
 
 def check_subqueries(condition: Node | None) -> None:
-    """Allow `IN (SELECT ...)` only as the whole WHERE condition or as an operand of its AND.
+    """Check that `IN (SELECT ...)` occurs only at the top level of the WHERE condition.
 
-    If the subquery contains a NULL, some databases return FALSE where DuckDB returns NULL. In the
-    allowed positions, both values discard the row, so the difference does not matter.
+    It may be the whole condition, or be joined to the rest with AND. If the subquery contains a
+    NULL, some databases return FALSE where DuckDB returns NULL. At the top level, both values
+    discard the row, so the difference does not matter.
     """
     if condition is None:
         return
@@ -574,9 +575,10 @@ def _decimal_digits(op: str, left: Node, right: Node) -> int:
 
 
 def _narrowed(node: Node) -> Node:
-    """Cast a decimal expression to the precision of its DuckDB type, if it could be wider.
+    """Cast a decimal expression to the precision that it would have in DuckDB.
 
-    The cast fails on overflow. This is acceptable, because DuckDB fails for the same values.
+    The cast is added only if the fallback engine could produce more digits. It fails on overflow,
+    which is acceptable because DuckDB fails for the same values.
     """
     if node.type.kind is not TypeKind.DECIMAL or node.size <= node.type.width:
         return node

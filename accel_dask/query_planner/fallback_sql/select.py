@@ -281,7 +281,10 @@ def _key(ordered: exp.Ordered, node: Node) -> OrderKey:
 
 
 class _Clauses:
-    """Compiles the GROUP BY, HAVING, ORDER BY and DISTINCT of a SELECT, given its select list."""
+    """Compiles the GROUP BY, HAVING, ORDER BY and DISTINCT clauses of one SELECT.
+
+    The select list must already be compiled.
+    """
 
     def __init__(
         self, select: exp.Select, reader: Reader, items: Sequence[tuple[str, Node]]

@@ -12,7 +12,8 @@ MAX_DIGITS: Final = 38
 _SMALL_DIGITS: Final = 18
 """The largest precision of a DECIMAL that DuckDB stores in 64 bits.
 
-If neither factor of a multiplication exceeds it, DuckDB limits the product to this precision too.
+If both factors of a multiplication have at most this precision, DuckDB limits the product to this
+precision too.
 """
 
 

@@ -282,7 +282,7 @@ class Writer:
         return self.casted(node)
 
     def number(self, node: Node, of: Node) -> str:
-        """Return the SQL for one operand of an arithmetic expression, which is passed as `of`.
+        """Return the SQL for `node`, which is an operand of the arithmetic expression `of`.
 
         An integer is cast to a type that is wide enough to prevent the operation from overflowing.
         """
@@ -342,7 +342,7 @@ class Writer:
         return f"CASE{whens} ELSE {self.value(default, node)} END"
 
     def value(self, node: Node, of: Node) -> str:
-        """Return the SQL for one branch of a CASE or COALESCE, which is passed as `of`.
+        """Return the SQL for `node`, which is a branch of the CASE or COALESCE expression `of`.
 
         An integer is cast, so that either all branches are BIGINT or all are DECIMAL.
         """

@@ -54,10 +54,11 @@ def is_part_of_name(node: exp.Expr) -> bool:
 
 
 def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
-    """Yield edits that add `AS name` to the result columns that `edits` would otherwise rename.
+    """Yield edits that keep the names of result columns unchanged when `edits` are applied.
 
     DuckDB names a column without an alias after its expression, so editing the expression changes
-    the name. If the planner cannot predict the original name, it uses the expression's SQL text.
+    the name. Each new edit adds `AS name` with the original name. If the planner cannot predict
+    that name, it uses the expression's SQL text.
 
     Raises:
         UnsupportedQuery: If the name cannot be predicted and the query may use it as a value.
@@ -94,10 +95,12 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
 
 
 def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:
-    """Check that `edits` change no expression from which a struct field takes its name.
+    """Check that applying `edits` does not rename a struct field.
+
+    A field without an explicit name, as in `struct_pack(x)`, is named after its expression.
 
     Raises:
-        UnsupportedQuery: If they change such an expression.
+        UnsupportedQuery: If an edit changes the expression of such a field.
     """
     text = SplicedText(parsed, ())
     for field in filter(is_unnamed_field, parsed.tree.walk()):

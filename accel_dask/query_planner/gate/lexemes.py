@@ -90,7 +90,7 @@ _KEYWORDS_BEHIND: Final = {
     "sample": ("using",),
     **dict.fromkeys(["bernoulli", "reservoir", "system"], ("sample", "tablesample")),
 }
-"""The words that are keywords only in context, each with the words that must precede it.
+"""Maps each context-dependent keyword to the preceding words that make it a keyword.
 
 For example, `sample` is a keyword in `USING SAMPLE (10)`. Elsewhere, `sample(10)` is a function
 call.

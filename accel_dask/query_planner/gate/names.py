@@ -65,7 +65,7 @@ KEYWORDS: Final = frozenset(_KEYWORD_LIST.split())
 _SHOWN: Final = {"coalesce": "COALESCE", "grouping": "GROUPING", "ifnull": "COALESCE", "try": "TRY"}
 """Functions that DuckDB prints under a different spelling."""
 _CALLED_OTHERWISE: Final = frozenset(["date", "position", "unnest"])
-"""The functions whose result column name `derived_name` cannot predict.
+"""The functions for which `derived_name` cannot predict the name of the result column.
 
 DuckDB does not print them as plain calls: `date(x)` is a cast, `position(x IN y)` has special
 syntax, and `unnest` may expand a struct into several columns.

@@ -160,7 +160,7 @@ class _Names:
         return index
 
     def plain_call(self, call: exp.Expr) -> Iterator[int]:
-        """Yield the index of the function name of `call` in the list of lexemes.
+        """Yield the index of the lexeme that holds the function name in `call`.
 
         Yield nothing if the call uses dot syntax, as in `x.lpad(...)`.
         """

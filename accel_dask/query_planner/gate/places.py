@@ -164,9 +164,10 @@ def _place(parsed: ParsedQuery, form: Form, number: int, first: exp.Literal) -> 
 
 
 def _token_span(parsed: ParsedQuery, offset: int) -> tuple[int, int] | None:
-    """Return the (start, end) in `parsed.text` of the token at `offset` in the original statement.
+    """Find the token that starts at `offset` in the statement as the client sent it.
 
-    Return None if no token starts there.
+    Return the token's start and end offsets in `parsed.text`, which has no comments. Return None if
+    no token starts at `offset`.
     """
     token = bisect_left(parsed.token_starts, offset)
     is_found = token < len(parsed.token_spans) and parsed.token_starts[token] == offset

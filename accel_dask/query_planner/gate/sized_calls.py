@@ -28,10 +28,11 @@ _FIELDS: Final = {
     "format": re.compile(r"\{\{|\{((?:t\}|[^}])*)"),
     "printf": re.compile(r"%%|%([^A-Za-z%]*)"),
 }
-"""For each formatting function, a pattern that captures the part of a field that holds its width.
+"""For each formatting function, a regular expression that finds widths in a format string.
 
-The patterns also match `{{` and `%%`, so that these escapes are skipped. In `format`, the character
-after `t` is a thousands separator, so `t}` does not end the field.
+It captures the part of a format field that holds the width. It also matches `{{` or `%%`, so that
+these escapes are skipped. In `format`, the character after `t` is a thousands separator, so `t}`
+does not end the field.
 """
 _NUMBER: Final = re.compile(r"[0-9]+")
 _VARYING: Final = (
@@ -140,9 +141,9 @@ def check_lambda(node: exp.Lambda) -> None:
         node.find(exp.Column) and not _is_short_list(call.this)
     ):
         raise UnsupportedQuery(
-            "A lambda may use only its parameters and constants. Columns are allowed only if "
-            "the lambda is applied to a list literal such as [a, b] or to a series. For other "
-            "lists, unnest the list instead: FROM t, unnest(t.items) AS u(item)."
+            "A lambda may refer to table columns only if it is applied to a list literal such "
+            "as [a, b] or to a series. Otherwise, it may use only its parameters and "
+            "constants. Unnest the list instead: FROM t, unnest(t.items) AS u(item)."
         )
     size = sum(1 for _ in node.walk())
     if size > MAX_LAMBDA_SIZE:

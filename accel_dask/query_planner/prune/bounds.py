@@ -176,7 +176,10 @@ _INSTANTS: Final[dict[str, _Parse]] = {
 
 
 def _stepped(bounds: Bounds, step: Step) -> Bounds:
-    """Return each shard's minimum and maximum of the function `step`, such as `year(x)`."""
+    """Return the bounds of a function of a column, such as `year(x)`, in each shard.
+
+    `bounds` has the column's minimum and maximum in each shard, and `step` is the function.
+    """
     pairs = [
         (lower, upper)
         if lower is HIGHEST  # the shard has only NULLs

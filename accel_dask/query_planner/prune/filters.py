@@ -50,9 +50,9 @@ def table_instances(
 
 
 def filtered_by(condition: Filter, predicate: Predicate) -> Iterator[int]:
-    """Yield the numbers of the table instances whose shards may be pruned by `condition`.
+    """Yield the index of each table reference whose shards `condition` may prune.
 
-    `predicate` is the result of `predicate_of` for that condition.
+    `predicate` is the same condition after conversion by `predicate_of`.
     """
     resolver = condition.resolver
     tables: Set[int] = {place.table for used in operands(predicate) for place in used.places}

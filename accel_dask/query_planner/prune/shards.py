@@ -119,7 +119,7 @@ def _linked(
     remaining: Sequence[list[int]],
     cache: BoundsCache,
 ) -> list[int]:
-    """Prune the remaining shards of `instance` further by its join conditions.
+    """Use the join conditions of a table to prune more of its shards.
 
     For `a.x = b.y`, a shard of `a` is retained only if its range of `x` overlaps the range of `y`
     in the remaining shards of `b`.

@@ -44,9 +44,10 @@ _PARTS: Final = {
     "quarter": "quarter",
     **dict.fromkeys(["year", "decade", "century", "millennium"], "year"),
 }
-"""For each date part, the coarsest time unit from which it can still be computed.
+"""For each date part, the coarsest time unit from which the part can still be computed.
 
-For example, the day of the week needs timestamps that are truncated to no more than the day.
+For example, the day of the week can be computed from timestamps that are truncated to the day, but
+not to the month.
 """
 _FUNCTIONS: Final = {
     **{part: grain for part, grain in _PARTS.items() if part not in {"dow", "doy"}},
@@ -119,10 +120,10 @@ def _is_format_derived(template: str, derived: frozenset[str]) -> bool:
 
 
 def is_aligned_comparison(grain: str, column: exp.Expr) -> bool:
-    """Return whether the comparison on `column` gives the same result after truncation to `grain`.
+    """Return whether truncating `column` to the time unit `grain` leaves its comparison unchanged.
 
-    This holds for IS NULL. It also holds for `>=` and `<` if the constant is on a boundary of the
-    time unit `grain`. An example for months is `ts >= '2025-03-01'`.
+    This holds for IS NULL. It also holds for `>=` and `<` if the constant is on a boundary of that
+    time unit. An example for months is `ts >= '2025-03-01'`.
     """
     parent = column.parent
     if isinstance(parent, exp.Is):
@@ -135,7 +136,10 @@ def is_aligned_comparison(grain: str, column: exp.Expr) -> bool:
 
 
 def _begins(grain: str, constant: exp.Expr) -> bool:
-    """Return whether `constant` is known to be the start of a `grain`, such as a month."""
+    """Return whether `constant` is known to be the start of the time unit `grain`.
+
+    For example, '2025-03-01' is the start of a month.
+    """
     while isinstance(constant, exp.Paren):
         constant = constant.this
     if isinstance(constant, exp.Sub | exp.Add) and _is_days(constant.expression):

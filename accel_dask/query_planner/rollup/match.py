@@ -314,9 +314,9 @@ class RollupMatch:
         return None if measure is None else f"{name}({self._measure(fact, measure)}){suffix}"
 
     def _own_column(self, node: exp.Expr | None, fact: Fact) -> str | None:
-        """Return the lowercase name of the column `node` if it belongs to the table `fact`.
+        """Return the lowercase column name if `node` is a column of the rollup's base table.
 
-        Return None for any other column or expression.
+        `fact` describes that table. Return None for any other column or expression.
         """
         found = self._scope.resolve(node) if node is not None else None
         is_own = found is not None and found[0] == fact.name and found[1] in fact.columns
@@ -353,7 +353,10 @@ class RollupMatch:
     # Names
 
     def _names(self, edits: list[Edit]) -> Iterator[Edit]:
-        """Yield edits that add `AS name` to the select-list items that `edits` would rename."""
+        """Yield edits that keep the names of result columns unchanged when `edits` are applied.
+
+        Each new edit adds `AS name` to a select-list item.
+        """
         for item in self._select.expressions:
             if isinstance(item, exp.Alias | exp.Aliases | exp.Column):
                 continue

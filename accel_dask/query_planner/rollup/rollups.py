@@ -45,7 +45,7 @@ class _Chosen:
 
 
 def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Replace each table with its smallest rollup that gives the same result.
+    """Replace each table with the smallest of its rollups that gives the same query result.
 
     A rollup is used only if all shards that the query reads are in memory, because the source files
     contain no rollups.

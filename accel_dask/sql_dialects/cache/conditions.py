@@ -97,19 +97,17 @@ class Term(Protocol[_C_contra]):
         """Translate the predicate to DuckDB's SQL, with `values` as its literals and parameters.
 
         If `observe` is given, the translation must read the context through `observe(context)`,
-        which
-        records each read.
+        which records each read.
 
         Return None if the result is not a Boolean expression, or if translating the predicate
         affects the rest of the statement.
         """
 
     def verbatim(self, slot: int) -> Verbatim | None:
-        """Return which values of one literal or parameter can be copied into the SQL untranslated.
+        """Return the set of values that need no translation when used for one literal or parameter.
 
         `slot` is the index of the literal or parameter. Return None unless the predicate compares
-        it
-        directly with an integer or string column.
+        it directly with an integer or string column.
         """
 
 
@@ -179,8 +177,7 @@ def _verbatim_template(
     """Return SQL for a comparison such as `id = 7`, with a placeholder for each value.
 
     As a check, the template is filled with extreme values and compared with the ordinary
-    translation
-    of the same values. Return None if the two differ.
+    translation of the same values. Return None if the two differ.
     """
     samples, low, high = list(values), list(values), list(values)
     for slot, kind in classes:

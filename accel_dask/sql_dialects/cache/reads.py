@@ -53,7 +53,7 @@ class ReadLog:
         return (path,) in self._reads
 
     def observe(self, context: _C) -> _C:
-        """Return a proxy for `context` that records every attribute read in this log."""
+        """Return a proxy for `context`. Each attribute read on the proxy is added to this log."""
         return cast("_C", _Observed(context, "", self))
 
     def add(self, key: tuple[object, ...], read: Callable[[Any], object], result: object) -> None:

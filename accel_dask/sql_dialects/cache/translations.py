@@ -122,8 +122,7 @@ class TranslationCache(Generic[_C, _R]):
     """A thread-safe cache of the translations from one SQL dialect.
 
     Each translation consists of SQL and metadata, such as the result columns. `_C` is the type of
-    the
-    dialect's translation context, and `_R` is the type of the metadata.
+    the dialect's translation context, and `_R` is the type of the metadata.
     """
 
     def __init__(
@@ -217,13 +216,12 @@ class TranslationCache(Generic[_C, _R]):
                 return
 
     def _is_worthwhile(self, key: Hashable, values: Values, length: int) -> bool:
-        """Return whether a query is worth caching, given that this costs more than translating it.
+        """Return whether a query is worth caching.
 
-        The first query of each statement form is always cached. Later queries of that form can
-        differ
-        in literals outside WHERE, as when a client pages with OFFSET. Such a query is cached only
-        when
-        the same literals occur a second time.
+        Adding a query to the cache takes longer than translating the query. The first query of each
+        statement form is always cached. Later queries of that form can differ in literals outside
+        WHERE, as when a client pages with OFFSET. Such a query is cached only when the same
+        literals occur a second time.
         """
         fixed = self._fixed.get(key)
         if not isinstance(fixed, tuple):

@@ -172,15 +172,12 @@ def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
     """Determine which SELECT an aggregate belongs to. Return its scope and a FILTER clause.
 
     An aggregate that is written in a subquery can belong to an enclosing SELECT. MySQL starts at
-    the
-    innermost SELECT whose columns the arguments reference, and moves inward until it finds a clause
-    that allows aggregates.
+    the innermost SELECT whose columns the arguments reference, and moves inward until it finds a
+    clause that allows aggregates.
 
     DuckDB ignores references inside subqueries, so it could choose another SELECT. The FILTER
-    clause
-    prevents that by naming a column of the right SELECT. The clause is always true, and is the
-    empty
-    string if it is not needed.
+    clause prevents that by naming a column of the right SELECT. The clause is always true, and is
+    the empty string if it is not needed.
 
     `counts` is the result of `scope.reference_counts()` before the arguments were translated.
     """

@@ -129,9 +129,9 @@ def group_keys(node: exp.Expr, scope: Scope) -> list[Value]:
 
 
 def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[str, Value]:
-    """Return the unrounded values of the GROUP BY columns that are results of a division.
+    """Return the unrounded value of each GROUP BY column that is computed by a division.
 
-    MySQL groups such a column by its rounded value. The select list, however, uses the unrounded
+    MySQL groups by the rounded value of such a column. The select list, however, uses the unrounded
     value from one row of the group. The result maps each column's SQL to that unrounded value.
     """
     found = {}

@@ -168,8 +168,7 @@ def read_moment(value: Value) -> Value:
     """Convert `value` to a date or a datetime, accepting string columns of any date format.
 
     Unlike `as_moment`, this parses every non-constant string as DATETIME(6). Use it when the
-    caller's
-    result type does not depend on whether the string includes a time.
+    caller's result type does not depend on whether the string includes a time.
     """
     if value.kind is Kind.TEXT and not value.is_constant:
         return checked(value, MOMENT).cast(datetime(6))
@@ -200,8 +199,7 @@ def checked(text: Value, pattern: str) -> Value:
     """Return SQL that validates the string `text` against the regular expression `pattern`.
 
     A matching string is unchanged. Any other string gets the prefix `malformed: `, so that casting
-    it
-    fails.
+    it fails.
     """
     return Value(
         f"CASE WHEN regexp_full_match({text}, {quoted_text(pattern)}) THEN {text} "

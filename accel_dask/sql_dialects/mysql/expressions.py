@@ -41,8 +41,10 @@ _COMPARISONS: Final[dict[type[exp.Expr], str]] = {
 _BARE_FUNCTIONS: Final = frozenset(["UTC_DATE", "UTC_TIME", "UTC_TIMESTAMP"])
 """Functions that can be called without parentheses. sqlglot parses such a call as a column name."""
 _PREDICATES: Final = (exp.Between, exp.In, exp.Like, exp.RegexpLike)
-"""The predicates that MySQL and sqlglot group differently when they follow BETWEEN. MySQL applies
-them to the upper bound, but sqlglot applies them to the whole BETWEEN expression.
+"""The predicates that MySQL and sqlglot group differently when they follow BETWEEN.
+
+MySQL applies such a predicate to the upper bound, but sqlglot applies it to the whole BETWEEN
+expression.
 """
 _NAMES: Final = {"parameter": "a user variable", "tuple": "a row constructor in this position"}
 

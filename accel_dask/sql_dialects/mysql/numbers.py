@@ -114,8 +114,7 @@ def _narrow_quotient(a: Value, b: Value, places: int, otherwise: str) -> str:
     """Return SQL for `a / b`, rounded to `places` decimal places.
 
     The SQL uses fast 64-bit arithmetic when `a` is small enough, and the expression `otherwise` for
-    all
-    other rows.
+    all other rows.
     """
     factor = 2 * 10 ** (places - a.type.carried + b.type.carried)
     limit = 10**_BIGINT_DIGITS // factor
@@ -184,7 +183,7 @@ def divide_whole(left: Value, right: Value) -> Value:
 
 
 def scaled(digits: str, places: int) -> str:
-    """Return SQL for the decimal that equals the integer `digits` divided by 10 ** `places`."""
+    """Return SQL that divides the integer expression `digits` by `10 ** places`, as a decimal."""
     return f"(CAST({digits} AS DECIMAL(38,0)) * 0.{1:0{places}})"
 
 
@@ -276,8 +275,7 @@ def _unary_function(name: str, domain: str, value: Value) -> Value:
     """Translate a mathematical function of one floating-point argument, such as SQRT.
 
     `domain` is a SQL condition for valid arguments, such as `>= 0`. For other arguments, the result
-    is
-    NULL, as in MySQL.
+    is NULL, as in MySQL.
     """
     x = as_double(value)
     return Value(f"{name}({f'CASE WHEN {x} {domain} THEN {x} END' if domain else x})", DOUBLE)

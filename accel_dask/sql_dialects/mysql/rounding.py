@@ -35,7 +35,7 @@ class Use(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Rounding:
-    """Describes at which steps of a SELECT MySQL rounds the results of divisions."""
+    """Records where MySQL rounds the results of divisions while it runs one SELECT."""
 
     is_grouped: bool = False
     has_windows: bool = False
@@ -54,8 +54,7 @@ class Rounding:
         """Return whether MySQL rounds the expression `node` by storing it in a temporary table.
 
         This can happen if the expression is combined with a window function or an aggregate. An
-        example
-        is `a / b` in `a / b + sum(c) OVER ()`.
+        example is `a / b` in `a / b + sum(c) OVER ()`.
         """
         parent = node.parent
         if isinstance(parent, exp.If) and isinstance(parent.parent, exp.Case):
@@ -67,7 +66,7 @@ class Rounding:
 
 
 def rounding_of(select: exp.Expr) -> Rounding:
-    """Determine at which steps of the query `select` MySQL rounds the results of divisions."""
+    """Predict where MySQL rounds the results of divisions while it runs a SELECT."""
     group, has_windows = select.args.get("group"), _has_window(select)
     if group is None:
         return Rounding(has_windows=has_windows and not has_aggregate(select))
@@ -96,7 +95,8 @@ def rounding_of(select: exp.Expr) -> Rounding:
 def keeps_places(select: exp.Expr, use: Use) -> bool:
     """Return whether MySQL can pass the decimals of a SELECT to the outer query without rounding.
 
-    This depends on the SELECT's clauses, and on `use`, which says where its rows go.
+    This depends on the clauses of the SELECT. It also depends on the `use` argument, which
+    specifies where the rows of the SELECT go.
     """
     if use is Use.STORED or select.args.get("distinct") or _has_window(select):
         return False
@@ -168,8 +168,7 @@ def _resolved(key: exp.Expr, select: exp.Expr) -> exp.Expr | str:
     """Return the expression that a GROUP BY or ORDER BY key refers to.
 
     Positions and aliases are looked up in the select list. If the expression is a column, return
-    the
-    column's name.
+    the column's name.
     """
     key = key.unnest()
     for position, item in enumerate(select.expressions, 1):

@@ -20,8 +20,7 @@ class Subqueries(Enum):
     """Describes whether an expression in the select list contains subqueries.
 
     MySQL normally merges a subquery in FROM into the outer query. It does not do so if that
-    subquery
-    selects a `PER_ROW` expression.
+    subquery selects a `PER_ROW` expression.
     """
 
     NONE = auto()
@@ -40,8 +39,10 @@ class Output(NamedTuple):
     """The DuckDB ENUM type of the column, or the empty string if the column is not an ENUM."""
     subqueries: Subqueries = Subqueries.NONE
     unrounded: Output | None = None
-    """A hidden column with this column's value before rounding. Conditions of the outer query use
-    it if MySQL would push them down into this query.
+    """A hidden column that holds this column's value before rounding.
+
+    A condition of the outer query reads the hidden column if MySQL would push the condition down
+    into this query.
     """
 
 
@@ -121,8 +122,9 @@ class Scope:
     visible: Sequence[Named] = ()
     """The columns to which `*` expands. A column shared through USING appears once."""
     preferred: Sequence[Named] = ()
-    """The select list aliases that take precedence over columns of the same name, as they do in
-    HAVING.
+    """The column aliases that take precedence over table columns with the same name.
+
+    Aliases have this precedence in HAVING, for example.
     """
     aliases: Sequence[Named] = ()
     """The select list aliases. A name refers to one of them only if no column has that name."""
@@ -166,7 +168,7 @@ class Scope:
             scope = scope.outer
 
     def reference_counts(self) -> list[int]:
-        """Return how many column references this scope and each enclosing scope have had so far.
+        """Return the number of column references so far in this scope and each enclosing scope.
 
         Pass the result to `referenced_since` later, to find out which columns were used in between.
         """

@@ -46,8 +46,9 @@ _TRUNCATIONS: Final = {
     ("%Y-%m-%d %H", "%Y-%m-%d %H"): "hour",
     ("%Y-%m-%d %H:%i", "%Y-%m-%d %H:%i"): "minute",
 }
-"""Metabase truncates dates with STR_TO_DATE(DATE_FORMAT(...)). This maps each pair of format
-strings that it uses to the unit of the truncation.
+"""Maps pairs of format strings to the time unit to which they truncate a date.
+
+Metabase uses these pairs in STR_TO_DATE(DATE_FORMAT(...)) to truncate dates.
 """
 _WEEK_STARTS: Final = {"%X%V %W": ("Sunday", 7), "%x%v %W": ("Monday", 4)}
 """The format strings that Metabase uses to compute the start of a week. Each maps to the first day

@@ -127,9 +127,9 @@ def _week_mode(mode: Value) -> int:
 
 
 def _deciding_day(day: Value, mode: int) -> str:
-    """Return SQL for the date whose year determines the year of the week that contains `day`.
+    """Return SQL for the date that decides which year the week of `day` belongs to.
 
-    Depending on MySQL's week `mode`, this is the first or the fourth day of that week.
+    Depending on MySQL's week mode, `mode`, this date is the first or the fourth day of that week.
     """
     passed = f"isodow({day}) - 1" if mode % 2 else f"dayofweek({day})"
     return f"({day} - CAST({passed} AS INTEGER) + {3 if mode in {1, 3, 4, 6} else 0})"

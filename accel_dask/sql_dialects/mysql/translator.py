@@ -35,8 +35,7 @@ class MySqlTranslator:
     `describe` does not use the cache. All methods ignore `context.parameters`.
 
     The `turn` argument lets the caller limit concurrent compilation. It is a context manager that
-    is
-    entered around parsing and translating, but not on a cache hit.
+    is entered around parsing and translating, but not on a cache hit.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:

@@ -188,8 +188,7 @@ def null_of(*operands: object) -> Value:
     """Return an expression that is always NULL but still mentions `operands`.
 
     A plain NULL would drop any aggregate among the operands. That could change the number of rows
-    that
-    the query returns.
+    that the query returns.
     """
     tests = [f"{x} IS NULL" for x in operands if isinstance(x, Value) and not x.is_constant]
     return Value(f"CASE WHEN {' AND '.join(tests)} THEN NULL END", NULL.type) if tests else NULL

@@ -59,8 +59,9 @@ _FIXED: Final = {
     "standard_conforming_strings": ("on", "on|true"),
     "transaction_read_only": ("on", _SWITCH),
 }
-"""The settings that cannot be changed. Each maps to its value and to a regular expression. SET
-accepts the values that match the expression, but has no effect.
+"""The settings that cannot be changed, each with its value and a regular expression.
+
+A SET statement succeeds if the new value matches the expression, but the setting stays the same.
 """
 _MAX_VALUE: Final = 256
 

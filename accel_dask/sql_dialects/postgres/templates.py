@@ -75,9 +75,10 @@ def translate_template(
     kinds: Sequence[PgType],
     builder: TemplateBuilder[Context],
 ) -> tuple[str, Metadata]:
-    """Translate `tree` a second time, into a template for the cache.
+    """Translate the query `tree` a second time, to create a template for the cache.
 
-    `kinds` are the parameter types as they were before the first translation inferred any.
+    `kinds` lists the original parameter types, without the types that the first translation
+    inferred.
     """
     fresh = _new_context(context, Parameters(list(kinds), context.parameters.text_values), {})
     fresh.check = context.check
@@ -184,8 +185,8 @@ class _Deferrer:
     """Replaces each WHERE predicate by a `Deferred` node, so that it is translated separately.
 
     Subqueries outside FROM, WITH and WHERE are left unchanged. The translator compares the SQL of
-    such
-    expressions, for example to match GROUP BY keys, so their SQL must not contain placeholders.
+    such expressions, for example to match GROUP BY keys, so their SQL must not contain
+    placeholders.
     """
 
     def __init__(self, slots: _Slots, context: Context, builder: TemplateBuilder[Context]) -> None:

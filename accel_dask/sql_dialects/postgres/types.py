@@ -169,7 +169,7 @@ def of_engine(name: str) -> PgType:
 
 
 def widened(kind: PgType) -> PgType:
-    """Return the type `kind` with a DuckDB type that can store all of its PostgreSQL values.
+    """Return the type `kind`, backed by a DuckDB type that covers its full PostgreSQL range.
 
     For example, a smallint that is stored as TINYINT becomes a SMALLINT.
     """

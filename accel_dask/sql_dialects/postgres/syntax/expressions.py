@@ -57,8 +57,7 @@ class ExpressionParser:
         """Create a parser that reads from `tokens`.
 
         The callback `query` parses subqueries. If the start of the subquery has already been
-        parsed,
-        it is passed to the callback. Otherwise, the callback receives None.
+        parsed, it is passed to the callback. Otherwise, the callback receives None.
         """
         self._tokens = tokens
         self._query = query

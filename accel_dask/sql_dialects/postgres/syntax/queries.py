@@ -43,8 +43,7 @@ class QueryParser:
         """Parse a query.
 
         If the caller has already parsed the start of the query, such as the left side of a UNION,
-        it
-        passes that part as `first`.
+        it passes that part as `first`.
         """
         tokens = self._tokens
         keyword = "" if first else tokens.take("with recursive", "with")

@@ -222,8 +222,7 @@ def to_decimal(value: Value, to: PgType) -> Value:
     """Convert a number to the numeric type `to`, rounding half away from zero.
 
     Quotients and averages are computed as doubles. For them, the query fails if the result needs
-    more
-    digits than a double has.
+    more digits than a double has.
     """
     if value.type != types.INEXACT:
         return _duckdb_cast(value, to)
@@ -237,8 +236,8 @@ def rounded(function: str, value: Value, to: PgType) -> Value:
 
     An inexact numeric is computed as a double (see `types.INEXACT`). Rounding it exactly requires a
     conversion to a string, which costs hundreds of nanoseconds. The SQL therefore uses
-    floating-point
-    arithmetic, and converts only the values that are too close to a rounding boundary.
+    floating-point arithmetic, and converts only the values that are too close to a rounding
+    boundary.
     """
     scale = to.scale
     has_fast_path = (
@@ -272,10 +271,11 @@ def rounded(function: str, value: Value, to: PgType) -> Value:
 
 
 def _range_checked(value: Value, scale: int, magnitude: float) -> Value:
-    """Wrap `value` in a check that fails the query if the value is too large for a double.
+    """Wrap `value` in a check that fails the query if a double cannot hold it accurately.
 
-    The double must be accurate to `scale` decimal places. `magnitude` is a known upper bound of the
-    value. The check is omitted if that bound is small enough.
+    The double must be accurate to `scale` decimal places, which is impossible for large values.
+    `magnitude` is a known upper bound of the value. The check is omitted if that bound is small
+    enough.
     """
     # Skip the check for random(), whose last digits do not matter and which must not be evaluated
     # twice.

@@ -58,8 +58,7 @@ class Context:
         """Return a new, unique table alias.
 
         The generated SQL never uses the client's aliases. PostgreSQL distinguishes `a` from `"A"`,
-        but
-        DuckDB would treat them as the same name.
+        but DuckDB would treat them as the same name.
         """
         self._aliases += 1
         return f"_t{self._aliases}"

@@ -220,9 +220,8 @@ def _date_part(context: Context, unit: Value, value: Value) -> Value:
 def _has_one_unit(span: Value) -> bool:
     """Return whether the interval `span` is a constant with a single unit, such as '3 days'.
 
-    Only such intervals are certain to be added as in PostgreSQL. With several units, DuckDB may add
-    the
-    time before the months, while PostgreSQL adds the time last.
+    DuckDB and PostgreSQL give the same result when they add such an interval to a timestamp. With
+    several units, DuckDB may add the time before the months, while PostgreSQL adds the time last.
     """
     return span.is_constant and (span.text or "").count(" ") <= 1
 

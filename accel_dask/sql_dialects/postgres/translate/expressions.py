@@ -128,8 +128,7 @@ class Expressions:
         """Translate an expression of the select list.
 
         The expression is rejected if its translation drops a set-returning function such as
-        `unnest`,
-        because that would change the number of rows.
+        `unnest`, because that would change the number of rows.
         """
         self._unnested.clear()
         value = self.value(node)
@@ -181,11 +180,9 @@ class Expressions:
         """Translate a call of an aggregate function.
 
         In PostgreSQL, an aggregate belongs to the innermost SELECT whose columns it references.
-        DuckDB
-        has the same rule, but ignores references inside subqueries. An aggregate that references an
-        outer SELECT therefore gets an always-true FILTER clause. The clause names a column of the
-        right
-        SELECT, so that DuckDB chooses that SELECT too.
+        DuckDB has the same rule, but ignores references inside subqueries. An aggregate that
+        references an outer SELECT therefore gets an always-true FILTER clause. The clause names a
+        column of the right SELECT, so that DuckDB chooses that SELECT too.
         """
         counts = self.scope.reference_counts()
         inner = self if node.name == "grouping" else self.before_grouping()

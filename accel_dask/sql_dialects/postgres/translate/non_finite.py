@@ -1,8 +1,7 @@
 """Makes statistical aggregates treat NaN and infinity as PostgreSQL does.
 
 Each correction computes additional aggregates. To avoid that cost, it is applied only if an
-argument
-is a floating-point number.
+argument is a floating-point number.
 """
 
 from __future__ import annotations

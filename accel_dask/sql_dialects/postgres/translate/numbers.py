@@ -103,8 +103,7 @@ def _shared_group_key(operator: str, left: Value, right: Value) -> str:
     """Return a cheaper GROUP BY key for an arithmetic result, or "" if there is none.
 
     Adding a constant, or multiplying by a nonzero constant, does not change which rows are equal.
-    In
-    those cases, the result can use the `Value.group_key` of its other operand.
+    In those cases, the result can use the `Value.group_key` of its other operand.
     """
     for value, other in (left, right), (right, left):
         if other.text and (operator in ("+", "-") or (operator == "*" and float(other.text))):
@@ -166,8 +165,7 @@ def _checked(condition: str, message: str, template: str, value: Value) -> str:
     """Wrap the SQL `template` in a check that raises the error `message` if `condition` is true.
 
     The check is omitted if `value` contains random(), which is always finite and must not be
-    evaluated
-    twice.
+    evaluated twice.
     """
     return template if "random()" in value.sql else raising(condition, message, template)
 

@@ -207,7 +207,7 @@ class _Queries:
         if len(set(map(len, rows))) > 1 or len(rows[0]) > MAX_COLUMNS:
             raise State.SYNTAX_ERROR.error(
                 "All rows of a VALUES list or set operation must have the same number of "
-                f"columns. The limit is {MAX_COLUMNS} columns."
+                f"columns, and no row may have more than {MAX_COLUMNS} columns."
             )
         columns = [unified(self._context, column) for column in zip(*rows, strict=True)]
         return list(zip(*columns, strict=True))
@@ -254,8 +254,7 @@ def _continues_chain(left: QueryTree, operator: str) -> bool:
     """Return whether the left operand of a set operation uses the same set operator itself.
 
     Such a chain, as in `a UNION b UNION c`, is written without parentheses, because the planner
-    limits
-    their nesting depth.
+    limits their nesting depth.
     """
     return (
         isinstance(left.body, SetOperation)

@@ -154,7 +154,7 @@ class Scope:
             scope = scope.outer
 
     def reference_counts(self) -> list[int]:
-        """Return how many column references this scope and each enclosing scope have had so far.
+        """Return the number of column references so far in this scope and each enclosing scope.
 
         Pass the result to `referenced_since` later, to find out which scopes were used in between.
         """

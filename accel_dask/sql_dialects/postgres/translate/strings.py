@@ -37,8 +37,7 @@ def _regex(pattern: str, *, uses_match: bool = False) -> str:
     Character classes are rewritten, because those of RE2 match only ASCII.
 
     Set `uses_match` if the caller needs the matched text. Patterns with alternatives are then
-    rejected,
-    because PostgreSQL prefers the longest alternative and RE2 prefers the first.
+    rejected, because PostgreSQL prefers the longest alternative and RE2 prefers the first.
     """
     if uses_match and re.search(r"\||[*+?}]\?", re.sub(r"\\.|\[[^]]{1,99}\]", "x", pattern)):
         raise not_supported(

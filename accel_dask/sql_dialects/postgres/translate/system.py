@@ -53,8 +53,9 @@ _PRIVILEGE_OBJECTS: Final = {
     "has_column_privilege": ("regclass", -3),
     "has_schema_privilege": ("regnamespace", -2),
 }
-"""Describes the argument that names the object to check in each privilege function. Each entry has
-the argument's type and its index, which is negative because it counts from the end.
+"""For each privilege function, the type and index of the argument that names the object.
+
+The index is negative, because it counts from the end of the argument list.
 """
 _SIZES: Final = (
     "pg_database_size pg_indexes_size pg_relation_size pg_table_size pg_total_relation_size"
@@ -121,9 +122,8 @@ def _has_privilege(context: Context, name: str, arguments: Sequence[Value]) -> V
     """Translate a `has_*_privilege` function.
 
     Every user may read every object in the catalog. If the object's name is a constant, the SQL
-    also
-    checks that the object exists. Other names are not checked, because tools take them from the
-    catalog.
+    also checks that the object exists. Other names are not checked, because tools take them from
+    the catalog.
     """
     privileges = (arguments[-1].known("a privilege name") or "").lower().split(",")
     is_granted = any(word.strip() in ("select", "usage", "connect") for word in privileges)

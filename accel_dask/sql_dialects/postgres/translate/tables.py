@@ -67,8 +67,7 @@ class Tables:
         """Translate one item of a FROM clause.
 
         `outer` is the scope of the enclosing query. `lateral` is the scope for LATERAL items, which
-        also
-        includes the preceding FROM items.
+        also includes the preceding FROM items.
         """
         if isinstance(node, Join):
             return self._join(node, outer, lateral)

@@ -76,9 +76,7 @@ class Value:
     the slow rounding to 15 digits. Its relative error is below 1e-12.
     """
     day: Value | None = None
-    """For a timestamptz that was converted from a local date or a local midnight, the original
-    value.
-    """
+    """The local date or local midnight from which this timestamptz was converted, if any."""
 
     @property
     def opaque(self) -> Value:
