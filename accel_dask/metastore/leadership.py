@@ -47,9 +47,8 @@ class Campaign:
     """A master's participation in leader elections, which continues until `close` is called.
 
     An elected master remains the leader for as long as its lease is renewed. `may_renew` is a
-    health
-    check of the master's control loop. If it keeps returning False for `ttl_seconds`, the lease
-    expires and another master is elected. Callbacks run on this object's background thread.
+    health check of the master's control loop. If it keeps returning False for `ttl_seconds`, the
+    lease expires and another master is elected. Callbacks run on this object's background thread.
     """
 
     def __init__(

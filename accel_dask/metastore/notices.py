@@ -34,8 +34,7 @@ def notify(
     """Request a publish of `snapshot`, or of the newest snapshot if it is None.
 
     The request may be combined with one that is already queued. In either case, the master reads
-    the
-    source after this call began, so it sees all data that was written before the call.
+    the source after this call began, so it sees all data that was written before the call.
 
     Raises:
         StoreError: If the request could not be written.

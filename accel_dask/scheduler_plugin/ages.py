@@ -17,9 +17,9 @@ from accel_dask.model.serving.replica import Replica
 from accel_dask.model.views.tree import differences
 
 BUSY_HOSTS: Final = ("busy hosts",)
-"""A dependency key that stands for the set of busy hosts. A cached decision depends on this key if
-it has read `Ages.busy_hosts`. When the set changes, pass the key to `Incremental.touch` to
-invalidate those decisions.
+"""A cache key that represents the set of busy hosts. The master caches its decisions, and a
+decision that reads `Ages.busy_hosts` depends on this key. When the set changes, pass the key to
+`Incremental.touch` to invalidate those decisions.
 """
 
 
@@ -31,8 +31,7 @@ class Ages:
 
     Use `exceeds` to implement timeouts. The master caches its decisions, and a decision that calls
     `exceeds` stays cached until the timeout is reached. A decision that reads the clock in any
-    other
-    way is recomputed in every round of the control loop.
+    other way is recomputed in every round of the control loop.
     """
 
     _view: ClusterView
@@ -42,9 +41,10 @@ class Ages:
     _busy_hosts: frozenset[WorkerId]
 
     def on(self, view: ClusterView) -> Ages:
-        """Return a copy that records in `view` when the clock is read.
+        """Return a copy of this object that notifies `view` whenever the clock is read.
 
-        This lets a cached decision that depends on the time expire at the right moment.
+        The master caches its decisions. The notification lets a time-dependent decision expire at
+        the right moment.
         """
         return Ages(view, self._now, self._first_observed, self._since, self._busy_hosts)
 
@@ -102,7 +102,7 @@ class ChangeTimes:
     def observe(
         self, view: ClusterView, now: float, busy_hosts: frozenset[WorkerId] = frozenset()
     ) -> Ages:
-        """Record which records have changed in `view`, and return how long each has been unchanged.
+        """Note the changes in `view`, and return how long each metastore record has been unchanged.
 
         `now` is the current monotonic time.
         """

@@ -110,8 +110,9 @@ class Controller:
         self._min_revision = 0
         self._is_uncertain = False
         self._term: FencingToken | None = None
-        """The fencing token from this master's most recent election as leader. It is kept while the
-        lease is in doubt, so that the master can resume if the lease turns out to be valid.
+        """The fencing token from this master's most recent election as leader. The token is kept
+        while the master cannot tell whether its lease has expired. If the lease turns out to be
+        valid, the master resumes its work.
         """
         self._is_suspended = True
         self._plans: dict[str, LoadPlan] = {}
@@ -198,11 +199,10 @@ class Controller:
     def _lead(self, token: FencingToken | None, view: ClusterView) -> bool:
         """Update the leadership state, and return whether this master may make decisions on `view`.
 
-        `token` is the current fencing token, or None if this master is not certain to be the
-        leader.
-        None suspends the master's work. The previous token resumes that work, and a new token
-        starts a
-        new term as leader. Also return False until `view` includes this master's latest writes.
+        `token` is the current fencing token. If it is None, this master may no longer be the
+        leader, and its work is suspended. If it equals the previous token, the work resumes. Any
+        other token starts a new term as leader. The result is also False until `view` includes this
+        master's latest writes.
         """
         if token is None:
             self._suspend()
@@ -295,8 +295,7 @@ class Controller:
         """Try to write `commit` to the metastore.
 
         Return True if it was applied or if the outcome is unknown. The caller's view of the cluster
-        is
-        then out of date.
+        is then out of date.
         """
         try:
             self._min_revision = max(self._min_revision, commit_records(self._store, commit))
@@ -400,10 +399,8 @@ class Controller:
         """Delete the unused load plans that earlier leaders left in the metastore.
 
         This runs after an election, before the new leader plans anything. Background jobs of
-        earlier
-        leaders may still be running. They cannot interfere, because the metastore rejects writes
-        that
-        carry an old fencing token.
+        earlier leaders may still be running. They cannot interfere, because the metastore rejects
+        writes that carry an old fencing token.
         """
         stored = frozenset(list_blobs(self._store))
         self._digests = needed_digests(self._mirror.view)

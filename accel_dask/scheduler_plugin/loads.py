@@ -36,9 +36,9 @@ in the dispatcher, where they use no Dask resources.
 """
 _BACKOFF: Final = Backoff(1.0, 30.0)
 _SETTLE_SECONDS: Final = 2.0
-"""The delay before a load that appears to have ended is retried or canceled. Both the Dask task and
-the replica record report the end of a load, in either order. The delay gives the second report time
-to arrive.
+"""The delay before the master retries or cancels a load that appears to have ended. The end of a
+load is reported twice, by the Dask task and by the replica record, in either order. The delay gives
+the second report time to arrive.
 """
 _START_TIMEOUT_SECONDS: Final = 120.0
 """The time within which the first load in a host's queue must start. Otherwise Dask is assumed to
@@ -95,7 +95,7 @@ class LoadDispatcher:
         self._runs: dict[Slot, _Run] = {}
         self._tried: dict[Slot, _Attempts] = {}
         self._full_since: dict[WorkerId, float] = {}
-        """The hosts on which other Dask tasks are blocking a load, each with the time at which the
+        """Maps each host on which other Dask tasks are blocking a load to the time when the
         blocking began.
         """
         self._busy_hosts: frozenset[WorkerId] = frozenset()
@@ -109,8 +109,7 @@ class LoadDispatcher:
         """Start the dispatcher as a background task.
 
         This method cannot wait for a connection, because the Dask scheduler accepts clients only
-        after
-        its plugins have started.
+        after its plugins have started.
         """
         self._loop = asyncio.get_running_loop()
         self._task = self._loop.create_task(self._run())

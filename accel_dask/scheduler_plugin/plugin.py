@@ -143,8 +143,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         """Return the workers that Dask may remove when it scales the cluster down.
 
         Workers whose hosts store shards are excluded. They serve queries even though Dask sees no
-        tasks
-        on them.
+        tasks on them.
         """
         del scheduler
         if self.controller is None:
@@ -154,7 +153,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         return [worker for worker in workers if worker.name not in in_use]
 
     def update_graph(self, scheduler: Any, *, tasks: list[Any], **_: Any) -> None:
-        """Schedule users' tasks on the hosts of the shards that they read, where possible."""
+        """Schedule each user task on a host that has the task's shard in memory, where possible."""
         if self.controller is None:
             return
         try:

@@ -164,8 +164,9 @@ class Reconciler:
 
 
 class _NextRound(Exception):
-    """Raised to postpone a dataset when this round has already reassigned too many datasets'
-    shards.
+    """Raised to postpone the reassignment of a dataset's shards to the next round.
+
+    Each round of the control loop reassigns shards for only a limited number of datasets.
     """
 
 
@@ -356,9 +357,9 @@ def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Com
 
 
 def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Iterator[Commit]:
-    """Yield a commit that records on which hosts other Dask tasks block the epoch's loads.
+    """Yield a commit that lists the hosts where the epoch's loads wait for other Dask tasks.
 
-    The information is shown to operators.
+    The list is shown to operators.
     """
     waited_for = {worker for worker, _ in missing_pairs(round_.view, placement)}
     busy = tuple(sorted(waited_for & round_.ages.busy_hosts))
@@ -635,8 +636,7 @@ def _retire(round_: Round, epoch: Epoch) -> Iterator[Commit]:
     """Yield the commit that deletes a RETIRING epoch once no gateway routes queries to it.
 
     Only live gateways are checked. A gateway that starts later reads the current state, and so
-    never
-    uses the epoch.
+    never uses the epoch.
     """
     behind, _ = gateways_behind(round_.view, epoch)
     grace = max(round_.settings.retire_grace_seconds, transaction_grace_seconds(round_.view, epoch))

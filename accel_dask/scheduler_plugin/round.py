@@ -41,9 +41,9 @@ ShardsByEpoch = dict[tuple[str, EpochNumber], frozenset[ShardId]]
 """The IDs of the shards that an executor serves, keyed by dataset name and epoch number."""
 
 _MAX_REPLICA_REQUIREMENTS: Final = 64
-"""The maximum number of replicas for which a commit has one precondition each. A transaction allows
-only a limited number of preconditions. With more replicas, the commit has one precondition per
-host, which covers all replicas on that host.
+"""If a commit depends on at most this many replicas, it has one precondition per replica. With more
+replicas, it has one precondition per host, which covers all replicas on that host. The reason is
+that a transaction allows only a limited number of preconditions.
 """
 _MAX_REQUIREMENTS: Final = 256
 """The maximum number of preconditions in a commit. An etcd transaction allows 512 comparisons, and
@@ -99,8 +99,7 @@ def _within_limit(requirements: tuple[Requirement, ...]) -> tuple[Requirement, .
     """Return a commit's preconditions, reduced to the number that one transaction allows.
 
     Only preconditions about hosts are dropped. That is safe, because the master has to handle a
-    host
-    that fails just after a commit anyway.
+    host that fails just after a commit anyway.
     """
     excess = len(requirements) - _MAX_REQUIREMENTS
     if excess <= 0:
@@ -119,8 +118,7 @@ def gateways_behind(view: ClusterView, epoch: Epoch) -> tuple[list[Gateway], int
     """Return the gateways that may still route queries to a RETIRING epoch.
 
     Also return the metastore revision at which the epoch was retired. The returned gateways have
-    not
-    applied that revision yet.
+    not applied that revision yet.
     """
     versioned = view.get(epoch.path)
     switch = versioned.mod_revision if versioned else 0
@@ -181,7 +179,7 @@ def live_pairs(view: ClusterView, placement: Placement) -> Iterator[tuple[Worker
 
 
 def missing_pairs(view: ClusterView, placement: Placement) -> tuple[tuple[WorkerId, ShardId], ...]:
-    """Return a (host, shard) pair for each assigned replica that is not READY on its live host."""
+    """Return a (host, shard) pair for each shard that a live host still has to load."""
     ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
     if all(ready[worker].issuperset(shards) for worker, shards in placement.by_host.items()):
         return ()
@@ -189,8 +187,9 @@ def missing_pairs(view: ClusterView, placement: Placement) -> tuple[tuple[Worker
 
 
 def uncovered_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, ...]:
-    """Return the shards that should be in memory but have no READY replica on an assigned live
-    host.
+    """Return the shards that should be in memory but are currently unavailable.
+
+    A shard is unavailable if none of its assigned hosts is alive and has a READY replica.
     """
     ready = {worker: view.ready_shards(worker) for worker in placement.by_host}
     return tuple(

@@ -40,8 +40,8 @@ writes two epoch records in one transaction, which is limited to 1,500,000 bytes
 MAX_STATS_BYTES: Final = 300_000
 """The maximum size of the column statistics of all shards of an epoch."""
 MAX_FIELDS_BYTES: Final = 100_000
-"""The maximum total size of the statistics for fields of STRUCT columns, over all shards of an
-epoch. These statistics are known only after loading.
+"""The maximum size of an epoch's statistics for the fields of STRUCT columns, summed over all
+shards. These statistics are not known until the shards have been loaded.
 """
 _SHARD_BYTES: Final = 200
 """The bytes that one shard adds to the epoch and placement records, excluding its statistics."""
@@ -124,7 +124,7 @@ def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary 
 
 
 def _comparable(stats: ColumnStats, column_type: str) -> ColumnStats:
-    """Return `stats` with any bound removed that cannot be compared, such as an infinite date."""
+    """Return `stats` without the bounds that cannot be compared, such as an infinite date."""
     lower, upper = (
         None if bound is None or bound_key(column_type, bound) is None else bound
         for bound in (stats.lower, stats.upper)

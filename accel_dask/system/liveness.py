@@ -40,7 +40,9 @@ class LivenessMarker:
         Every user of the machine can read the name, so it must not contain secrets.
         """
         self.seen_in = ""
-        """The `liveness_scope` of this process, or empty if others cannot check the marker."""
+        """The ID of this process's boot and network namespace (see `liveness_scope`). It is empty
+        if other processes cannot check the marker.
+        """
         self.is_taken = False
         """Whether another process already holds the name."""
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

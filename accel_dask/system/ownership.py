@@ -13,9 +13,9 @@ from accel_dask.errors import ConfigError
 def make_own_directory(directory: Path) -> None:
     """Create `directory` and any missing parents, accessible only to the current user.
 
-    An existing directory must belong to the current user. Below a world-writable directory such as
-    `/tmp`, each parent must belong to the current user or to root, because a parent's owner could
-    replace it.
+    An existing directory must belong to the current user. If the path is inside a world-writable
+    directory such as `/tmp`, each directory in between must belong to the current user or to root.
+    Otherwise another user could replace `directory`.
 
     Raises:
         ConfigError: If the directory belongs to another user, is a link or is world-writable.

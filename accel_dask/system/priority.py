@@ -27,18 +27,18 @@ No query waits for background work. The idle scheduling class is not used, becau
 must make progress even on a host that is saturated with queries.
 """
 IRREVERSIBLE_NICE: Final = 3
-"""The nice value of background threads in a process that cannot raise their priority again.
-
-These threads get half the normal CPU weight, which is more than with `BACKGROUND_NICE`.
+"""The nice value of background threads if the process lacks the privilege to raise their priority
+again later. It gives them half the normal CPU weight, whereas `BACKGROUND_NICE` gives a ninth.
 """
 PROC: Final = Path("/proc")
 _STEP: Final = 1.25
 """The factor by which a thread's CPU weight decreases when its nice value increases by 1."""
 _POLL_SECONDS: Final = 0.1
 _STARVED_SECONDS: Final = 0.03
-"""The wake-up delay above which the process is considered starved of CPU time.
+"""The process is considered starved of CPU time if a sleeping thread wakes up later than planned by
+more than this delay.
 
-A sleeping thread wakes up this late only if other processes used many time slices before it.
+Such a delay occurs only if other processes ran for many time slices first.
 """
 _BOOST_SECONDS: Final = 5.0
 

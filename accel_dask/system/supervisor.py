@@ -25,7 +25,9 @@ _LOG = logging.getLogger(__name__)
 _POLL_SECONDS: Final = 0.1
 _BACKOFF: Final = Backoff(0.1, 5.0)
 _WINDOW_SECONDS: Final = 60.0
-"""The period in which a process's exits are counted for its restart delay and restart limit."""
+"""The length of the time window in which a process's exits are counted. The count determines the
+restart delay, and is checked against the restart limit.
+"""
 _MAX_LOG_BYTES: Final = 16 * 1024 * 1024
 _TAIL_LINES: Final = 15
 

@@ -94,7 +94,10 @@ class RegisterReplica:
 
 @dataclass(frozen=True, slots=True)
 class FailReplica:
-    """An instruction to mark a replica as failed, because its file is missing and not loading."""
+    """An instruction to mark a replica as failed.
+
+    It is issued if the replica's file is missing and the shard is not being loaded.
+    """
 
     shard_id: ShardId
     error: LoadError
@@ -247,8 +250,7 @@ def _wanted(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> frozenset
     """Return the shards whose files this host must keep.
 
     These are the shards that are assigned to the host, are being loaded, or are used by a planned
-    or
-    running executor.
+    or running executor.
     """
     wanted = set(view.wanted_shards.get(worker, frozenset())) | facts.loads
     hot = [p.attachments for p in _plans(view, worker) if p.kind is ExecutorKind.HOT]

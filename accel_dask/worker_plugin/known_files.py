@@ -133,8 +133,7 @@ class ShardFiles:
         """Mark a shard as loading, so that its file is not verified or removed during the load.
 
         Two epochs can share a shard, so another load of the same shard may be running. In that
-        case, wait
-        for it to end.
+        case, wait for it to end.
         """
         with self._lock:
             self._lock.wait_for(lambda: shard_id not in self._loads)

@@ -257,8 +257,7 @@ def _keep_no_samples(nanny: HostNanny) -> None:
     """Stop the nanny from accumulating monitoring and profiling samples, which are never read.
 
     The samples cannot be disabled in Dask's configuration, because the nanny reads the
-    configuration
-    before any preload script runs.
+    configuration before any preload script runs.
     """
     nanny.periodic_callbacks.pop("monitor").stop()
     forget = PeriodicCallback(nanny.loop.profile.clear, FORGET_MS)
@@ -269,11 +268,9 @@ def tolerate_scheduler_restart(nanny: HostNanny) -> None:
     """Keep the nanny alive if the scheduler restarts while the nanny is registering.
 
     Registration has two steps on one connection. The nanny first announces itself, and seconds
-    later
-    confirms that its worker has started. If the scheduler restarts in between, the confirmation
-    fails,
-    and Dask would stop the nanny. The failure is harmless, because the worker connects to the new
-    scheduler, so it is ignored.
+    later confirms that its worker has started. If the scheduler restarts in between, the
+    confirmation fails, and Dask would stop the nanny. The failure is harmless, because the worker
+    connects to the new scheduler, so it is ignored.
     """
     connect = nanny.rpc.connect
 

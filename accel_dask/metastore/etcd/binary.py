@@ -23,7 +23,9 @@ Version = tuple[int, int, int]
 _MIN_VERSION: Final = (3, 4, 0)
 _FAULTY: Final = ((3, 5, 0), (3, 5, 4))
 _FIXED_RELEASES: Final = {(3, 5): (3, 5, 28), (3, 6): (3, 6, 9)}
-"""For each etcd minor version, the first release that fixes all bugs known to affect accel-dask."""
+"""For each etcd minor version, the oldest recommended patch release. Earlier releases have bugs
+that are known to affect accel-dask.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,7 +62,8 @@ class Deadlines:
     has not been sent yet.
     """
     bar: float = 1.0
-    """The number of seconds for which an etcd member is tried last after a call to it has failed.
+    """After a call to an etcd member fails, the other members are tried first for this many
+    seconds.
     """
 
 
@@ -344,8 +345,7 @@ class EtcdChannel:
         """Log in to etcd and return a new authentication token.
 
         The request does not include the old token, because etcd would reject a request with an
-        expired
-        token.
+        expired token.
         """
         request = pb.AuthenticateRequest(
             name=self._settings.user, password=_password(self._settings)

@@ -47,8 +47,8 @@ class ClusterFile:
     etcd_version: str
     members: tuple[EtcdMember, ...]
     has_tls: bool = False
-    """Whether members and clients use mutual TLS. This is recorded because etcd stores its members'
-    URLs with its data, and those URLs begin with either http or https.
+    """Whether members and clients use mutual TLS. The setting is recorded because etcd stores the
+    URL of each member on disk, including the scheme (http or https).
     """
 
     @property
@@ -84,8 +84,8 @@ def load_cluster(data_dir: Path, members: int, binary: EtcdBinary) -> ClusterFil
         foreign = [d.name for d in data_dir.iterdir() if (d / "member").exists()]
         if (data_dir / "member").exists() or foreign:
             raise StoreMismatch(
-                f"{data_dir} contains data of another etcd: the file {file}, which accel-dask "
-                "writes for its own etcd, is missing. Use another directory."
+                f"{data_dir} contains etcd data that accel-dask did not create (the file {file} "
+                "is missing). Use another directory."
             )
         return None
     try:

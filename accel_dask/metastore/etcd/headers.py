@@ -47,8 +47,8 @@ class HeaderGuard:
         if header.cluster_id != self._cluster_id:
             raise StoreMismatch(
                 f"{address} belongs to etcd cluster {header.cluster_id:x}, but the other "
-                f"members belong to {self._cluster_id:x}. Correct the endpoints or that "
-                "member's data directory."
+                f"members belong to {self._cluster_id:x}. Check [store] endpoints, and check that "
+                "this member uses the right data directory."
             )
 
     def check(self, header: Any, floor: Floor, address: str) -> None:

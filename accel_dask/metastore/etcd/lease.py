@@ -1,4 +1,4 @@
-"""etcd leases. Each has a thread that renews it or delegates renewal to a helper process."""
+"""etcd leases. Each lease has a thread, which renews the lease or lets a helper process do so."""
 
 from __future__ import annotations
 

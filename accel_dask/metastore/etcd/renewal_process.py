@@ -29,8 +29,8 @@ from accel_dask.model.codec import decode
 
 _MAX_PAUSE_SECONDS: Final = 0.5
 _RETRY_DIVISOR: Final = 30
-"""The delay before an unanswered renewal is retried is at most the lease's time to live divided by
-this number.
+"""Limits the delay before an unanswered lease renewal is retried. The maximum delay is the lease's
+time to live divided by this number.
 """
 _BYTES: Final = 65536
 
@@ -44,10 +44,8 @@ class _Renewer:
         """Initialize the renewer.
 
         `is_held` is a function that returns whether the process that holds the leases is still
-        alive.
-        It is called before every renewal, because that process may have exited during a slow
-        earlier
-        renewal.
+        alive. It is called before every renewal, because that process may have exited during a slow
+        earlier renewal.
         """
         self._is_held = is_held
         self._memory = slots

@@ -17,8 +17,8 @@ MAX_SLOTS: Final = 4096
 _SIZE: Final = 64
 _BYTES: Final = (MAX_SLOTS + 1) * _SIZE
 _REUSE_SECONDS: Final = 60.0
-"""The delay before a freed slot is reused. By then, no renewal of the slot's previous lease can
-still be in progress.
+"""The delay before a freed shared-memory slot is reused for another lease. The delay lets any
+renewal of the previous lease finish first.
 """
 
 _ID, _TTL, _HEALTHY_UNTIL, _RENEWED, _UNANSWERED, _LOST = range(6)

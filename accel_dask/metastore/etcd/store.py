@@ -32,8 +32,8 @@ from accel_dask.metastore.transactions import check_transaction
 logger = logging.getLogger(__name__)
 
 _PAGE_KEYS: Final = (500, 5000)
-"""The page sizes, in keys, for the first and the second attempt to list a prefix. A second attempt
-is needed if etcd compacts its history while the pages are being read.
+"""The number of keys per page when keys are listed. The first value is for the first attempt, and
+the second value is for a retry. A retry is needed if etcd compacts its history during the listing.
 """
 _UNPAGED: Final = 0
 

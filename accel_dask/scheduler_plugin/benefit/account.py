@@ -39,7 +39,7 @@ class Batch:
     admitted: dict[DatasetId, list[Shard]] = field(default_factory=dict)
     decided_on: dict[DatasetId, Served] = field(default_factory=dict)
     is_checked: bool = False
-    """Whether the source has been verified to still have the files of all these shards."""
+    """Whether a check has confirmed that the files of these shards still exist at the source."""
 
     def shards(self, dataset: DatasetId) -> frozenset[ShardId]:
         both = (*self.evicted.get(dataset, ()), *self.admitted.get(dataset, ()))
@@ -78,8 +78,7 @@ class Account:
         reports.
 
         Return the datasets whose ledgers have changed or were removed. The normal decay of read
-        counts
-        over time does not count as a change.
+        counts over time does not count as a change.
         """
         view, ledgers = round_.view, {}
         for dataset in view.records(Dataset, self.tenant):
@@ -122,8 +121,7 @@ class Account:
         """Start evicting shards to make room for a publish of `dataset`.
 
         `needed` lists the shards that the publish must load. Nothing is evicted if they already
-        fit, or
-        if they would not fit even after evictions.
+        fit, or if they would not fit even after evictions.
         """
         if move := self.evictions(round_.view, dataset, needed):
             self._begin(round_, [move], dataset.dataset_id)
@@ -187,8 +185,7 @@ class Account:
         """Return the current state of each dataset in a batch of shard loads and evictions.
 
         Return None if the batch must be abandoned. That is the case if it has timed out, or if one
-        of
-        its datasets has changed or been paused since the batch began.
+        of its datasets has changed or been paused since the batch began.
         """
         datasets = {}
         for name, previous in batch.decided_on.items():

@@ -45,8 +45,8 @@ tenants wait for the next round, so that publishes are not delayed.
 _MIN_INTERVAL_SECONDS: Final = 1.0
 """The minimum time between two evaluations of one tenant."""
 _IDLE_INTERVALS: Final = 20
-"""An idle tenant, which has no reads or changes, is evaluated every `residency_seconds` times this
-number.
+"""Sets how often an idle tenant is evaluated: the interval is the `residency_seconds` setting
+multiplied by this number. A tenant is idle if it has no reads or changes.
 """
 _CHECK_SECONDS: Final = 60.0
 _WRITES_PER_SECOND: Final = 5
@@ -141,8 +141,8 @@ class Balancer:
     ) -> bool:
         """Return whether evictions would make room for `shards` in a hypothetical cluster state.
 
-        `view` describes that state, which has more free memory than the actual one. Call this only
-        after `makes_room` has returned False for the actual state.
+        `view` is the hypothetical state, in which more memory is free than in the real cluster.
+        Before calling this method, check that `makes_room` returns False for the real cluster.
         """
         account = self._accounts.get(dataset.tenant)
         if account is None or dataset.cold is ColdPolicy.ALLOW:

@@ -88,7 +88,7 @@ def _mark_fitting(ranked: Iterable[ShardRow], free_bytes: int) -> Iterator[Shard
     """Yield the shard rows, marking the cold shards that would be loaded with more memory.
 
     `free_bytes` is the additional memory. It is assigned to pinned or recently read shards in the
-    given order, and `fits_in_more` is set on those shards.
+    given order. Each shard that fits has its `fits_in_more` field set to True.
     """
     for row in ranked:
         is_wanted = row.is_pinned or row.reads_per_hour >= policy.MIN_READS_PER_HOUR

@@ -26,9 +26,9 @@ _DEVIATIONS: Final = 3.0
 deviations.
 """
 _DEVIATIONS_AFTER_CHANGE: Final = 1.5
-"""A lower threshold that replaces `_DEVIATIONS` once a change in the read rate has been detected.
-The time window that revealed the change still includes older reads, so a shorter window is probably
-more accurate and is accepted more readily.
+"""The threshold, in standard deviations, that replaces `_DEVIATIONS` after a shard's read rate is
+found to have changed. It is lower, so that the estimate switches more readily to a shorter time
+window. A shorter window contains fewer reads from before the change.
 """
 _DEVIATION: Final = math.sqrt(1 / 8)
 """The standard deviation of `sqrt(count)`, where `count` is an exponentially decaying count of

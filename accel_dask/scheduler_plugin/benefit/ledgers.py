@@ -24,7 +24,7 @@ from accel_dask.scheduler_plugin.round import is_declared
 
 _FORMER_NAMES: Final = 16
 _UNDERESTIMATED: Final = 1.5
-"""The factor by which a shard's size estimate is raised after the shard did not fit."""
+"""If a shard turns out not to fit in memory, its estimated size is multiplied by this factor."""
 
 
 class Served(NamedTuple):
@@ -119,8 +119,8 @@ def followed(
 def inherited(ledger: DatasetLedger, epoch: Epoch, now_ns: int) -> DatasetLedger:
     """Return a copy of the shard statistics in `ledger` with one entry per shard of `epoch`.
 
-    A new shard may replace several old shards. It inherits the read counts of the one that was read
-    most often.
+    If a new shard replaces several old shards, it inherits the read counts of the most frequently
+    read old shard.
     """
     positions = {entry.shard_id: index for index, entry in enumerate(ledger.entries)}
     staying = {shard.shard_id for shard in epoch.shards}

@@ -47,7 +47,7 @@ def evict(round_: Round, current: Served, shards: Iterable[Shard]) -> Commit | N
 def are_released(view: ClusterView, evicted: Iterable[Shard]) -> bool:
     """Return whether the hosts have deleted the files of the `evicted` shards.
 
-    A file that its host still needs for another purpose is ignored.
+    If a host still needs a file for another purpose, that file is ignored.
     """
     return not any(
         replica.worker in shard.hosts

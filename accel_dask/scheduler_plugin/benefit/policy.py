@@ -20,15 +20,16 @@ from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.scheduler_plugin.benefit.worth import Worth
 
 MARGIN: Final = 1.25
-"""To replace shards in memory, a shard must save this many times as much query time as they do. The
-margin keeps similar shards from repeatedly replacing each other.
+"""A cold shard replaces shards in memory only if it would save at least this many times as much
+query time as those shards save. The margin keeps similar shards from repeatedly replacing each
+other.
 """
 PAYBACK_HOURS: Final = 2.0
 MIN_READS_PER_HOUR: Final = 0.01
 """A shard with fewer reads per hour than this is treated as never read."""
 _MAX_SEARCHES: Final = 50
-"""The maximum number of unsuccessful searches for shards to evict in one decision. The number is
-limited because each search may scan all shards.
+"""The maximum number of times that one decision may search for shards to evict and find none. The
+number is limited because each search may scan all shards.
 """
 
 
@@ -188,9 +189,8 @@ class _Memory:
         """Choose the shards to evict so that the given cold shard fits in memory.
 
         The shards with the lowest benefit are chosen. Return an empty list if the cold shard
-        already
-        fits, or None if it should not be loaded. If `cause` is BENEFIT, at most `max_bytes` are
-        evicted.
+        already fits, or None if it should not be loaded. If `cause` is BENEFIT, at most `max_bytes`
+        are evicted.
         """
         if self._fits(cold):
             return []
@@ -237,8 +237,9 @@ class _Memory:
         return needed
 
     def _is_spare(self, hot: Shard) -> bool:
-        """Return whether evicting the shard would still leave its dataset's `guaranteed_bytes`
-        loaded.
+        """Return whether the shard can be evicted without breaking its dataset's memory guarantee.
+
+        The guarantee is the dataset's `guaranteed_bytes` setting.
         """
         left = self._hot_bytes[hot.dataset] - hot.worth.size_bytes
         return left >= self._guarantees.get(hot.dataset, 0)

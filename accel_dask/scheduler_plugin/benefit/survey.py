@@ -1,6 +1,6 @@
-"""Builds the input for `policy`, which decides which shards stay in memory, from a cluster view.
+"""Converts a cluster view into the input of the `policy` module.
 
-The functions in this module have no side effects.
+That module decides which shards stay in memory. The functions in this module have no side effects.
 """
 
 from __future__ import annotations
@@ -122,10 +122,11 @@ def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
 def incoming_shards(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]
 ) -> Iterator[list[Shard]]:
-    """Yield the shards that a publish must load, as several lists with decreasing size estimates.
+    """Yield several versions of the list of shards that a publish must load.
 
-    A shard file's size is unknown until it is built, so the first list includes a safety margin.
-    The last list has the smallest sizes with which the publish can start.
+    The versions differ only in their size estimates, because a shard file's size is unknown until
+    the file is built. The first version includes a safety margin. The last version has the smallest
+    sizes with which the publish can start.
     """
     loaded = {
         shard_id

@@ -16,14 +16,15 @@ from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.benefit.heat import decayed, heated, reads_per_hour
 
 _GUESSED_COLD_FACTOR: Final = 3.0
-"""How many times slower a cold read is assumed to be than a read from memory, until one has been
-measured.
+"""The assumed ratio of the time of a cold read to the time of a read from memory. It is used until
+a cold read has been measured.
 """
 _GUESSED_COLD_MS_PER_BYTE: Final = 2.0 / MIB
 _GUESSED_LOAD_MS_PER_BYTE: Final = 30.0 / MIB
 _MIN_SAVED_FRACTION: Final = 0.25
-"""The minimum fraction of a cold read's time that a read from memory is assumed to save. Measured
-savings can be misleadingly low if the queries that read from memory happened to be more expensive.
+"""Keeping a shard in memory is assumed to save at least this fraction of the time of a cold read.
+The measured savings can be misleadingly low if the queries that read from memory happened to be
+more expensive than the cold queries.
 """
 _OLDER_WEIGHT: Final = 0.9
 """The factor by which earlier read timings are weighted when new timings are added."""
@@ -39,7 +40,7 @@ class Worth(NamedTuple):
     load_ms: float
     """Time to load all replicas."""
     benefit: float
-    """Seconds saved per hour and per GiB of memory, counting all replicas."""
+    """The query time saved, in seconds per hour, divided by the GiB that all replicas use."""
 
 
 def with_reports(

@@ -28,8 +28,8 @@ control loop. Without a limit, a new leader might check thousands at once.
 _NEEDS_SOURCE: Final = frozenset(
     {EpochState.LOADING, EpochState.VALIDATING, EpochState.READY, EpochState.RETAINED}
 )
-"""The states in which an epoch still needs its source files, because it must be reloaded if a host
-is lost.
+"""The states in which an epoch still needs its source files. In these states, the epoch's shards
+must be reloaded if a host is lost.
 """
 
 
@@ -86,7 +86,9 @@ def _needs_source(epoch: Epoch) -> bool:
 
 @dataclass(slots=True)
 class _PinState:
-    """The snapshot pins of one dataset that this master knows to exist or to have been released."""
+    """What this master knows about one dataset's snapshot pins: which exist and which were
+    released.
+    """
 
     dataset: Dataset | None = None
     """The dataset as it was last declared."""
@@ -130,11 +132,9 @@ class Pins:
         """Yield the datasets whose snapshot pins are due to be checked at the monotonic time `now`.
 
         The check (a sweep) renews the pins that are needed and finds unused pins to release. It
-        runs once
-        a day, because pins expire. It also runs after an election, because the previous leader may
-        have
-        died after pinning a snapshot but before creating its epoch. Datasets without epochs are
-        skipped.
+        runs once a day, because pins expire. It also runs after an election, because the previous
+        leader may have died after pinning a snapshot but before creating its epoch. Datasets
+        without epochs are skipped.
         """
         self._follow(view)
         due = takewhile(lambda key: self._sweep_at[key] <= now, self._sweep_at)

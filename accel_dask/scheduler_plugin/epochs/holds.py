@@ -40,8 +40,7 @@ def describe_lost_hold(view: ClusterView, dataset: DatasetId, gone: str | None) 
 
     `gone` is the ID of the snapshot that is missing from the source. This is detected when a change
     of settings requires a reload. Return an empty string unless the dataset is held at that
-    snapshot
-    and is serving it.
+    snapshot and is serving it.
     """
     declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None

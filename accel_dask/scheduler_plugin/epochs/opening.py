@@ -66,14 +66,18 @@ from accel_dask.scheduler_plugin.shard_stats import (
 )
 
 CouldEvict = Callable[[ClusterView, Dataset, tuple[ShardSummary, ...]], bool]
-"""The type of a function that returns whether evicting other shards would make room for the given
-shards of a dataset.
+"""The type of a callback that takes some shards of a dataset. It returns whether they would fit in
+memory if other shards were evicted.
 """
 
 _MAX_NOTICES: Final = 5
-"""The maximum number of a connector's notices about a snapshot that are stored in an epoch."""
+"""The maximum number of notices that an epoch stores. A notice is a connector's remark about a
+snapshot.
+"""
 _MAX_SERVED_BEFORE: Final = 20
-"""The maximum number of previously served snapshots stored in an epoch."""
+"""Each epoch stores a list of the snapshots that its dataset served earlier. This is the maximum
+length of the list.
+"""
 _HASHED_FIELDS: Final = (
     "tenant", "name", "source", "columns", "row_filter", "sort_by", "replicas", "spread",
     "shard_target_bytes", "rollups", "cold", "hot_shards",
@@ -151,8 +155,7 @@ def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
 
     This applies if the request or a hold names the serving snapshot and a reload would change
     nothing. The source is not contacted, so this works even if it no longer has the snapshot.
-    Return
-    None in all other cases.
+    Return None in all other cases.
     """
     view = round_.view
     dataset, serving = view.dataset(request.dataset_id), view.serving_epoch(request.dataset_id)
@@ -168,8 +171,7 @@ def _digest(dataset: Dataset) -> str:
     """Return a hash of the dataset settings that determine an epoch's contents and placement.
 
     The hash must stay the same when a new version of accel-dask adds a setting. A changed hash
-    makes
-    a held dataset reload its snapshot, which the source may no longer have.
+    makes a held dataset reload its snapshot, which the source may no longer have.
     """
     return digest(
         _Declaration(*(getattr(dataset, name) for name in _HASHED_FIELDS), 0.0, None, None)
@@ -409,10 +411,11 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
 def _inherited(
     view: ClusterView, dataset: DatasetId, snapshot: SourceSnapshot
 ) -> tuple[Contradiction, ...]:
-    """Return the errors that earlier epochs of the same table found in the source's statistics.
+    """Return the known errors in the source's statistics, which a new epoch inherits.
 
-    A new epoch inherits these errors. It might not detect them itself, because the rows that
-    contradict the statistics may be in cold shards, which are not loaded.
+    The errors were found by earlier epochs of the same table. The new epoch might not detect them
+    itself, because the rows that contradict the statistics may be in cold shards, which are not
+    loaded.
     """
     table = snapshot.snapshot_id.table_uuid
     return one_per_column(

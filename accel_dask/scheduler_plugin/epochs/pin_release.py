@@ -25,9 +25,10 @@ def release_pins(
     open_source: Callable[[Dataset], SnapshotSource],
     seconds: float = _TIMEOUT_SECONDS,
 ) -> None:
-    """Remove the cluster's pins from the sources of its datasets, after its masters have exited.
+    """Remove the cluster's snapshot pins from the sources of all datasets.
 
-    A source that does not respond within `seconds` is skipped, and its pins eventually expire.
+    Call this after the cluster's masters have exited. If a source does not respond within
+    `seconds`, it is skipped, and the pins there eventually expire.
     """
     meta = view.meta
     if meta is None:

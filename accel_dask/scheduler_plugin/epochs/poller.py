@@ -28,8 +28,8 @@ priority. The size is limited because every process in the cluster decodes the r
 """
 _ERROR_LENGTH: Final = 300
 _WAITS_SECONDS: Final = 2.0
-"""The minimum interval between status reports when the reason that a publish is delayed has
-changed. It is shorter than `_REPORT_SECONDS`, so that operators see the new reason soon.
+"""The minimum interval between status reports if a delayed publish has a new reason for its delay.
+The interval is shorter than `_REPORT_SECONDS`, so that operators see the new reason soon.
 """
 _MIN_RETRY_SECONDS: Final = 2.0
 _MAX_RETRY_SECONDS: Final = 60.0
@@ -124,9 +124,10 @@ class Poller:
         return (seen.version if seen else None) or ""
 
     def not_requested(self, dataset: Dataset) -> None:
-        """Forget the last polled source version after its publish request could not be written.
+        """Forget the source version that the last poll found.
 
-        The next poll can then request the publish again.
+        Call this if the publish request for that version could not be written. The next poll can
+        then request the publish again.
         """
         self._mutable_state(dataset).version = None
 
@@ -180,8 +181,7 @@ def _published(view: ClusterView, dataset: Dataset) -> str | None:
     A new leader uses this version to decide whether the source has changed. Without it, the leader
     would publish the newest snapshot even if an operator had deliberately published an older one.
     Epochs that were discarded by a rollback or a hold are ignored. Their version therefore counts
-    as
-    new once the hold is released.
+    as new once the hold is released.
     """
     versions = (
         epoch.source_version

@@ -23,8 +23,8 @@ from accel_dask.scheduler_plugin.epochs.trim import trim
 
 _TINY_BYTES: Final = MIB // 2
 _TINY_FILES: Final = 16
-"""A shard is considered tiny if it is below both this size and this number of files. Reloading a
-tiny shard takes less time than starting a loader process.
+"""A shard is considered tiny if both its size and its number of files are below these limits.
+Reloading a tiny shard takes less time than starting a loader process.
 """
 MAX_SMALL_SHARDS: Final = 32
 """If a dataset has more small shards than this, background merges are not keeping up. A refresh
@@ -35,12 +35,12 @@ then reloads the small shards together with the new files.
 def cut_refresh(
     dataset: Dataset, snapshot: SourceSnapshot, served: LoadPlan, merged: LoadTask | None = None
 ) -> tuple[LoadTask, ...]:
-    """Divide `snapshot` into load tasks, reusing as many of the served shards as possible.
+    """Divide `snapshot` into load tasks, and reuse as many existing shards as possible.
 
     `served` is the load plan of the serving epoch. Every file belongs to exactly one task.
 
-    `merged` is the shard that a finished merge has produced, if any. It replaces the shards that it
-    was built from if all of them could be reused. It is not used if no file has changed.
+    `merged` is the shard that a finished merge has produced, if any. The merged shard replaces its
+    input shards if all of them are reusable. It is ignored if the snapshot has no changed files.
 
     Raises:
         SchemaUnsupported: In the same cases as `cut_shards`.
@@ -82,9 +82,9 @@ def merged_task(served: LoadPlan, parts: Sequence[ShardId]) -> LoadTask:
 
 
 def with_merged(shards: Sequence[LoadTask], merged: LoadTask) -> tuple[LoadTask, ...]:
-    """Return `shards` with the merged shard in place of the shards that it was built from.
+    """Return `shards` with the inputs of a merge replaced by the merged shard.
 
-    Return `shards` unchanged if one of those shards is missing or has changed.
+    Return `shards` unchanged if an input shard is missing or has changed.
     """
     others = [shard for shard in shards if shard.shard_id not in merged.made_of]
     parts = [shard for shard in shards if shard.shard_id in merged.made_of]
@@ -107,10 +107,8 @@ def _apart_from_new_files(
     """Return the shards that can be reused because no new file falls within their partitions.
 
     The other shards are rebuilt together with the new files, which keeps each partition in one
-    shard
-    and so on one host. That makes distributed queries cheaper. Large partitions are ignored,
-    because
-    they span several shards anyway.
+    shard and so on one host. That makes distributed queries cheaper. Large partitions are ignored,
+    because they span several shards anyway.
     """
     sizes: Counter[str] = Counter()
     for file in snapshot.files:

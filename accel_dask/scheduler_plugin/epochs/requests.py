@@ -81,12 +81,10 @@ _SWEEP: Final = "sweep"
 _TIMEOUT_SECONDS: Final = {_POLL: 60.0, _UNPIN: 60.0, _SWEEP: 60.0}
 """A job that exceeds its timeout is abandoned, and its thread is left running."""
 _MAX_ABANDONED: Final = 3
-"""The maximum number of planning threads per dataset that may still be running after their jobs
-were abandoned.
-"""
+"""The maximum number of abandoned planning jobs per dataset whose threads may still be running."""
 _REPORT_AFTER_SECONDS: Final = 2.0
-"""A publish request must have been pending for this long before the reason for the delay is
-reported.
+"""When a publish request has been pending for this long, the master reports the reason for the
+delay.
 """
 
 
@@ -115,8 +113,8 @@ class Publishing:
         self._view: ClusterView | None = None
         self._rows_read: dict[DatasetId, int] = {}
         self._taken_at: dict[DatasetId, float] = {}
-        """For each dataset whose publish request started within the last `tick_seconds`, the
-        monotonic time of that start.
+        """The monotonic time at which each dataset's publish request started. Only requests that
+        started within the last `tick_seconds` are included.
         """
 
     def begin_term(self) -> None:
@@ -176,10 +174,8 @@ class Publishing:
         """Abandon the dataset's running background job, so that a publish can start immediately.
 
         A job that polls the source or maintains snapshot pins could delay the publish by a minute,
-        and
-        can simply be repeated later. A planning job is abandoned only if it is outdated. For
-        example, it
-        may be waiting for a source address that has since been corrected.
+        and can simply be repeated later. A planning job is abandoned only if it is outdated. For
+        example, it may be waiting for a source address that has since been corrected.
         """
         job, dataset = self._jobs.get(key), view.dataset(key)
         if job is None or job.is_done or dataset is None:
@@ -237,8 +233,8 @@ class Publishing:
         """Prepare a publish on a background thread.
 
         Read the snapshot's metadata, divide the snapshot into shards, pin it at the source and
-        store the
-        load plan. `abandoned` contains the dataset's abandoned jobs that are still running.
+        store the load plan. `abandoned` contains the dataset's abandoned jobs that are still
+        running.
         """
         dataset = taken.dataset
         source.set_monitor(
@@ -454,10 +450,10 @@ class Publishing:
         self._stored[planned.plan_digest] = (key, planned.plan.epoch)
 
     def unused_plans(self, view: ClusterView) -> frozenset[str]:
-        """Return the digests of the load plans that this master stored but that no epoch will use.
+        """Return the digests of the unused load plans that this master has stored.
 
-        A plan is made for a specific epoch number. It can no longer be used once another epoch has
-        taken that number, or once its dataset has been deleted.
+        A plan is made for a specific epoch number. The plan becomes unusable when another epoch
+        takes that number, or when the dataset is deleted.
         """
         needed = needed_digests(view)
         passed = set()

@@ -31,7 +31,9 @@ class Residency:
     hosts: Hosts
     cold_because: str = ""
     is_short: bool = False
-    """Whether a lack of memory leaves more shards cold than the dataset's settings require."""
+    """Whether some shards are cold only because memory is short, and not because of the dataset's
+    settings.
+    """
 
     @property
     def hot_count(self) -> int:

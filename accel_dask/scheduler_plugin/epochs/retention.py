@@ -38,9 +38,9 @@ shard ID.
 
 
 def replaced(round_: Round, old: Epoch, new: Epoch) -> Epoch:
-    """Return the previously serving epoch `old` in its next state, now that `new` replaces it.
+    """Return the epoch `old` with the state that it enters when the epoch `new` replaces it.
 
-    The state is RETAINED if the dataset's settings keep the epoch in memory, and otherwise
+    The state is RETAINED if the dataset's settings keep replaced epochs in memory, and otherwise
     RETIRING.
     """
     because = f"epoch {new.number} serves now"
@@ -135,9 +135,10 @@ def _attachment_bytes(view: ClusterView, epoch: Epoch) -> dict[WorkerId, int]:
 
 
 def _without(view: ClusterView, tenant: TenantId, states: Container[EpochState]) -> ClusterView:
-    """Return a hypothetical view in which the tenant's epochs in `states` use no memory.
+    """Return a hypothetical cluster view in which some of the tenant's epochs use no memory.
 
-    The placements of those epochs are removed, and so are the shard files that are then unused.
+    The epochs whose state is listed in `states` lose their placements. Shard files that no other
+    epoch uses are removed too.
     """
     epochs = (epoch for epoch in view.records(Epoch, tenant) if epoch.state in states)
     hosts = {host for placement in view.records(Placement, tenant) for host in placement.by_host}

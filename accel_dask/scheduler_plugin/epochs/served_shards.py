@@ -1,4 +1,7 @@
-"""Finds the shards that a refresh can reuse: the serving shards and a pending merged shard."""
+"""Finds the shards that a refresh can reuse.
+
+These are the shards of the current epoch, and the result of a finished merge.
+"""
 
 from __future__ import annotations
 
@@ -26,15 +29,17 @@ logger = logging.getLogger(__name__)
 
 _SHARDS_IN_MEMORY: Final = 8
 _MAX_SHARDS: Final = 256
-"""When the shard size is reduced automatically, a dataset gets at most about this many shards. The
-number is limited because every shard adds overhead to a query.
+"""The approximate limit on a dataset's number of shards when the shard size is reduced
+automatically. The number is limited because every shard adds overhead to a query.
 """
 
 
 def cut_reusing_served(
     store: StateStore, view: ClusterView, dataset: Dataset, snapshot: SourceSnapshot
 ) -> tuple[LoadTask, ...]:
-    """Return the load tasks of `snapshot`, reusing serving shards where possible.
+    """Divide `snapshot` into load tasks, one per shard.
+
+    Where possible, the shards of the dataset's current epoch are reused.
 
     Raises:
         SchemaUnsupported: In the same cases as `cut_shards`.
@@ -58,10 +63,10 @@ def cut_reusing_served(
 
 
 def with_shards_that_fit(view: ClusterView, dataset: Dataset, snapshot: SourceSnapshot) -> Dataset:
-    """Return `dataset` with its target shard size reduced so that several shards fit in its quota.
+    """Return `dataset` with a shard size small enough for several shards to fit in memory.
 
-    This applies only to datasets that allow cold reads and set neither a shard size nor
-    `hot_shards`.
+    The available memory is given by the tenant's quota. The dataset is returned unchanged if it
+    does not allow cold reads, or if it sets a shard size or the `hot_shards` option.
     """
     tenant = view.tenant(dataset.tenant)
     is_chosen = dataset.shard_target_bytes != SHARD_TARGET_BYTES or dataset.hot_shards is not None
@@ -75,8 +80,8 @@ def with_shards_that_fit(view: ClusterView, dataset: Dataset, snapshot: SourceSn
 def is_blocked_by_merge(view: ClusterView, dataset: Dataset, tasks: Sequence[LoadTask]) -> bool:
     """Return whether `tasks` include a newly merged shard that cannot be used yet.
 
-    A merged shard cannot be used until its hosts have built it, or if the epoch would not fit in
-    memory.
+    There are two possible causes: the hosts have not built the shard yet, or an epoch with the
+    shard would not fit in memory.
     """
     serving = view.serving_epoch(dataset.dataset_id)
     merged = {task.shard_id for task in tasks if len(task.made_of) > 1}

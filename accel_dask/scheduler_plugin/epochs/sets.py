@@ -69,12 +69,10 @@ def _begin(round_: Round, first: PublishRequest, members: tuple[Dataset, ...]) -
 
 
 def has_turn(view: ClusterView, dataset: DatasetId) -> bool:
-    """Return whether the dataset's publish request may proceed, as far as its epoch set is
-    concerned.
+    """Return whether the dataset's epoch set allows its publish request to proceed.
 
-    A member of an epoch set may proceed only once during each publish of the whole set. The result
-    is
-    always True for a dataset that is not in a set.
+    Each time that the set is published, one request per dataset may proceed. The result is always
+    True for a dataset that is not in a set.
     """
     switch, declared = switch_of(view, dataset), view.dataset(dataset)
     if switch is not None:
@@ -83,10 +81,11 @@ def has_turn(view: ClusterView, dataset: DatasetId) -> bool:
 
 
 def placed_before(view: ClusterView, dataset: Dataset) -> list[str]:
-    """Return the datasets in the same epoch set that must be loaded before `dataset` gets memory.
+    """Return the members of the epoch set that must be loaded before `dataset` is given memory.
 
     A dataset that allows cold reads takes all free memory, and none of its shards can be evicted
-    until its publish ends. It therefore waits for the datasets that must fit in memory entirely.
+    until its publish ends. Such a dataset therefore waits for the members that must fit in memory
+    entirely.
     """
     switch = switch_of(view, dataset.dataset_id)
     if switch is None or dataset.cold is ColdPolicy.REFUSE:
@@ -130,9 +129,9 @@ def switching_with(view: ClusterView, epoch: Epoch) -> tuple[Epoch, ...]:
 
 
 def set_waits_for(view: ClusterView, epoch: Epoch) -> str:
-    """Describe which other datasets in its epoch set `epoch` is waiting for.
+    """Describe the other members of the epoch set for which `epoch` is waiting.
 
-    Return an empty string if it is not waiting for any.
+    Return an empty string if the epoch is not waiting for any.
     """
     switch = _switch_with(view, epoch)
     if switch is None:

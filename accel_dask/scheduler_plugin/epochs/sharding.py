@@ -105,8 +105,8 @@ def effective_sort(
 ) -> tuple[str, ...]:
     """Return the columns by which shards are sorted.
 
-    These are the dataset's `sort_by` columns. If it declares none, they are the columns of
-    `source_sort` that the dataset loads.
+    These are the columns in the dataset's `sort_by` option. If that option is not set, the source's
+    sort columns (`source_sort`) are used, except for columns that the dataset does not load.
 
     Raises:
         SchemaUnsupported: If a declared sort column is not loaded.
@@ -181,7 +181,7 @@ def _deletes(file: DataFile) -> tuple[object, ...]:
 
 
 def with_files(like: LoadTask, files: Iterable[DataFile]) -> LoadTask:
-    """Return a load task for `files`, copying all other settings from the task `like`."""
+    """Return a load task for `files`. All other fields are copied from the `like` argument."""
     included = tuple(sorted(files, key=_file_order(like.columns, like.sort_by)))
     # Any delete makes the totals inexact, even if the number of deleted rows is known, because the
     # files' NULL counts still include those rows.
@@ -219,8 +219,8 @@ def in_order(tasks: Sequence[LoadTask]) -> tuple[LoadTask, ...]:
 def cut_digest(dataset: Dataset, task: LoadTask) -> str:
     """Return a hash of the settings that determine how the dataset is sharded and loaded.
 
-    `task` is any load task of the dataset. Its settings are included in the hash, but its files are
-    not.
+    `task` is any load task of the dataset. The hash includes the task's settings, but not the
+    task's files.
     """
     sizes = (dataset.shard_target_bytes, dataset.merged_shard_bytes)
     return digest((with_files(task, ()), sizes, dataset.spread, dataset.cold))
@@ -287,8 +287,7 @@ def _cut(units: Sequence[_Unit], target_bytes: int) -> list[list[_Unit]]:
 
     The list is split recursively until each piece is a single group or at most twice the target
     size. The split points depend only on the groups' labels. Sizes determine only when the
-    splitting
-    stops.
+    splitting stops.
 
     A piece smaller than a quarter of the target is then joined to the neighbor from which it was
     last split, so that changes elsewhere in the list do not affect the result. A group larger than

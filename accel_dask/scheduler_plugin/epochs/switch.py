@@ -34,8 +34,8 @@ from accel_dask.scheduler_plugin.shard_stats import with_measurements
 
 _MAX_BYTES: Final = 1_400_000
 _MAX_REQUIREMENTS: Final = 500
-"""The maximum size and the maximum number of preconditions of a commit that switches queries to new
-epochs. Both are slightly below the metastore's limits for one transaction.
+"""Limits on the commit that switches queries to new epochs: its size, and its number of
+preconditions. Both limits are slightly below the metastore's limits for one transaction.
 """
 
 

@@ -22,9 +22,8 @@ from accel_dask.scheduler_plugin.epochs.sharding import with_files
 
 _MAX_RANGES: Final = 64
 _MIN_LIVE_SHARE: Final = 0.75
-"""The minimum fraction of a shard's data that must remain for the shard to be updated by deleting
-rows. Deleted rows still occupy space in the shard file, so a shard with less remaining data is
-reloaded instead.
+"""A refresh deletes rows from an existing shard only if at least this fraction of the shard's data
+remains. Otherwise the shard is reloaded, because deleted rows still occupy space in a shard file.
 """
 
 
@@ -47,8 +46,7 @@ def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
     range, so an unchanged file is dropped too if its range overlaps that of a removed file.
 
     Return None if no column separates the files or if too little data would remain. Also return
-    None
-    if the shard's row count is unknown, because the result could then not be verified.
+    None if the shard's row count is unknown, because the result could then not be verified.
     """
     if shard.rows is None:
         return None

@@ -81,8 +81,7 @@ class Merging:
         """Advance the background merging of shards by one step.
 
         If a background job has finished storing the load plan for a merge, yield the commit that
-        uses
-        that plan. If no job is running, start one for the next merge that is due.
+        uses that plan. If no job is running, start one for the next merge that is due.
         """
         job = self._jobs.get(_JOB)
         if job is not None:

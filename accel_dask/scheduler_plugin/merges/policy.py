@@ -23,21 +23,22 @@ once.
 """
 _LARGEST_SHARE: Final = 0.8
 _CHEAP_BYTES: Final = 8 * MIB
-"""Shards with a combined size up to this limit are merged even if one is much larger than the
-others.
+"""Shards are normally not merged if one is much larger than the others. That rule is waived if
+their combined size is within this limit.
 """
 _SHARDS_PER_LIMIT: Final = 8
-"""The maximum size of a merged shard is the tenant's memory or scan limit divided by this number.
-Shards must stay well below the memory limit, because a refresh needs a second copy of each changed
-shard. They must stay well below the scan limits, because a query is charged for whole shards.
+"""The tenant's memory and scan limits are divided by this number to get the maximum size of a
+merged shard. Shards must stay well below the memory limit, because a refresh needs a second copy of
+each changed shard. They must stay well below the scan limits, because a query is charged for whole
+shards.
 """
 _SHARDS_PER_HOST: Final = 4
-"""Merging leaves a spread dataset about this many shards per host, so that its data can be
-distributed evenly.
+"""If a dataset is spread over several hosts, merging stops at about this many shards per host. With
+fewer shards, the data could not be distributed evenly.
 """
 _RELOADED_BYTES: Final = 32 * MIB
-"""The size limit for merged shards that cannot be updated by deleting rows. Such a shard is
-reloaded completely whenever one of its files changes.
+"""A lower size limit for some merged shards. It applies if a refresh cannot delete rows from the
+shard, and so must reload the whole shard whenever one source file changes.
 """
 
 

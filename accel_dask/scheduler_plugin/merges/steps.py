@@ -117,8 +117,7 @@ def propose(view: ClusterView, step: Begin) -> Merge | None:
     """Return the `Merge` record for a merge that is about to start.
 
     Return None if the merge cannot run now or would not fit in memory. The record's shard ID and
-    load
-    plan digest are placeholders that the caller must fill in.
+    load plan digest are placeholders that the caller must fill in.
     """
     dataset = step.dataset
     serving = view.serving_epoch(dataset.dataset_id)
@@ -258,7 +257,7 @@ def why_merged_epoch_fails(view: ClusterView, epoch: Epoch) -> str:
 
 
 def end_merge(round_: Round, key: DatasetId) -> Iterator[Commit]:
-    """Yield the commit that deletes the dataset's merge if it is obsolete or no longer fits."""
+    """Yield a commit that cancels the dataset's merge if it is obsolete or lacks memory."""
     merge = round_.view.find(Merge, merge_path(key))
     if merge is not None and (because := _why_obsolete(round_.view, merge)):
         yield round_.commit(f"{merge} ends: {because}", (merge.path,), Delete(merge.path))

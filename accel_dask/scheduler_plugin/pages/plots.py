@@ -32,7 +32,8 @@ TITLES: Final = {
 def tenant_colors(samples: Sequence[Sample], among: Collection[str] | None) -> dict[str, str]:
     """Return a color for each of the ten busiest tenants.
 
-    The argument `among` restricts the choice to the given tenants. None means all tenants.
+    Only the tenants in the `among` argument are considered. If it is None, all tenants are
+    considered.
     """
     totals: Counter[str] = Counter()
     for _, statistics in samples:

@@ -132,8 +132,7 @@ def _cookie_name(request: Any) -> str:
     """Return the name of the login cookie.
 
     The name includes the port. Browsers share cookies between all ports of a host, so two
-    schedulers
-    on one host would otherwise overwrite each other's cookie.
+    schedulers on one host would otherwise overwrite each other's cookie.
     """
     return f"accel-dask-{urlsplit(f'//{request.host}').port or 80}"
 

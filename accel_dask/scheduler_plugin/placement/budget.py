@@ -40,7 +40,7 @@ COLD_EPOCHS: Final = Index(
         {e.path[1:]: True} if e.cold is ColdPolicy.ALLOW and e.state in HOLDING_STATES else {}
     ),
 )
-"""The epochs that may be read cold, by tenant."""
+"""For each tenant, the epochs whose shards may be read directly from the source (cold reads)."""
 
 
 def mib(size_bytes: int) -> str:
@@ -88,9 +88,8 @@ class Ledger:
     """Tracks how much memory one tenant may still use on each live host.
 
     Both the hosts' capacity and the tenant's quota are taken into account. `add` records a
-    tentative
-    assignment of shards to a host. A host's records are read only when needed, so changes on other
-    hosts do not invalidate a cached decision.
+    tentative assignment of shards to a host. A host's records are read only when needed, so changes
+    on other hosts do not invalidate a cached decision.
     """
 
     def __init__(
@@ -211,8 +210,7 @@ class Ledger:
         """Return the reason that `shards` do not fit on `host`, or an empty string if they fit.
 
         Shards that are already on the host always count as fitting. Lowering a quota therefore
-        never
-        moves shards to another host.
+        never moves shards to another host.
         """
         wanted = set(shards)
         added = wanted - self.of_tenant.get(host, set())
@@ -266,7 +264,7 @@ class Ledger:
 
 @derived()
 def _short_of_cold_hosts(view: ClusterView) -> frozenset[TenantId]:
-    """Return the tenants that allow cold reads but have too few cold executors planned."""
+    """Return the tenants that allow cold reads and need more cold executors than are planned."""
     live = set(view.workers)
     planned = {(p.tenant, p.worker) for p in view.indexed(COLD_PLANS_BY_TENANT) if p.worker in live}
     counts = Counter(tenant for tenant, _ in planned)

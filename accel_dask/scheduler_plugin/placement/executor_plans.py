@@ -55,9 +55,9 @@ _EXECUTOR_LIMITS: Final = ("max_result_rows", "max_result_bytes", "max_cpu_ms", 
 that it was started with.
 """
 _MAX_INDIVIDUAL_EPOCHS: Final = 32
-"""The maximum number of epochs for which a commit has one precondition per record. A transaction
-allows only a limited number of preconditions. With more epochs, the commit instead requires that
-all of the tenant's records are unchanged.
+"""If a commit involves at most this many epochs, it has one precondition for each of their records.
+With more epochs, the commit instead requires that all of the tenant's records are unchanged. The
+reason is that a transaction allows only a limited number of preconditions.
 """
 
 
@@ -80,9 +80,7 @@ def executor_commit(round_: Round, worker: WorkerId, tenant: TenantId) -> Commit
 
 
 def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
-    """Yield commits that start the tenant's cold executors on hosts that the tenant does not use
-    yet.
-    """
+    """Yield commits that start cold executors on hosts that are new to the tenant."""
     view = round_.view
     for worker in cold_hosts(view, tenant):
         if view.names(ExecutorPlan, worker, tenant) or view.names(
@@ -179,8 +177,7 @@ def _matching_plan(
     """Return an existing executor plan that has exactly the `desired` shards, or None.
 
     The plan's limits must also be compatible with `quota`. If several plans match, return the
-    newest
-    one whose executor is running, or else the newest one.
+    newest one whose executor is running, or else the newest one.
     """
     matching = [
         plan
@@ -203,11 +200,10 @@ def _fixed_limits(quota: Quota, kind: ExecutorKind) -> tuple[int, ...]:
 
 
 def _has_outdated_limits(plan: ExecutorPlan, quota: Quota) -> bool:
-    """Return whether a limit in `quota` is now higher than when the executor was planned.
+    """Return whether a limit in `quota` has been raised since the executor was planned.
 
     The executor would keep enforcing the old limit, so it must be replaced. A lowered limit needs
-    no
-    new executor, because the gateways enforce it.
+    no new executor, because the gateways enforce the lower value.
     """
     if plan.kind is ExecutorKind.COLD and quota.deadline_ms > plan.quota.deadline_ms:
         return True  # The deadline is also the executor's timeout for object stores.
@@ -326,8 +322,7 @@ def _requirements(
     """Yield the preconditions of a commit that changes a tenant's executor plans on one host.
 
     The commit requires that these records are unchanged: the affected datasets and their epochs,
-    the
-    tenant's executors on the host, and the replicas that the new executor will open.
+    the tenant's executors on the host, and the replicas that the new executor will open.
     """
     attached = {(a.dataset, a.epoch) for plan in plans for a in plan.attachments}
     attached |= {(a.dataset, a.epoch) for a in desired}

@@ -27,8 +27,7 @@ Hosts = tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
 """The hosts of each shard, as in `Placement.hosts`."""
 
 SAMPLE_HOSTS: Final = 64
-"""Hosts are considered in groups of this size when looking for the host with the most free memory.
-"""
+"""The number of hosts that are compared at a time in the search for a host with free memory."""
 _MAX_LISTED_HOSTS: Final = 8
 """The maximum number of hosts that are listed in an error about insufficient memory."""
 
@@ -107,9 +106,8 @@ def _together_candidates(
     tenant.
 
     All such datasets of a tenant use the same order, so they end up on the same hosts. The hosts
-    that
-    store the most of these datasets come first, with ties broken by their size in bytes. The other
-    hosts follow in groups (see `_samples`), ordered by free memory within each group.
+    that store the most of these datasets come first, with ties broken by their size in bytes. The
+    other hosts follow in groups (see `_samples`), ordered by free memory within each group.
     """
     datasets: dict[WorkerId, set[DatasetId]] = {}
     members: dict[WorkerId, set[ShardId]] = {}
@@ -147,10 +145,8 @@ def _samples(ledger: Ledger) -> list[list[WorkerId]]:
     """Divide the live hosts into groups, in a pseudo-random order that is specific to the tenant.
 
     Placement looks for the emptiest host in the first group, and uses later groups only if the
-    first
-    has no room. The result is nearly as good as comparing all hosts. The cached decision also
-    depends
-    on fewer hosts, so it is recomputed less often.
+    first has no room. The result is nearly as good as comparing all hosts. The cached decision also
+    depends on fewer hosts, so it is recomputed less often.
     """
     hosts = ranked(ledger.tenant, ledger.hosts)
     return [hosts[first : first + SAMPLE_HOSTS] for first in range(0, len(hosts), SAMPLE_HOSTS)]
@@ -267,11 +263,11 @@ def _existing_hosts(
 def _with_absent(
     chosen: Sequence[WorkerId], named: Sequence[WorkerId], replicas: int
 ) -> tuple[WorkerId, ...]:
-    """Return the `chosen` hosts, followed by lost hosts until there are `replicas` hosts in total.
+    """Return a shard's hosts: the `chosen` hosts first, and then hosts that have been lost.
 
-    `named` lists the shard's previous hosts. A previous host that was not chosen again has been
-    lost.
-    It stays in the placement in case it returns.
+    Lost hosts are added until the total reaches `replicas`. They stay in the placement in case they
+    return. The `named` argument lists the shard's previous hosts. Any of these that is not in
+    `chosen` counts as lost.
     """
     absent = [worker for worker in named if worker not in chosen]
     return (*chosen, *absent[: max(0, replicas - len(chosen))])

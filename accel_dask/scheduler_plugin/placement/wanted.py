@@ -1,7 +1,6 @@
 """Determines which shards must be loaded.
 
-A shard must be loaded on every live host that it is assigned to and that has no READY replica of
-it.
+A live host must load a shard if the shard is assigned to the host and has no READY replica there.
 
 The functions in this module have no side effects.
 """
@@ -50,9 +49,8 @@ def wanted_loads(view: ClusterView) -> tuple[WantedLoad, ...]:
     """Return all shard loads that should be running, one per host and shard.
 
     The loads of different tenants are interleaved, so that a tenant with many loads does not delay
-    the
-    others. If several tenants need the same shard, its load gets the largest of their size limits.
-    Otherwise one tenant's small budget could make the load fail for all of them.
+    the others. If several tenants need the same shard, its load gets the largest of their size
+    limits. Otherwise one tenant's small budget could make the load fail for all of them.
     """
     return WantedLoads().of(view)
 

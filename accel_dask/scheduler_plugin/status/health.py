@@ -273,7 +273,7 @@ def _check_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
 
 
 def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
-    """Yield a problem for each served dataset whose source files cannot be read by an executor."""
+    """Yield a problem for each served dataset if an executor cannot read its source files."""
     failures: dict[DatasetId, tuple[Epoch, set[str], str]] = {}
     for executor in view.records(Executor):
         for subject, because in executor.unread:

@@ -56,9 +56,9 @@ def summarize(
 ) -> Summary:
     """Return the state of the cluster for operators.
 
-    `residency` is the report on which shards are in memory, and `master` is the calling master's
-    own
-    status. Both are optional, and are passed separately because `view` does not contain them.
+    The `residency` argument reports which shards are in memory. The `master` argument is the status
+    of the master that calls this function. Both are optional, and are passed separately because
+    `view` does not contain them.
     """
     leader = view.leader
     findings = problems(view, now_ns)

@@ -29,8 +29,8 @@ _Tasks = Mapping[ShardId, LoadTask]
 
 _SAMPLE_FILES: Final = 16
 _SAMPLE_BYTES: Final = 32 * MIB
-"""Limits on the number and total size of the files that are sampled to verify an epoch's
-statistics.
+"""An epoch's statistics are verified on a sample of its source files. These constants limit the
+number of files in the sample and their total size.
 """
 
 
@@ -38,8 +38,7 @@ class ColdSources:
     """Provides the source files of the shards that cold executors read. Thread-safe.
 
     The files are listed in each epoch's load plan. The plans are cached, so that a cold executor
-    can
-    restart while the metastore is unreachable.
+    can restart while the metastore is unreachable.
     """
 
     def __init__(self, store: StateStore) -> None:
@@ -136,7 +135,10 @@ class ColdSources:
 
 
 def plan_inspection(epoch: Epoch, cold: Sequence[LoadTask], watermark: str) -> Inspection:
-    """Plan the startup checks for the shards of `epoch` that are not in memory (`cold`)."""
+    """Plan the checks that a cold executor runs on the source files of `epoch` at startup.
+
+    The `cold` argument lists the epoch's shards that are not in memory.
+    """
     return Inspection(
         dataset=epoch.dataset,
         epoch=epoch.number,

@@ -162,8 +162,8 @@ class HostLoads:
         """Return whether the shard that is being loaded is still needed on this host.
 
         The host's copy of the cluster state may not yet include the placement that requested the
-        load. In
-        that case, return True. While the metastore is unreachable, the result does not change.
+        load. In that case, return True. While the metastore is unreachable, the result does not
+        change.
         """
         view = self._view()
         return (

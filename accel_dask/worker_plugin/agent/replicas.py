@@ -196,8 +196,7 @@ class ReplicaRecords:
 
         Raises:
             CommitConflict: If a placement or executor plan has changed since `view` was read. The
-                shard
-                may then be needed again.
+                shard may then be needed again.
         """
         commit = Commit(
             requirements=(

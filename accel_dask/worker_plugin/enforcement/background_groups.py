@@ -38,7 +38,10 @@ class BackgroundGroups:
         self._cpu_seconds: dict[int, float] = {}
 
     def weigh_loaders(self, loaders: Collection[Confinement]) -> None:
-        """Set the CPU weight of each loader. Their shared parent group gets the highest weight."""
+        """Set the CPU weight of each loader.
+
+        The loaders' shared control group gets the weight of its highest-weighted loader.
+        """
         for loader in loaders:
             self._group_cpu.apply(loader.path, GroupShare(weight=loader.weight, limit_percent=0))
         if paces := [loader.pace for loader in loaders if loader.parent_group == LOADERS]:

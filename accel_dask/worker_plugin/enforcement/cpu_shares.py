@@ -22,12 +22,13 @@ AVERAGE_SECONDS: Final = 2.0
 TOLERANCE: Final = 1.2
 """A tenant may use up to this multiple of its CPU share before the excess counts against it."""
 BURST_SECONDS: Final = 0.1
-"""How much excess CPU use is tolerated before a tenant's priority is lowered. The unit is seconds
-of the tenant's own CPU share.
+"""How much excess CPU use is tolerated before a tenant's priority is lowered. One unit is the CPU
+time that the tenant's share provides in one second.
 """
 MAX_DEBT_SECONDS: Final = 2.0
-"""The maximum excess CPU use that is remembered for a tenant, in seconds of its own CPU share. A
-tenant that is idle for this long therefore always regains its normal priority.
+"""The maximum excess CPU use that is remembered for a tenant. One unit is the CPU time that the
+tenant's share provides in one second. A tenant that is idle for this many seconds therefore always
+regains its normal priority.
 """
 FULL_WEIGHT: Final = 200
 """The CPU weight of the tenant with the largest share. Unrelated processes on the host have a
@@ -38,8 +39,8 @@ DEMOTION: Final = 16
 its share.
 """
 STARVED: Final = 0.1
-"""The fraction of its CPU share below which a demoted tenant counts as starved. A starved tenant is
-taken out of the kernel's idle scheduling class, so that it still makes progress.
+"""A demoted tenant counts as starved if it gets less than this fraction of its CPU share. A starved
+tenant is taken out of the kernel's idle scheduling class, so that it still makes progress.
 """
 
 

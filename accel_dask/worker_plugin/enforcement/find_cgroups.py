@@ -101,7 +101,7 @@ def _mounts(proc: Path) -> tuple[CgroupMount, ...]:
 
 
 def _own_directory(mount: CgroupMount, own: str) -> Path:
-    """Return the directory of the control group whose path is `own`.
+    """Return the directory of a control group. The `own` argument is the group's path.
 
     The mount may expose only a subtree of the hierarchy, as it does in containers.
     """
@@ -156,10 +156,10 @@ def _version_2(name: str, parent: str, proc: Path) -> Tree | None:
 
 
 def weigh_agent(is_behind: bool, proc: Path = PROC) -> None:
-    """Give the host agent's control group a low CPU weight if `is_behind`, or else a normal one.
+    """Set the CPU weight of the host agent's control group.
 
-    This has an effect only if `find_tree` has moved the process into a group of its own. Errors are
-    ignored.
+    The weight is low if `is_behind` is True, and normal otherwise. The call has an effect only if
+    `find_tree` has moved the process into a separate group. Errors are ignored.
     """
     with contextlib.suppress(OSError):
         own = parse_own_groups((proc / "self" / "cgroup").read_text()).get("", "")

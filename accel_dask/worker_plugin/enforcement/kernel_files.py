@@ -23,9 +23,11 @@ class CgroupMount:
     version: int
     mount_point: str
     root: str
-    """The group at the mount point. Inside a container, this is usually not `/`."""
+    """The control group that is visible at the mount point. Inside a container, this is usually not
+    the root group `/`.
+    """
     options: frozenset[str]
-    """The mount options, which include the controllers in version 1."""
+    """The mount options. For a cgroup v1 mount, they include the names of the controllers."""
 
 
 def parse_cgroup_mounts(mountinfo: str) -> tuple[CgroupMount, ...]:

@@ -13,8 +13,8 @@ from typing import Final
 from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT
 
 LOW_WEIGHT: Final = FULL_WEIGHT // 10
-"""The CPU weight of background work while queries have priority over it. It is used on kernels
-without an idle scheduling class.
+"""The low CPU weight that background work has while it gives priority to queries. The weight is
+used only on kernels without an idle scheduling class.
 """
 DEFAULT_WEIGHT: Final = FULL_WEIGHT // 2
 """The weight of unrelated processes on the host."""
@@ -27,9 +27,9 @@ LOAD_CORES: Final = 0.5
 at an urgency of 1.
 """
 _MAX_LAG_SECONDS: Final = 1.0
-"""The maximum time by which a process can be behind or ahead of its minimum CPU rate. Without this
-cap, a loader that had waited an hour for its source would then compete with queries for an hour to
-catch up.
+"""The maximum number of seconds by which a process can count as behind or ahead of its minimum CPU
+rate. Without this cap, a loader that had waited an hour for its source would then compete with
+queries for an hour to catch up.
 """
 
 

@@ -108,7 +108,10 @@ class ExecutorKeeper:
         self._wake.set()
 
     def poke(self) -> None:
-        """Wake the supervising thread after the executor exits or the host registers again."""
+        """Wake the supervising thread.
+
+        Call this when the executor has exited, or when the host has registered again.
+        """
         self._wake.set()
 
     def file_arrived(self) -> None:

@@ -57,8 +57,7 @@ class ExecutorHost:
         """Create the pool. No other host may use `run_dir`.
 
         `on_exit(executor, reason)` is called on a new thread whenever an executor exits after
-        having been
-        READY.
+        having been READY.
         """
         self._records = ProcessRecords(run_dir / "processes")
         self._on_exit = on_exit
@@ -118,7 +117,10 @@ class ExecutorHost:
 
     @property
     def starting_thread(self) -> int | None:
-        """The OS thread ID of the thread that starts processes. They inherit its nice value."""
+        """The OS thread ID of the thread that starts child processes.
+
+        The child processes inherit the nice value of this thread.
+        """
         return self._thread.native_id
 
     def running(self) -> tuple[RunningExecutor, ...]:

@@ -49,7 +49,9 @@ class RunningExecutor:
         """The exit status, or None if it is not known yet. A negative value is a signal number."""
         self.control = control
         self.link_of: Callable[[str], str | None] = lambda _: None
-        """A function that signs a new URL for a source file whose URL has expired."""
+        """A function that returns a new signed URL for a source file. It is called when the
+        previous URL has expired.
+        """
         self.settled = threading.Event()
         """Set when the executor becomes READY or exits."""
         self.unanswered = 0

@@ -107,8 +107,7 @@ def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | Non
     """Build the shard from existing shard files on this host, without reading the source.
 
     Return None if that is not possible: the task lists no existing shards, one of them is missing,
-    or
-    the result does not match the source's metadata. In that case, no file is left behind.
+    or the result does not match the source's metadata. In that case, no file is left behind.
     """
     task, shards = order.task, ShardDir(Path(order.shard_dir))
     if not task.made_of:
@@ -160,10 +159,8 @@ def _attempts(order: LoadOrder) -> tuple[_Attempt, ...]:
 
     The first attempt has a memory limit of a few times the source's size. It splits the rows into
     slices that can each be sorted in memory, which is faster than spilling to disk. The second
-    attempt
-    uses all the allowed memory. Later attempts use smaller slices, because sorting wide rows needs
-    a
-    lot of memory even with spilling.
+    attempt uses all the allowed memory. Later attempts use smaller slices, because sorting wide
+    rows needs a lot of memory even with spilling.
     """
     tight = max(_MIN_MEMORY_BYTES, int(_MEMORY_PER_SOURCE_BYTE * order.task.source_bytes))
     slices = _slices_within(order.task, min(tight, order.memory_bytes))
@@ -175,7 +172,10 @@ def _attempts(order: LoadOrder) -> tuple[_Attempt, ...]:
 
 
 def _slices_within(task: LoadTask, memory_bytes: int) -> int:
-    """Estimate how many slices the rows must be split into to sort each in `memory_bytes`."""
+    """Estimate the number of slices into which the rows must be split for sorting.
+
+    Sorting one slice must need no more than `memory_bytes`.
+    """
     if not task.sort_by:
         return 1
     rows = sum(file.record_count for file in task.files)
@@ -233,10 +233,8 @@ def _from_source(
     """Load the rows from the source files.
 
     DuckDB uses Parquet statistics to skip row groups, so wrong statistics could cause rows to be
-    lost.
-    To detect this, the rows are also counted without using statistics. If the counts differ, the
-    rows
-    are loaded again without using statistics.
+    lost. To detect this, the rows are also counted without using statistics. If the counts differ,
+    the rows are loaded again without using statistics.
     """
     identities = file_identities(task.files)
     source = open_rows(connection, task, path_of=path_of)
@@ -316,7 +314,10 @@ def _order_by(task: LoadTask) -> str:
 def _slices(
     connection: duckdb.DuckDBPyConnection, task: LoadTask, rows: str, count: int
 ) -> Iterator[str]:
-    """Split the query `rows` into up to `count` queries of similar size, in sort order."""
+    """Split a query into up to `count` queries that return similar numbers of rows.
+
+    The `rows` argument is the SQL of the query. The resulting queries are returned in sort order.
+    """
     if count == 1:
         yield rows
         return
@@ -351,8 +352,8 @@ def check_size(order: LoadOrder, file_bytes: int) -> None:
         raise QuotaExceeded(
             f"A shard of {order.dataset} needs {file_bytes:,} bytes, but only "
             f"{order.max_file_bytes:,} bytes of tenant {order.tenant}'s budget remain. Raise "
-            "memory_bytes_per_host, or load fewer columns or rows. To read the data that does "
-            "not fit from its source instead, run: accel-dask dataset set "
+            "memory_bytes_per_host, or load fewer columns or rows. Alternatively, let queries "
+            "read the remaining shards from the source: accel-dask dataset set "
             f"{order.tenant}.{order.dataset} cold=allow"
         )
 

@@ -118,8 +118,7 @@ class ShardDir:
         """Move a finished shard file into place and return its manifest.
 
         If another loader has already stored the same shard, keep the existing file and return its
-        manifest
-        instead.
+        manifest instead.
         """
         with self._locked():
             with contextlib.suppress(ShardDamaged):

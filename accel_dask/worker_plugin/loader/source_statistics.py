@@ -1,9 +1,8 @@
 """Verify the statistics of individual source files against their rows.
 
 Each file's minimum and maximum values determine which rows a refresh removes from a shard, and
-which
-equality deletes apply to the file. These values can be wrong for one file even if they are correct
-for the shard as a whole.
+which equality deletes apply to the file. These values can be wrong for one file even if they are
+correct for the shard as a whole.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ def check_each_file(
 ) -> Iterator[Contradiction]:
     """Compare each source file's statistics with its rows, and yield any mismatches.
 
-    A column is checked only if its value ranges do not overlap in at least two files.
+    A column is checked only if at least two files have non-overlapping value ranges in that column.
     """
     task = source.task
     files = {source.path_of(file.path): file for file in task.files}
