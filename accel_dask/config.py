@@ -78,9 +78,9 @@ class MasterSettings:
     epoch.
     """
     merge_after_seconds: float = 300.0
-    """How long merged shards wait for a refresh. Normally, queries start to use merged shards at
-    the dataset's next refresh. If there is no refresh for this long, the master serves the merged
-    shards as a new epoch of the same snapshot.
+    """Maximum time before queries start to use newly merged shards. Normally, queries switch to
+    merged shards at the dataset's next refresh. If there is no refresh within this time, the master
+    serves the merged shards as a new epoch of the same snapshot.
     """
     keep_failed: int = 5
     """Number of FAILED epochs per dataset that are retained for troubleshooting."""
@@ -99,8 +99,8 @@ class MasterSettings:
     """
     extract_dir: str = ""
     """Location for data extracted from source databases: a directory, or an object store URL such
-    as `s3://bucket/extracts`. The master must be able to write to it and all hosts to read it. Do
-    not share it between clusters. A local cluster sets this automatically.
+    as `s3://bucket/extracts`. The master needs write access to this location, and all hosts need
+    read access. Do not share it between clusters. A local cluster sets this automatically.
     """
 
 
@@ -135,8 +135,9 @@ class HostSettings:
     control groups if they are available, and otherwise nice values with memory monitoring.
     """
     cpu_policy: str = "adaptive"
-    """How tenants share the CPU: `fixed` uses their weights, `adaptive` also temporarily lowers the
-    weight of a tenant that exceeds its share, and `none` disables CPU sharing rules.
+    """How tenants share the CPU. With `fixed`, the CPU is divided according to the tenants'
+    weights. With `adaptive`, a tenant that exceeds its share also has its weight lowered
+    temporarily. With `none`, no sharing rules apply.
     """
     cgroup: str = ""
     """Path of an empty cgroup v2 directory that is delegated to the host. If not set, the host uses
@@ -179,9 +180,9 @@ class GatewaySettings:
     cache_bytes_per_tenant: int = 32 * 1024 * 1024
     """Maximum estimated size of the translations and plans that a gateway caches for one tenant."""
     compile_cpu_percent: float = 5.0
-    """Maximum percentage of a gateway's time that one tenant may use for parsing large statements
-    that are not cached. Above this limit, the tenant's large statements wait. The limit applies
-    only while other tenants are active.
+    """Maximum percentage of a gateway's time that one tenant may spend on parsing. Only large,
+    uncached statements count. Above this limit, the tenant's large statements wait. The limit
+    applies only while other tenants are active.
     """
     retry_seconds: float = 5.0
     """How long a gateway retries a query while the executors that it needs are unavailable."""

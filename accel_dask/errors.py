@@ -160,7 +160,7 @@ class WatchCompacted(StoreError):
 
 
 class LeaseLost(StoreError):
-    """A lease expired or was revoked. Another process may have taken over its role."""
+    """A lease expired or was revoked. Another process may have replaced the lease's owner."""
 
     advice = (
         "No action is needed if this happens once, because the process registers again. If it "
@@ -318,8 +318,8 @@ class InvalidQuery(QueryError):
 
 
 class UnknownTable(QueryError):
-    """The tenant has no dataset of that name. The same error is returned for another tenant's
-    dataset.
+    """The tenant has no dataset with the requested name. A query for another tenant's dataset also
+    gets this error.
     """
 
     advice = (
@@ -533,7 +533,7 @@ class AlignmentError(ClientError):
 
 
 class UnknownColumn(ClientError, KeyError):
-    """The frame has no column of that name."""
+    """The frame has no column with the requested name."""
 
     advice = "Check `frame.columns`. The message suggests the closest name."
 
@@ -541,7 +541,7 @@ class UnknownColumn(ClientError, KeyError):
 
 
 class UnknownLabel(ClientError, KeyError):
-    """The frame's index does not contain that label."""
+    """The frame's index does not contain the requested label."""
 
     advice = "Check the labels. `.reset_index()` turns them into a column."
 

@@ -153,8 +153,8 @@ def _check_retention(dataset: Dataset) -> None:
     if not (0 <= dataset.retain_epochs <= MAX_RETAINED and 0 <= dataset.retain_seconds < math.inf):
         raise ConfigError(
             f"Dataset {dataset.dataset_id}: retain_epochs must be between 0 and {MAX_RETAINED}, "
-            f"and retain_for must be 0 or more. Got {dataset.retain_epochs} and "
-            f"{dataset.retain_seconds:g}."
+            f"and retain_for must be 0 or more. Got retain_epochs={dataset.retain_epochs} and "
+            f"retain_for={dataset.retain_seconds:g}."
         )
     if dataset.max_retained and dataset.cold is ColdPolicy.ALLOW:
         raise ConfigError(
@@ -172,9 +172,9 @@ def _check_set(view: ClusterView, dataset: Dataset) -> None:
     names = {other.name for other in others if other.epoch_set == dataset.epoch_set}
     if len(names | {dataset.name}) > MAX_SET_MEMBERS:
         raise ConfigError(
-            f"Dataset {dataset.dataset_id}: set {dataset.epoch_set} already has the maximum of "
-            f"{MAX_SET_MEMBERS} datasets. Limit the set to datasets that are joined with each "
-            "other."
+            f"Dataset {dataset.dataset_id}: the epoch set {dataset.epoch_set} already has the "
+            f"maximum of {MAX_SET_MEMBERS} datasets. Limit the set to datasets that are joined "
+            "with each other."
         )
 
 
@@ -212,9 +212,9 @@ def _check_guarantees(view: ClusterView, dataset: Dataset) -> None:
     ):
         if promised > limit:
             raise ConfigError(
-                f"Dataset {dataset.dataset_id}: the guaranteed_bytes of tenant {dataset.tenant} "
-                f"would total {promised:,} bytes. The quota {field} allows only {limit:,} bytes "
-                f"of shards. Lower guaranteed_bytes or raise {field}."
+                f"Dataset {dataset.dataset_id}: the guaranteed_bytes settings of tenant "
+                f"{dataset.tenant} would total {promised:,} bytes. The tenant's {field} quota "
+                f"allows only {limit:,} bytes of shards. Lower guaranteed_bytes or raise {field}."
             )
 
 
@@ -235,8 +235,9 @@ def _check_fallback(dataset: Dataset) -> None:
     if ref not in {None, "main"} and not is_pinned and not spec.option("table"):
         raise ConfigError(
             f"Dataset {dataset.dataset_id} reads the branch or tag {ref!r}, but its fallback "
-            "engine would read the main branch. Set the fallback option time_travel=iceberg, "
-            "or set the option table to the engine's name for that branch or tag."
+            "engine would read the main branch. Set the fallback option `time_travel=iceberg`. "
+            "Alternatively, set the `table` option to the name under which the engine reads that "
+            "branch or tag."
         )
 
 
@@ -282,7 +283,7 @@ def with_rollups(dataset: Dataset, add: Sequence[Rollup], drop: Sequence[str]) -
 def hold_dataset(
     store: StateStore, dataset: DatasetId, snapshot: str | None = None, because: str = ""
 ) -> Hold:
-    """Hold a dataset at `snapshot`, or at the snapshot that it currently serves.
+    """Hold a dataset at the given `snapshot`, or at its current snapshot if none is given.
 
     A held dataset ignores newer snapshots at its source. The next publish loads `snapshot`. If that
     publish fails, the master removes the hold.

@@ -77,10 +77,11 @@ def publish_result(view: ClusterView, requested: Requested) -> Published | None:
 
 
 def _set_outcome(view: ClusterView, requested: Requested, serving: Epoch) -> Published | None:
-    """Return the outcome of a publish request that created no new epoch for its own dataset.
+    """Return the outcome of a publish request for which the dataset needed no new epoch.
 
     If the dataset belongs to an epoch set, the outcome depends on the other datasets in the set.
-    Return None while the set is still being published, or the failed epoch if a member has failed.
+    Return None while the set is still being published. If one of those datasets failed to load, the
+    outcome contains its failed epoch.
     """
     if switch_of(view, requested.dataset) is not None:
         return None

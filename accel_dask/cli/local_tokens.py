@@ -20,9 +20,8 @@ def credentials(
 ) -> tuple[str, str]:
     """Return the user name and token with which to log in.
 
-    A value that was not given is taken from the logins saved for the local cluster. Saved tokens
-    are
-    never sent to a gateway of another cluster.
+    If the user or token was not given, it is taken from the logins saved for the local cluster.
+    Saved tokens are never sent to a gateway of another cluster.
 
     Raises:
         ConfigError: If the user or token cannot be determined, or the local cluster is selected but

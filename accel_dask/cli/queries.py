@@ -116,8 +116,8 @@ def query(
 def _print_first(transport: FlightTransport, sql: str, limit: int) -> ResultStream:
     """Run the query `sql` and print the first `limit` rows of the result.
 
-    One extra row is requested, to find out whether the result has more rows. If that exceeds the
-    tenant's row limit, the query runs again without the extra row.
+    One extra row is requested, to find out whether the result has more rows. If the extra row
+    exceeds the tenant's row limit, the query runs again without it.
 
     Raises:
         RowLimit: If even `limit` rows exceed the tenant's row limit.
@@ -141,9 +141,8 @@ def _run_query(
 ) -> tuple[ResultStream, bool]:
     """Run a query, and return its result and whether a LIMIT was added to it.
 
-    `bounded` is the query `sql` with an added LIMIT. It is tried first. If it is None or the
-    gateway
-    rejects it, the original `sql` runs instead.
+    The `bounded` argument is the same query as `sql`, but with a LIMIT. That version is tried
+    first. The original query runs if `bounded` is None or is rejected by the gateway.
     """
 
     def run(text: str) -> ResultStream:

@@ -115,8 +115,8 @@ def suggest(
 ) -> tuple[Suggestion, ...]:
     """Return the suggested rollups, starting with the one that saves the most time.
 
-    No dataset gets more suggestions than it has room for. If several rollups could serve a query,
-    the query's time counts only toward the first of them.
+    The suggestions never take a dataset over its maximum number of rollups. If several rollups
+    could serve a query, only the first rollup is credited with the time saved on that query.
     """
     context = PlanContext(tenant=tenant, routing=routing)
     measured = []

@@ -37,10 +37,10 @@ class Current:
 
     @property
     def default_user(self) -> str | None:
-        """The user to log in as if the caller does not specify one.
+        """The default user for callers that do not specify a user.
 
-        If all users belong to one tenant, they see the same data, and the first user is the
-        default. Otherwise, or if there are no users, the value is None.
+        If all users belong to one tenant, they see the same data, so the first user is the default.
+        The value is None if there are no users or if they belong to different tenants.
         """
         tenants = {self.tenants.get(user, user) for user in self.tokens}
         return next(iter(self.tokens)) if len(tenants) == 1 else None

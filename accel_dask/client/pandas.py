@@ -323,7 +323,7 @@ def to_datetime(arg: Any, *, format: str | None = None, utc: bool = False) -> An
         if "%z" in str(format):
             raise refuse(
                 "Calling to_datetime() with %z in its format",
-                "Omit the format argument and pass utc=True. UTC offsets in the strings are "
+                "Omit the `format` argument and pass utc=True. UTC offsets in the strings are "
                 "then recognized.",
             )
         written = literal(format)

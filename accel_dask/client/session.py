@@ -194,7 +194,7 @@ class Session:
         """The number of results that came from a fallback engine."""
         self._scans: dict[str, Scan] = {}
         self._seen: dict[tuple[bool, str], tuple[object, tuple[Field, ...]]] = {}
-        """For each dataset or SQL query, the epochs and columns that it had when last checked.
+        """The epochs and columns that each dataset or SQL query had at the last schema check.
 
         The key is `(True, name)` for a dataset and `(False, sql)` for a query.
         """
@@ -445,12 +445,11 @@ class Session:
 
     @contextmanager
     def _explain_errors(self, compiled: Compiled) -> Iterator[None]:
-        """Improve the errors that the block raises if a statement is too long or a schema has
-        changed.
+        """Explain two kinds of error in the `with` block: SQL that is too long, and changed
+        columns.
 
         Raises:
-            SchemaChanged: If the query was rejected and the columns that it reads from have
-                changed.
+            SchemaChanged: If the query was rejected and the columns that it reads have changed.
         """
         try:
             yield
@@ -573,10 +572,11 @@ def _is_same(one: Scan, other: Scan) -> bool:
 
 
 def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:
-    """Check that the SQL compiled for `source` is still valid for its current columns, `now`.
+    """Check that the SQL compiled for a dataset or query is valid for its current columns.
 
-    Columns that the SQL does not mention are checked too. The compiler may have omitted a condition
-    on such a column because of its type, for example a NULL check on a column that is never NULL.
+    The `now` argument lists the current columns. All columns are checked, even those that the SQL
+    does not mention, because the compiler may have omitted a condition based on a column's type.
+    For example, it omits a NULL check on a column that is never NULL.
 
     Raises:
         SchemaChanged: If a column was removed, changed its type or became nullable.

@@ -182,7 +182,7 @@ def no_inplace(inplace: bool) -> None:
 
 
 def refuse(what: str, advice: str) -> UnsupportedOperation:
-    """Return an error that says that `what` is not supported, followed by the text `advice`."""
+    """Return an error that reports the operation `what` as unsupported and gives `advice`."""
     return UnsupportedOperation(f"{what} is not supported. {advice}")
 
 

@@ -27,8 +27,8 @@ class UserLine:
         """Call `step(value)` so that any pandas warning is attributed to this line of user code.
 
         pandas attributes a warning to the first stack frame outside pandas, which would normally be
-        in the client. The call is therefore made from a function with this line's file name and
-        number.
+        in the client. The call is therefore made from a generated function that has the same file
+        name and line number as the user's code.
         """
         module = sys.modules.get(self.module)
         names = vars(module) if module else {"__name__": self.module}

@@ -365,7 +365,9 @@ class Demo:
 
     @contextmanager
     def _adbc(self, tenant: str, **limits: int) -> Iterator[Any]:
-        """Open an ADBC connection as `tenant`. `limits` sets stricter limits than its quota."""
+        """Open an ADBC connection as `tenant`, optionally with query limits below the tenant's
+        quota.
+        """
         from adbc_driver_flightsql import dbapi
 
         headers = {

@@ -105,11 +105,11 @@ class LocalAccelCluster:
     def __init__(self, options: LocalOptions | None = None) -> None:
         self.options = options or LocalOptions()
         if self.options.masters not in (1, 3):
-            raise ConfigError(f"masters must be 1 or 3, not {self.options.masters}.")
+            raise ConfigError(f"The `masters` option must be 1 or 3, not {self.options.masters}.")
         if self.options.workers < 1 or self.options.gateways < 1:
             raise ConfigError(
-                "A cluster needs at least one worker host and one gateway. Set workers and "
-                "gateways to 1 or more."
+                "A cluster needs at least one worker host and one gateway. Set the `workers` and "
+                "`gateways` options to 1 or more."
             )
         self._is_temporary = self.options.directory is None
         self.directory = (self.options.directory or temporary_directory()).absolute()
@@ -484,7 +484,7 @@ def _is_fully_served(view: ClusterView) -> bool:
 
 
 def forget_members(store: StateStore) -> None:
-    """Delete the etcd records that the processes of the cluster's previous run attached to leases.
+    """Delete the lease-bound etcd records that are left over from the cluster's previous run.
 
     If that run was killed, its leases remain valid for several seconds. Without this cleanup, a
     dead master would stay leader and dead gateways would keep the tenants' slots during that time.

@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 _SHM = Path("/dev/shm")  # noqa: S108 - a memory file system is required
 _PREFIX: Final = "accel-dask-"
 CLUSTER_NAME: Final = "cluster-name"
-"""The name of the file that marks a directory as a cluster's. It is created at the first start."""
+"""The name of the marker file that the first start creates in a cluster's directory."""
 
 
 def temporary_directory() -> Path:

@@ -80,9 +80,8 @@ def load_options(directory: Path) -> StartOptions:
 def save_options(directory: Path, options: StartOptions) -> None:
     """Save `options` in the cluster's directory for the next start.
 
-    Port 0, which means any free port, is not saved. The next start therefore reuses the port that
-    was
-    chosen.
+    Port 0 means any free port, and is not saved. The next start therefore reuses the port that was
+    chosen for this start.
     """
     saved = replace(
         options, postgres_port=options.postgres_port or None, mysql_port=options.mysql_port or None
@@ -91,7 +90,7 @@ def save_options(directory: Path, options: StartOptions) -> None:
 
 
 def variable_notices(last: StartOptions, now: StartOptions) -> Iterator[str]:
-    """Yield a notice for each environment variable that was set at the last start but not now."""
+    """Yield a notice for each environment variable that has been unset since the last start."""
     for name in last.variables:
         if name not in now.variables:
             yield (

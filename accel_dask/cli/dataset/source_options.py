@@ -91,8 +91,9 @@ def source_of(
 ) -> SourceSpec:
     """Return the source that a command's flags describe.
 
-    `--parquet`, `--delta`, `--engine` and `--catalog-uri` are short for `--connector` with
-    `--location`. Each of `option_flags`, such as `table`, sets the option of the same name.
+    The flags `--parquet`, `--delta`, `--engine` and `--catalog-uri` are shortcuts for a pair of
+    `--connector` and `--location` flags. Each entry in `option_flags` sets one source option. For
+    example, the `table` entry sets the `table` option.
 
     Raises:
         ConfigError: If the flags name no source or several, or do not apply to the connector.

@@ -429,7 +429,7 @@ class DateTimes(ReadOnlyAttributes):
 
     @property
     def _scale(self) -> int:
-        """The number of the column's units per microsecond: 1000 for nanoseconds, otherwise 1."""
+        """The number of time units per microsecond: 1000 for a nanosecond column, otherwise 1."""
         return 1000 if self._expr.dtype.unit == "ns" else 1
 
     def _as_int(self) -> Expr:

@@ -73,7 +73,7 @@ class Strings(ReadOnlyAttributes):
         return self._series._with(_function(name, dtype, self._expr, *map(literal, more)))
 
     def _test(self, name: str, wanted: str, na: Any = None, *, edges_of: str = "") -> Series:
-        """Apply the SQL predicate `name` to each string, with `wanted` as its second argument.
+        """Test each string with the SQL function `name`, passing `wanted` as the second argument.
 
         With `na=False`, a missing string gives False even if the dtype is nullable.
         """
@@ -328,7 +328,7 @@ class Strings(ReadOnlyAttributes):
         if n not in {-1, 0, 1} or not isinstance(repl, str):
             raise refuse(
                 "Calling str.replace() with a function, or with n other than -1, 0 or 1,",
-                "Pass a string as the repl argument, and omit the n argument.",
+                "Pass a string as the `repl` argument, and omit the `n` argument.",
             )
         if not regex and case and n != 1:
             if not pat:
@@ -513,10 +513,10 @@ class Strings(ReadOnlyAttributes):
         return self._checked(pat, group)
 
     def _checked(self, pat: str, make: Callable[[Expr], Expr]) -> Expr:
-        """Return `make(column)` with a run-time check for the regular expression `pat`.
+        """Apply the function `make` to the column, and add a run-time check for the pattern `pat`.
 
-        DuckDB and Python match some patterns differently. The check fails the query if the column
-        contains a string for which the two would give different results.
+        DuckDB and Python match some regular expressions differently. The check fails the query if
+        the column contains a string for which DuckDB and Python would give different results.
         """
         result = make(self._expr)
         if WORD_EDGE.search(pat):

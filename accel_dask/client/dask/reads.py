@@ -207,13 +207,13 @@ def _check_exact(column: pa.ChunkedArray, dtype: Any, item: Item) -> None:
     if max(abs(bounds["min"] or 0), abs(bounds["max"] or 0)) > EXACT:
         raise UnsupportedOperation(
             f"to_dask_dataframe() would have to convert the integer column {item.label!r} to "
-            "float to represent missing values. Its values above 2**53 would lose precision. "
+            "float to represent missing values. Values above 2**53 would then lose precision. "
             "Pass dtype_backend='numpy_nullable'."
         )
 
 
 def _with_dtypes(found: Any, wanted: Sequence[Any], index: int) -> Any:
-    """Convert the pandas object `found` to the dtypes `wanted`, which all partitions share."""
+    """Convert a pandas object to the `wanted` dtypes, so that all partitions have equal dtypes."""
     if index == 1 and found.index.dtype != wanted[0]:
         found.index = found.index.astype(wanted[0])
     if found.ndim == 1:

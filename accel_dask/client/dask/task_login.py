@@ -26,9 +26,9 @@ class TaskLogin:
     def __reduce__(self) -> tuple[Callable[..., TaskLogin], tuple[Any, ...]]:
         """Pickle the login with a temporary token instead of the user's own token.
 
-        Obtaining a temporary token requires a call to the gateway. A token that is already
-        temporary is reused, so the Dask scheduler does not block on that call when it forwards a
-        task.
+        Obtaining a temporary token requires a blocking call to the gateway. If the token is already
+        temporary, it is reused. The Dask scheduler can therefore forward a task without calling the
+        gateway.
         """
         where = self.where
         period = int(time.time() // _REUSE_SECONDS)
@@ -47,5 +47,5 @@ def _temporary_token(where: GatewayLogin, _period: int) -> str:
 
 @lru_cache(maxsize=8)
 def connected(where: GatewayLogin) -> FlightTransport:
-    """Return this process's shared connection for the login `where`. It connects on first use."""
+    """Return the connection for the given login. It is opened once and shared by this process."""
     return FlightTransport.later(*where)

@@ -207,7 +207,8 @@ class Cursor:
     def __init__(self, connection: Connection) -> None:
         self.connection: Final = connection
         self.request: Final = uuid.uuid4().hex
-        """The name that identifies this cursor's queries in receipts and for `Connection.cancel`.
+        """The name of this cursor's queries. It appears in receipts, and `Connection.cancel`
+        accepts it.
         """
         self.arraysize = 1
         self.description: list[Row] | None = None

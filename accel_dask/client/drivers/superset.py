@@ -74,7 +74,7 @@ class AccelEngineSpec(BaseEngineSpec):  # type: ignore[misc]
     def convert_dttm(
         cls, target_type: str, dttm: dt.datetime, db_extra: dict[str, Any] | None = None
     ) -> str | None:
-        """Return `dttm`, a bound of a time filter, as a SQL literal.
+        """Return the timestamp `dttm` as a SQL literal, for use in a time filter.
 
         The planner can use a literal to skip shards. Return None if `target_type` is not a date or
         timestamp type.

@@ -53,14 +53,14 @@ _TYPES: Final[Mapping[str, type]] = {
     "str": str, "Word": str, "int": Integral, "bool": Integral, "float": Real,
     "tuple[str, ...]": tuple, "None": type(None),
 }  # fmt: skip
-"""For each type annotation that is enforced, the class that an argument must be an instance of."""
+"""Maps a parameter's type annotation to the class that its argument is checked against."""
 _ADVICE: Final = {
     "sum.axis": "Add the columns, counting missing values as 0 as pandas does: df.a.fillna(0) "
     "+ df.b.fillna(0).",
     "any.axis": "Combine the columns: df.a | df.b.",
     "all.axis": "Combine the columns: df.a & df.b.",
     "inplace": "Assign the result instead: df = df.method(...).",
-    "label": "Omit the label argument, and shift the labels of the result instead: "
+    "label": "Omit the `label` argument, and shift the labels of the result instead: "
     ".compute().shift(-1, freq=rule). Use 1 instead of -1 to shift them forward.",
     "level": "Call reset_index() to turn the level into a column, and use that column instead.",
     "key": "Assign the key to a column and sort by that column.",

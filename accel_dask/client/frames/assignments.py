@@ -60,9 +60,9 @@ def assign_cells(frame: Any, rows: Any, label: Any, value: Any) -> bool:
 
 
 def _unfiltered(value: Any, mask: Series) -> Any:
-    """If `value` is a series that was filtered by `mask`, return it without the filter.
+    """Undo the filter on `value` if it is a series that was filtered by `mask`.
 
-    This case arises in `df.loc[mask, "a"] += 1`.
+    For example, `df.loc[mask, "a"] += 1` assigns a series that was filtered in this way.
     """
     rows = value._view.rows if isinstance(value, Series) else None
     if not isinstance(rows, Filter) or rows.predicate is not mask._expr:

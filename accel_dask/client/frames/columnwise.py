@@ -42,10 +42,10 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._like(replace(view, rows=rows, columns=tuple(items)))
 
     def _column_of(self, other: Any, label: Hashable, what: str) -> Any:
-        """Return the part of the operand `other` that is combined with the column `label`.
+        """Return the operand for one column in an operation between this frame and `other`.
 
-        This is the matching column of a frame or the matching value of a pandas Series. Any other
-        operand is returned unchanged.
+        If `other` is a frame, this is its column with the given label. If `other` is a pandas
+        Series, this is its value with that label. Any other operand is returned unchanged.
         """
         if _is_row(other):
             if set(other.index) != set(self._view.labels):

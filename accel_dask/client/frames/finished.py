@@ -68,7 +68,7 @@ class Finished(Lazy):
     __hash__ = None  # type: ignore[assignment]
 
     def __new__(cls, *_: Any, **__: Any) -> Self:
-        """Create an instance without calling `Lazy.__new__`, which would call this class again."""
+        """Create an instance directly. `Lazy.__new__` is bypassed to avoid infinite recursion."""
         return object.__new__(cls)
 
     def __init__(
@@ -138,8 +138,9 @@ class Finished(Lazy):
         raise refused_after(self._finish.what, "an operation with another lazy frame")
 
     def __getattr__(self, name: str) -> Any:
-        """Return a function that records a call of the pandas method `name`, to run after the
-        fetch.
+        """Return a lazy version of the pandas method `name`.
+
+        Calls of the method are recorded, and pandas runs them after the result is fetched.
 
         Raises:
             UnsupportedAttribute: If the method does not return a frame, series or scalar.
@@ -332,10 +333,10 @@ def finished(session: Session, view: View, *, is_series: bool) -> Finished:
 
 
 def deferred_to_pandas(owner: Any, what: str) -> Finished | None:
-    """Convert the lazy object `owner` so that pandas can apply an operation to its fetched result.
+    """Convert a lazy frame or series to a `Finished` object, whose operations run in pandas.
 
-    `what` names the operation in error messages. Return None if the rows have no index or no
-    defined order, because the result of the operation would depend on both.
+    The `what` argument names the operation in error messages. Return None if the rows have no index
+    or no defined order, because pandas needs both to compute the correct result.
     """
     view = owner._view
     if not view.index or not order_of(view.rows, declared=False):

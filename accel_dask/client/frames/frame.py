@@ -350,7 +350,8 @@ class DataFrame(Aggregates, ColumnWise):
     def _column_expr(self, value: Any, what: str) -> tuple[Expr, Node]:
         """Convert `value` to an expression that can be assigned to a column of this frame.
 
-        Return the expression and the node that supplies the rows for both it and the frame.
+        Return the expression and a query node. Both the expression and the frame's columns can be
+        evaluated on the rows of that node.
         """
         if isinstance(value, Series):
             value._sql_view(what)
@@ -927,7 +928,7 @@ class DataFrame(Aggregates, ColumnWise):
         if not observed and any(item.expr.dtype.kind is Kind.CATEGORY for item in keys.items):
             raise refuse(
                 "Calling groupby(observed=False) with a categorical key",
-                "Omit the observed argument. To include empty categories, use "
+                "Omit the `observed` argument. To include empty categories, use "
                 ".compute().reindex(labels).",
             )
         return DataFrameGroupBy(self._session, view, keys)
@@ -1009,7 +1010,7 @@ class DataFrame(Aggregates, ColumnWise):
 
         if on is None and len(self._view.index) != 1:
             raise refuse(
-                "Calling resample() without the on argument or a single-level index",
+                "Calling resample() with neither an `on` argument nor a single-level index",
                 "Name the timestamp column: resample('D', on='ts').",
             )
         keys = keys_of(self, Bins(on, rule), is_resampled=True)
@@ -1057,9 +1058,10 @@ class DataFrame(Aggregates, ColumnWise):
     def join(self, other: Any, on: Any = None, how: str = "left", lsuffix: str = "",
              rsuffix: str = "", *, suffixes: tuple[str, str] | None = None,
              validate: str | None = None) -> DataFrame:  # fmt: skip
-        """Join this frame with `other`, using the index of `other` as its key.
+        """Join this frame with another frame, `other`.
 
-        The key of this frame is the `on` columns if they are given, and its index otherwise.
+        The join key of `other` is its index. The join key of this frame is also its index, unless
+        the `on` argument names key columns.
 
         Examples:
             >>> orders.join(cities.set_index("city"), on="city")[["id", "code"]].head(2).compute()

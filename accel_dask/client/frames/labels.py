@@ -137,10 +137,11 @@ def rows_at(owner: Any, key: Any) -> Any:
 
 
 def _look_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = False) -> Any:
-    """Return the value, row or rows whose leading index levels match `key`.
+    """Look up an index label, and return the matching value, row or rows.
 
-    In `key`, `slice(None)` matches any label. If `has_rows` is true, a single match is returned as
-    a lazy frame or series too.
+    The tuple `key` is compared with the first levels of the index. An element `slice(None)` matches
+    any label. If `has_rows` is true, the result is a lazy frame or series even if only one row
+    matches.
     """
     what = key[0] if len(key) == 1 else key
     if len(key) > len(view.index):

@@ -26,7 +26,7 @@ class Lazy(DaskCollection):
     _is_series = False
 
     def __new__(cls, session: Session | None = None, view: View | None = None, **_: Any) -> Any:
-        """Create the object, as a `Finished` if the last steps of `view` must run in pandas."""
+        """Create the object. It is a `Finished` if `view` ends with steps that run in pandas."""
         if session is None or view is None or view.finish is None:
             return object.__new__(cls)
         from accel_dask.client.frames.finished import finished

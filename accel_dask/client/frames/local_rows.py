@@ -60,7 +60,8 @@ def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False
     if len(text.encode()) > MAX_BYTES:
         raise refuse(
             f"Calling {what}() with a local frame of {len(given):,} rows",
-            f"Its values need {len(text.encode()):,} bytes of SQL, and the limit is {MAX_BYTES:,}. "
+            f"Sending the frame's values would take {len(text.encode()):,} bytes of SQL, and the "
+            f"limit is {MAX_BYTES:,}. "
             "Select only the columns and rows that you need, or load them as a dataset.",
         )
     source = Text(text, fields, is_constant=True)

@@ -88,7 +88,7 @@ def merge(
     if len(left_keys) != len(right_keys) or not left_keys:
         raise UnsupportedOperation(
             "merge() requires at least one key, and the same number of keys on both sides. "
-            "Check the on, left_on and right_on arguments."
+            "Check the `on`, `left_on` and `right_on` arguments."
         )
     for position, (a, b) in enumerate(zip(left_keys, right_keys, strict=True)):
         left_value, others = operations.matchable(a.expr, b.expr)
@@ -165,7 +165,7 @@ def merge_indicated(
     if any(column.label == label for frame in (left, right) for column in frame._view.columns):
         raise ValueError(
             f"merge() cannot add the indicator column {label!r}, because it already exists. "
-            "Pass another name as the indicator argument."
+            "Pass another name as the `indicator` argument."
         )
     marks = _Mark(), _Mark()
 
@@ -198,11 +198,11 @@ def _are_levels(left: View, left_keys: list[Item], right: View, right_keys: list
 
 
 def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
-    """Rename index `levels` after the columns `keys` that they are joined with.
+    """Give index levels the names of the key columns that they are joined with.
 
-    This applies when one side of a merge, `view`, joins on its index and the other side joins on
-    columns. Because the names then match, a key column takes its value from the index in rows where
-    its own side has no match.
+    This applies when one side of a merge (`view`) joins on its index and the other side joins on
+    columns. Equal names make the merge combine each level with its key column. In a row that exists
+    only in `view`, the key column then takes its value from the index.
     """
     return [
         Item(key.label, level.expr) if view.find(key.label) is None else level
@@ -357,10 +357,10 @@ def _order_of(
 
 
 def _values_of(join_column: JoinColumn, kind: JoinKind) -> list[Expr]:
-    """Return the expressions that can supply the value of `join_column`.
+    """Return the input expressions from which a join computes the output column `join_column`.
 
-    A key that is on both sides comes from the right side in a right join, from both sides in an
-    outer join, and from the left side otherwise.
+    A key column can exist on both sides. A right join then uses the right side's value, and an
+    outer join uses the values of both sides. Other joins use the left side's value.
     """
     sides = [one for one in (join_column.left, join_column.right) if one is not None]
     if len(sides) < 2 or kind is JoinKind.OUTER:
@@ -500,9 +500,10 @@ def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataF
 
 
 def filtered_by_groups(frame: DataFrame, mask: Series) -> DataFrame:
-    """Filter the aggregated `frame` by `mask`, which comes from a separate aggregation.
+    """Filter an aggregated frame by a boolean series that comes from a separate aggregation.
 
-    Both must be grouped by the same keys, because they are merged on those keys.
+    The frame and the series must be grouped by the same keys, because they are merged on those
+    keys.
 
     Raises:
         AlignmentError: If `frame` is not sorted by its keys. The merge could not preserve any other
@@ -533,7 +534,7 @@ def _with_common_name(columns: Sequence[Any]) -> Sequence[Any]:
 def melt(
     frame: DataFrame, id_vars: Any, value_vars: Any, var_name: Hashable, value_name: Hashable
 ) -> DataFrame:
-    """Return one row for each pair of an input row and a column in `value_vars`."""
+    """Unpivot a frame, so that each input row gives one row per column in `value_vars`."""
     view = frame._sql_view("melt")
     ids = listed(id_vars)
     named = dict.fromkeys(listed(value_vars) or view.labels)

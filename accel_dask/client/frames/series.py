@@ -79,9 +79,9 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     _is_series = True
     _ungrouped: Series | None = None
-    """For a moving window over groups, the same values without the group keys in the index.
+    """A copy of this series without the group keys in its index, for `droplevel` to return.
 
-    `droplevel` returns this series when it removes the group keys. It is None for other series.
+    It is set only if the series is the result of a moving window over groups.
     """
 
     @classmethod
@@ -231,11 +231,10 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._like(view)
 
     def _by_label(self, other: Series, make: Callable[[Expr, Expr], Expr]) -> Series:
-        """Combine this series with `other` by matching their group keys, and sort the result by
-        key.
+        """Combine this series with `other` by matching their group keys.
 
-        This is used for two separate aggregations, as in `df.groupby(k).a.sum() /
-        df.groupby(k).b.sum()`.
+        The result is sorted by key. This method is used if the two series come from separate
+        aggregations, as in `df.groupby(k).a.sum() / df.groupby(k).b.sum()`.
         """
         from accel_dask.client.frames.merging import concat_columns
 

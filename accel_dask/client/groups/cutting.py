@@ -18,7 +18,7 @@ _CUT: Final = frozenset([Kind.INT, Kind.FLOAT, Kind.DECIMAL, Kind.DURATION]) | d
 
 
 def _sample_dtype(expr: Expr) -> Any:
-    """Return the dtype in which to pass values of `expr` to `pandas.cut` to compute the bins."""
+    """Return the dtype that `pandas.cut` needs in order to compute bins for the column `expr`."""
     is_number = expr.dtype.is_number
     return "float64" if is_number else pandas_dtype(expr.dtype)
 
@@ -128,7 +128,7 @@ Pins = tuple[tuple[str, int], ...]
 
 
 def epochs_of(result: Any) -> Pins:
-    """Return the (dataset, epoch) pairs that the computed pandas object `result` was read from.
+    """Return the (dataset, epoch) pairs that a query read, given its pandas result.
 
     The tuple is empty if the query ran on a fallback engine.
     """
@@ -139,15 +139,19 @@ def epochs_of(result: Any) -> Pins:
 
 
 def pinned(coded: Expr, pins: Pins) -> Expr:
-    """Mark the bin expression `coded` as valid only for the epochs in `pins`.
+    """Mark an expression that assigns values to bins as valid only for the epochs in `pins`.
 
-    Its bins were computed from the data of those epochs, so they could be wrong for other epochs.
+    The bin edges were computed from the data of those epochs, so they could be wrong for other
+    epochs.
     """
     return call("pinned", coded.dtype, coded, options=pins) if pins else coded
 
 
 def _categories(made: Any) -> tuple[Any, ...] | None:
-    """Return the categories of `made`, a result of `pandas.cut`, or None if it has bin numbers."""
+    """Return the categories of a `pandas.cut` result.
+
+    Return None if the result contains bin numbers instead of categories.
+    """
     return tuple(made.cat.categories) if hasattr(made, "cat") else None
 
 

@@ -60,7 +60,7 @@ def rolling_span(
     if closed not in {None, "right"}:
         raise refuse(
             f"rolling(closed={closed!r})",
-            "Omit the closed argument. A window always ends with the current row and includes it.",
+            "Omit the `closed` argument. The current row is always the last row of its window.",
         )
     if isinstance(window, int) and not isinstance(window, bool):
         if window < 1:
@@ -70,7 +70,7 @@ def rolling_span(
     if center:
         raise refuse(
             f"rolling({window!r}, center=True)",
-            "Omit the center argument when the window is a duration.",
+            "Omit the `center` argument when the window is a duration.",
         )
     if isinstance(window, dt.timedelta):
         length = microseconds(window)
@@ -86,8 +86,8 @@ def expanding_span(min_periods: int) -> WindowSpan:
 def time_column(span: WindowSpan, on: Item | None, index: Sequence[Item]) -> Item | None:
     """Return the timestamp column for a window whose size is a duration.
 
-    This is `on` if it is given, and the index otherwise. If the size is a number of rows, `on` is
-    returned unchanged.
+    This is the `on` argument if it is given, and the index otherwise. If the window's size is a
+    number of rows, the `on` argument is returned unchanged.
 
     Raises:
         UnsupportedOperation: If a duration window has no timestamp column.
@@ -354,9 +354,9 @@ class MovingFrame(Aggregates):
         self._time = time
         """The label of the `on` column, which is passed through without aggregation."""
         self._made_of_selection = made_of_selection
-        """The function that builds the result after columns were selected with `window[[...]]`.
+        """The function that builds the result if the user selects columns with `window[[...]]`.
 
-        Unlike `made`, it turns the `on` column into an index level.
+        In that case, the column that the `on` argument names becomes an index level.
         """
 
     def __getitem__(self, key: Any) -> Any:

@@ -41,10 +41,10 @@ def pivot_table(
         )
     if not rows and not across:
         raise UnsupportedOperation(
-            "pivot_table() requires the index argument, the columns argument or both."
+            "pivot_table() requires the `index` argument, the `columns` argument or both."
         )
     if margins is not None and not rows:
-        raise refuse("Calling pivot_table() with margins=True but without the index argument",
+        raise refuse("Calling pivot_table() with margins=True but without the `index` argument",
                      "Pass the column keys as index=... instead, and transpose the result with "
 ".T.")  # fmt: skip
     keys = keys_of(frame, [*rows, *across], dropna=dropna)
@@ -84,10 +84,11 @@ def _with_totals(
     frame: DataFrame, groups: View, keys: GroupKeys, rows: int, wanted: Sequence[AggregateSpec],
     whole: Sequence[Item],
 ) -> View:  # fmt: skip
-    """Return the aggregated `groups` of a pivot table with its row, column and grand totals.
+    """Add the row totals, column totals and grand total to the groups of a pivot table.
 
-    The first `rows` keys label the rows of the table, and the other keys label its columns. As in
-    pandas, the totals exclude input rows that have a missing value in any column of `whole`.
+    The `rows` argument is the number of leading keys that label the table's rows. The remaining
+    keys label its columns. As in pandas, the totals exclude input rows that have a missing value in
+    any of the columns listed in `whole`.
     """
     view = frame._view
     for item in (*keys.items, *whole) if keys.dropna else ():

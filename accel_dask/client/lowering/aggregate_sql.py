@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
 Over = Callable[[exp.Expr], exp.Expr]
 _MAX_EXACT_SUM_DIGITS: Final = 28
-"""The highest precision at which decimals are summed exactly to compute a mean.
+"""The maximum number of digits of a decimal type whose mean is computed from an exact sum.
 
-Up to this precision, a sum of ten billion values fits in DuckDB's limit of 38 digits.
+With this many digits, a sum of ten billion values fits in DuckDB's limit of 38 digits.
 """
 
 

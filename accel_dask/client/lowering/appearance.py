@@ -9,10 +9,12 @@ from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns, order
 
 
 def ordered_by_appearance(source: Aggregate) -> tuple[Aggregate, tuple[Key, ...]]:
-    """Return the aggregation `source` and sort keys that order its groups by first appearance.
+    """Order the groups of the aggregation `source` by their first appearance in the input.
 
-    The returned aggregation has extra columns, which contain the sort values of each group's first
-    row. If the input was not sorted explicitly, `source` is returned unchanged, with no keys. The
+    Return a new aggregation and its sort keys. The new aggregation has extra columns, which contain
+    the sort values of each group's first row.
+
+    If the input was not sorted explicitly, `source` is returned unchanged, with no keys. The
     dataset's `sort_by` order is ignored, because a query that uses a rollup could not reproduce it.
     """
     order = order_of(source.input, declared=False)

@@ -68,11 +68,11 @@ class DType:
 
     @property
     def is_exact(self) -> bool:
-        """Whether this is a decimal type whose values must not lose digits in a conversion to
-        float.
+        """Whether this is a decimal type in which every digit is significant.
 
-        This is true for decimal columns, their sums and their products with integers. It is false
-        for the product of two decimals, whose extra digits carry no information.
+        Such values must not lose digits when they are converted to floats. The property is true for
+        a decimal column, for its sum, and for its product with an integer. It is false for the
+        product of two decimals, whose extra digits carry no information.
         """
         return self.kind is Kind.DECIMAL and "(" in self.sql
 

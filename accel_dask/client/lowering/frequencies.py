@@ -191,7 +191,10 @@ def bin_label(expr: Expr, frequency: Frequency, first_of: Callable[[Expr], Expr]
 
 
 def _floored_from(first: Expr, expr: Expr, step: int) -> Expr:
-    """Round `expr` down to a multiple of `step` microseconds after `first`."""
+    """Round the timestamp `expr` down to the start of its bin.
+
+    The bins are `step` microseconds long and are counted from the timestamp `first`.
+    """
     here = operations.microseconds(expr)
     since = operations.arithmetic("sub", here, operations.microseconds(first))
     within = call("mod", dtypes.INT, since, literal(step))
@@ -201,9 +204,13 @@ def _floored_from(first: Expr, expr: Expr, step: int) -> Expr:
 def _joined(start: Expr, first: Expr, frequency: Frequency) -> Expr:
     """Return the label of a bin that spans several periods, such as the three months of `3MS`.
 
-    `start` is the start of the period that contains the row. `first` is the start of the earliest
-    period, from which the bins are counted. The result is the start of the bin's first period. For
-    period-end frequencies such as `ME`, it is the start of the bin's last period.
+    The label is normally the start of the bin's first period. For frequencies that refer to the end
+    of a period, such as `ME`, it is the start of the bin's last period.
+
+    Args:
+        start: The start of the period that contains the row.
+        first: The start of the earliest period. Bins are counted from this time.
+        frequency: The frequency of the bins.
     """
     is_week = frequency.unit == "W"
     length = 7 * _DAY if is_week else _MONTHS_OF[_CALENDAR[frequency.unit]]

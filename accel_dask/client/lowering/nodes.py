@@ -199,7 +199,7 @@ def unsorted(node: Node) -> Node:
 
 
 def passes_through(node: Node, ancestor: Node) -> bool:
-    """Return whether the rows of `node` are a filtered, sorted or limited form of `ancestor`."""
+    """Return whether `node` only filters, sorts or limits the rows of the node `ancestor`."""
     below: Node | None = node
     while below is not None:
         if below is ancestor:

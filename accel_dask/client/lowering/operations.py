@@ -316,7 +316,7 @@ def check_alike(left: Expr, right: Expr, what: str) -> None:
 
 
 def time_literal(expr: Expr, beside: DType) -> Expr:
-    """Convert the literal `expr` to a date or timestamp that is comparable with `beside`.
+    """Convert a literal to a date or timestamp, for comparison with a column of type `beside`.
 
     Raises:
         UnsupportedOperation: If the literal is not a valid time, or only one side has a time zone.
@@ -332,14 +332,14 @@ def time_literal(expr: Expr, beside: DType) -> Expr:
         ):
             if isinstance(expr, Literal) and not isinstance(expr.value, str):
                 raise UnsupportedOperation(
-                    "The column has a time zone, but the timestamp that it is combined with "
-                    f"does not. Use pd.Timestamp({str(value)!r}, tz={beside.zone!r})."
+                    "Cannot combine a column that has a time zone with a timestamp that has no "
+                    f"time zone. Use pd.Timestamp({str(value)!r}, tz={beside.zone!r})."
                 )
             value = _localized(value, beside.zone)
         return literal(value)
     if isinstance(value, dt.datetime) and value.tzinfo is not None:
         raise UnsupportedOperation(
-            "The timestamp has a time zone, but the column that it is combined with does not. "
+            "Cannot combine a timestamp that has a time zone with a column that has no time zone. "
             "Call .dt.tz_localize() on the column first."
         )
     if beside.kind is Kind.DATE:
@@ -448,11 +448,12 @@ def is_in(expr: Expr, members: list[Any]) -> Expr:
 
 
 def _finds_missing(dtype: DType, member: Any, *, has_times: bool) -> bool:
-    """Return whether `isin([member])` matches the missing values in a column of `dtype`.
+    """Return whether `isin([member])` matches the missing values in a column of type `dtype`.
 
-    `member` is itself a missing value, such as None or NaN. For numbers and timestamps, it matches
-    only if the dtype represents missing values in the same way, for example as NaT. If the list
-    also contains timestamps (`has_times`), pandas treats every missing member as NaT.
+    The `member` argument is itself a missing value, such as None or NaN. In a numeric or timestamp
+    column, it matches only if it is the column's own kind of missing value, such as NaT for
+    timestamps. If the list passed to `isin` also contains timestamps (`has_times`), pandas treats
+    every missing value in the list as NaT.
     """
     name = type(member).__name__
     if dtype.is_time or dtype.kind is Kind.DURATION:
@@ -467,9 +468,10 @@ def _compares(one: Kind, other: Kind) -> bool:
 
 
 def fail_if_matches(found: Expr, text: Expr, pattern: str, message: str) -> Expr:
-    """Return the expression `found` with a run-time check on the string expression `text`.
+    """Add a run-time check to the expression `found`.
 
-    The query fails with `message` if `text` matches the RE2 regular expression `pattern`.
+    The query fails with the given message if the string expression `text` matches `pattern`, which
+    is an RE2 regular expression.
     """
     has = call("matches", dtypes.BOOL, text, literal(pattern), options=("regexp_matches",))
     return call("checked", found.dtype, found, has, Literal(dtypes.BOOL, False), options=(message,))

@@ -49,20 +49,20 @@ def as_test(pat: str) -> str:
 
 
 def before_last_line_end(pat: str) -> str | None:
-    """Return a pattern that detects the strings that `pat` matches differently in Python and RE2.
+    """Return a pattern that detects strings for which Python and RE2 disagree about `pat`.
 
-    The difference is that `$` matches before a trailing newline only in Python. Return None if
-    `pat` is not affected by this.
+    They can disagree because `$` matches before a trailing newline in Python, but not in RE2.
+    Return None if this difference does not affect `pat`.
     """
     pattern = _with_unicode_classes(pat, end=r"\n\z")
     return None if pattern == _with_unicode_classes(pat) or _EACH_LINE.search(pat) else pattern
 
 
 def ascii_substitute(pat: str) -> tuple[str, str]:
-    """Return a pattern that matches non-ASCII letters, and an ASCII character to replace them with.
+    """Return a pattern for non-ASCII letters, and an ASCII character to substitute for them.
 
-    RE2 finds word boundaries only around ASCII word characters. The replacement is one that does
-    not occur in `pat`, so it corrects the boundaries without creating new matches.
+    RE2 finds word boundaries only around ASCII word characters, so the substitution corrects the
+    boundaries. The chosen character does not occur in `pat`, so it creates no new matches.
 
     Raises:
         UnsupportedOperation: If `pat` is not ASCII, or if it uses every possible replacement.

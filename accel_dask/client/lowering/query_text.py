@@ -104,7 +104,7 @@ class _Reader:
             wanted = name.removeprefix(_LOCAL)
             if wanted not in self._variables:
                 raise UnknownColumn(
-                    f"The variable {wanted!r}, which the query() expression refers to with @, "
+                    f"The query() expression refers to @{wanted}, but the variable {wanted!r} "
                     "is not defined."
                 )
             return self._variables[wanted]

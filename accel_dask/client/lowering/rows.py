@@ -359,9 +359,10 @@ class _Lowering:
     def _wrap(
         self, select: Select, above: Sequence[Expr], windows: Iterable[Window] = ()
     ) -> Select:
-        """Return a new SELECT that reads from `select` as a subquery.
+        """Return a new SELECT that uses the given SELECT as a subquery.
 
-        The new SELECT has the same row order, and all columns that the expressions in `above` need.
+        The new SELECT keeps the row order. It provides every column that the expressions in the
+        `above` argument need.
         """
         order = list(select.order)
         needed = [*above, *(key.expr for key in order)]
@@ -493,17 +494,18 @@ def _column_of(key: tuple[Node, str]) -> Column:
 
 
 def _names_of(source: Node, above: Iterable[Expr]) -> set[str]:
-    """Return the names of the columns of `source` that the expressions in `above` use."""
+    """Return the names of the columns of the node `source` that the given expressions use."""
     return {one.name for one in walk(*above) if isinstance(one, Column) and one.source is source}
 
 
 def _keys_of(
     exprs: Iterable[Expr], scope: Scope, windows: frozenset[Window]
 ) -> dict[ScopeKey, None]:
-    """Return the keys under which a scope stores the columns and windows that `exprs` use.
+    """Return a lookup key for each column and window function that `exprs` use.
 
-    A window that is in `windows` or `scope` is computed by a subquery, so it counts as a column.
-    The columns inside such a window are not included.
+    The keys identify entries in a `Scope`. If a window function is in `windows` or `scope`, a
+    subquery computes it. It then counts as a single column, and no keys are returned for its input
+    columns.
     """
     keys: dict[ScopeKey, None] = {}
     pending = list(exprs)[::-1]
@@ -527,9 +529,10 @@ def _all_windows(*exprs: Expr) -> set[Window]:
 
 
 def _windows_at(node: Node, above: Iterable[Expr]) -> dict[Window, int]:
-    """Find the window functions in the expressions `above` that run over the rows of `node`.
+    """Find the window functions that run over the rows of `node`.
 
-    Return a mapping from each window function to its nesting depth, starting at 1.
+    The expressions in the `above` argument are searched. Return a mapping from each window function
+    to its nesting depth, starting at 1.
     """
     windows: dict[Window, int] = {}
 

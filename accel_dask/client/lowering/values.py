@@ -27,7 +27,7 @@ from accel_dask.client.lowering.nodes import Node
 from accel_dask.errors import EpochRetired
 
 _ENUM_COLUMN: Final = "enum_column"
-"""The key under which a sqlglot `enum_code(column)` node stores its column in `meta`."""
+"""A key in the `meta` dict of a sqlglot node. For `enum_code(column)`, it stores the column."""
 
 
 class Reference(NamedTuple):
@@ -49,7 +49,10 @@ class Bound(NamedTuple):
 Binding = Reference | Bound
 ScopeKey = tuple[Node, str] | Window
 Scope = Mapping[ScopeKey, Binding]
-"""Maps each column, and each window computed by a subquery, to its definition in one SELECT."""
+"""The definitions that are visible in one SELECT.
+
+There is an entry for each column, and for each window function that a subquery computes.
+"""
 
 
 class Values:
@@ -92,10 +95,11 @@ class Values:
         return self.of(clean(expr))
 
     def when(self, expr: Expr, wanted: bool = True) -> exp.Expr:
-        """Return a SQL condition that is true where pandas would evaluate `expr` to `wanted`.
+        """Return a SQL condition that selects the rows in which the boolean `expr` equals `wanted`.
 
-        In all other rows, the condition is false or NULL. NULL is not converted to false, because a
-        COALESCE would prevent DuckDB and the planner from using the condition to skip data.
+        The expression is evaluated by the rules of pandas. In all other rows, the condition is
+        false or NULL. NULL is not converted to false, because a COALESCE would prevent DuckDB and
+        the planner from using the condition to skip data.
         """
         match expr:
             case Column():
@@ -482,7 +486,7 @@ def _elements(values: Values, expr: Call) -> exp.Expr:
 
 
 def _places(values: Values, expr: Call) -> exp.Expr:
-    """Return SQL for the position of each list element, one per row that `_elements` produces."""
+    """Return SQL for the position of each element in a list that `_elements` unnests into rows."""
     places = exp.Var(this="lambda element, place: place")
     return sql.func("unnest", sql.func("list_transform", values.of(expr.operands[0]), places))
 

@@ -135,10 +135,10 @@ class View:
         return replace(self, rows=Limit(self.rows, count, offset))
 
     def ordered(self, what: str) -> View:
-        """Return the view sorted by any explicit sort keys, and then by the dataset's `sort_by`
-        columns.
+        """Return the view with a defined row order.
 
-        `what` names the operation that needs the order, for the error message.
+        The rows are sorted by any explicit sort keys, and then by the dataset's `sort_by` columns.
+        The `what` argument names the operation in the error message.
 
         Raises:
             OrderRequired: If the rows are unordered.
@@ -187,9 +187,7 @@ def materialized(view: View) -> View:
 def _derived(
     view: View, exprs: Sequence[Expr], order: Sequence[tuple[Expr, bool, bool]], elements: str = ""
 ) -> View:
-    """Return a copy of `view` whose index and columns are read from a subquery that computes
-    `exprs`.
-    """
+    """Compute `exprs` in a subquery, and return a copy of `view` that reads from the subquery."""
     columns = [(f"{i}", expr) for i, expr in enumerate(exprs)]
     columns += [(f"order{i}", expr) for i, (expr, _, _) in enumerate(order)]
     names = tuple((f"order{i}", ascending, first) for i, (_, ascending, first) in enumerate(order))
@@ -207,10 +205,10 @@ def _derived(
 
 
 def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
-    """Align `expr`, an expression over the node `other`, with the node `rows`.
+    """Return a node on which an expression can be combined with the columns of the node `rows`.
 
-    Return a node over which both `expr` and the columns of `rows` can be evaluated. It has the row
-    order of `rows`. Return None if the two nodes do not have the same rows.
+    The expression `expr` belongs to a second node, `other`. The returned node has the same row
+    order as `rows`. Return None if the two nodes do not contain the same rows.
     """
     if other is rows or nodes.passes_through(rows, other) or not has_columns(expr):
         return rows

@@ -184,7 +184,7 @@ class Over:
         return self.grouped(chosen)
 
     def back_in_time(self, time: Expr, microseconds: int) -> Extent:
-        """Return a window that covers the `microseconds` up to and including the current row.
+        """Return a time window that ends at the current row and is `microseconds` long.
 
         Later rows with the same timestamp must be excluded, but a RANGE frame over the timestamp
         would include them. The window is therefore sorted by a unique key that combines the
@@ -205,7 +205,7 @@ class Over:
 
 
 def _plain(found: Expr, expr: Expr) -> Expr:
-    """Mark the window function `found` as possibly NaN if its input `expr` may be NaN."""
+    """Record that a window function may return NaN if its input, `expr`, may be NaN."""
     if not expr.may_nan:
         return found
     return call("nan_guarded", found.dtype, found)

@@ -45,7 +45,10 @@ def with_empty_bins(
 
 
 def with_every_category(*, sort: bool, ascending: bool) -> Callable[[Any], Any]:
-    """Return a function that adds a count of 0 for each category missing from `value_counts`."""
+    """Return a function that adds the unused categories to a `value_counts` result.
+
+    Each added category has a count of 0.
+    """
 
     def apply(frame: Any) -> Any:
         import numpy as np

@@ -39,7 +39,7 @@ _DTYPES: Final = {
 
 
 def pandas_dtype(dtype: DType) -> Any:
-    """Return the pandas dtype of a column of `dtype` that has no missing values."""
+    """Return the pandas dtype for the client type `dtype`, assuming that no value is missing."""
     import pandas as pd
 
     if dtype.has_na:
@@ -159,11 +159,10 @@ def _with_labels(frame: Any, view: View) -> Any:
 
 
 def _with_missing_keys(index: Any, keys: Any, items: Sequence[Item]) -> Any:
-    """Return the MultiIndex `index` with missing group keys stored as pandas' `groupby` stores
-    them.
+    """Return a MultiIndex that represents missing group keys in the same way as pandas' `groupby`.
 
     A missing key becomes the last value of its level, instead of having the code -1. `unstack`
-    depends on this.
+    depends on this representation.
     """
     import pandas as pd
 

@@ -76,10 +76,10 @@ def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
 
 
 def _groups(frame: Any, kind: int, dtypes: Sequence[DType]) -> Any:
-    """Return the rows of `frame` of one `kind`: cells, row totals, column totals or grand total.
+    """Select one kind of row from the fetched result of a pivot table.
 
-    The totals have NULL keys, so pandas may have converted integer key columns to floats. The
-    original dtypes are restored.
+    The kinds are cells, row totals, column totals and the grand total. The totals have NULL keys,
+    so pandas may have converted integer key columns to floats. The original dtypes are restored.
     """
     result = frame[frame.iloc[:, -1] == kind].iloc[:, :-1]
     for place, dtype in enumerate(dtypes):
@@ -133,7 +133,7 @@ def _check_is_free(margins: Any, table: Any) -> None:
 
 
 def _typed_cell(value: Any, dtype: Any) -> Any:
-    """Return a series that contains only `value`, with `dtype` if the value fits in it."""
+    """Return a series with the single element `value`. It has the given dtype if the value fits."""
     import pandas as pd
 
     result = pd.Series([value])

@@ -85,10 +85,11 @@ _ROUTE_DESCRIPTIONS: Final = {
 
 
 def published_epoch(dataset_info: Mapping[str, Any]) -> int:
-    """Return the epoch number by which to pin a dataset, from the gateway's description of it.
+    """Return the epoch number that queries must request to keep reading the same data.
 
-    Merging shards creates a new epoch with the same rows. The number returned is that of the
-    originally published epoch, so a merge does not change it.
+    The `dataset_info` argument is the gateway's description of the dataset. Merging shards creates
+    a new epoch with the same rows. This function returns the number of the originally published
+    epoch, so its result does not change after a merge.
     """
     return int(dataset_info.get("same_rows_as") or dataset_info["epoch"])
 

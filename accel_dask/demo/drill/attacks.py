@@ -1,4 +1,4 @@
-"""Run the two sides of the drill: one tenant's dashboard queries and the other's overload."""
+"""Run the drill's two workloads: one tenant's dashboard queries and another tenant's overload."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from accel_dask.demo.drill.workload import (
 from accel_dask.errors import AccelError
 
 _SPARE_SECONDS = 3.0
-"""How much longer the CPU-bound Python tasks run, in case the measured clients start late."""
+"""Extra running time for the CPU-bound Python tasks, in case the measurement starts late."""
 
 
 @dataclass(slots=True)

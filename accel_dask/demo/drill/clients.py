@@ -104,8 +104,7 @@ class RunningLoad:
     """A load test that runs in a child process.
 
     The child process is killed when the thread that started it exits. That thread must therefore
-    keep
-    running until the test has finished.
+    keep running until the test has finished.
     """
 
     def __init__(self, load: Load) -> None:

@@ -1,4 +1,4 @@
-"""Plot the victim's query latencies and its 99th percentile during each attack."""
+"""Plot the latency of the measured tenant's queries, and the 99th percentile for each attack."""
 
 from __future__ import annotations
 
@@ -84,7 +84,10 @@ def _queries(axes: Any, measured: Sequence[Measurement]) -> None:
 
 
 def _percentiles(axes: Any, measured: Sequence[Measurement], limits: Limits) -> None:
-    """Draw each attack's 99th percentile relative to the baseline, and the limit."""
+    """Draw the 99th percentile latency of each attack, divided by its value without overload.
+
+    The permitted limit is drawn too.
+    """
     attacked = [step for step in measured if step.attack is not None]
     for place, step in enumerate(attacked):
         passed = all(v.has_passed for v in verdicts([step], limits))

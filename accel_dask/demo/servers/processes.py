@@ -53,7 +53,9 @@ class ServerProcess:
         return self._supervisor.pids()[self.name]
 
     def start(self, argv: Sequence[str], is_ready: Callable[[], bool]) -> None:
-        """Start the server and wait until `is_ready` returns True. Its exceptions count as False.
+        """Start the server and wait until the `is_ready` callback returns True.
+
+        If the callback raises an exception, the server is considered not ready yet.
 
         Raises:
             EngineUnavailable: If the server exits or is not ready within `READY_SECONDS`.
