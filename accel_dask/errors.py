@@ -7,20 +7,14 @@ AccelError
 ├─ IllegalTransition · InvariantViolated
 ├─ LoadError                SourceUnavailable · SnapshotGone · NotAcceleratable ·
 │                           SchemaUnsupported · ValidationFailed · ShardDamaged ·
-│                           LoaderCrashed
-├─ AdmissionError           QuotaExceeded · ResourceExhausted
-├─ AuthError                Unauthenticated
-├─ QueryError               InvalidQuery · UnknownTable · UnsupportedQuery ·
-│                           ReadOnly
-│  └─ LimitExceeded         RowLimit · ByteLimit · ScanLimit · CpuLimit · MemoryLimit ·
-│                           DeadlineExceeded · TextLimit
-├─ RoutingError             NotResident · StaleEpoch · EpochRetired ·
-│                           ExecutorUnavailable
-│  └─ ColdReadFailed        ColdStoreUnavailable
-├─ FallbackError            NotPortable · EngineUnavailable · EngineFailed ·
-│                           EngineDisagrees
-├─ QueryCancelled
-└─ ClientError              UnsupportedOperation · OrderRequired · AlignmentError ·
+│                           LoaderCrashed ├─ AdmissionError           QuotaExceeded ·
+ResourceExhausted ├─ AuthError                Unauthenticated ├─ QueryError
+InvalidQuery · UnknownTable · UnsupportedQuery · │                           ReadOnly │  └─
+LimitExceeded         RowLimit · ByteLimit · ScanLimit · CpuLimit · MemoryLimit · │
+DeadlineExceeded · TextLimit ├─ RoutingError             NotResident · StaleEpoch · EpochRetired · │
+ExecutorUnavailable │  └─ ColdReadFailed        ColdStoreUnavailable ├─ FallbackError
+NotPortable · EngineUnavailable · EngineFailed · │                           EngineDisagrees ├─
+QueryCancelled └─ ClientError              UnsupportedOperation · OrderRequired · AlignmentError ·
                             UnknownColumn · UnknownLabel · ResultTooLarge ·
                             SchemaChanged · FallbackForbidden
 

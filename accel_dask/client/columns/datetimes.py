@@ -94,8 +94,7 @@ class DateTimes(ReadOnlyAttributes):
 
         Examples:
             >>> (orders.placed.head(1) + pd.Timedelta("250ms")).dt.microsecond.compute()
-            0    250000
-            Name: placed, dtype: int32
+            0    250000 Name: placed, dtype: int32
         """
         self._only_times("microsecond")
         within = _part(self._local(), "microseconds")
@@ -391,9 +390,7 @@ class DateTimes(ReadOnlyAttributes):
 
         Examples:
             >>> (orders.placed.tail(2) - pd.Timestamp("2025-02-01")).dt.days.compute()
-            0    0
-            1    2
-            Name: placed, dtype: int64
+            0    0 1    2 Name: placed, dtype: int64
         """
         self._only_durations("days")
         day = literal(_DAY * self._scale)
@@ -405,9 +402,7 @@ class DateTimes(ReadOnlyAttributes):
 
         Examples:
             >>> (orders.placed.tail(2) - pd.Timestamp("2025-02-01")).dt.seconds.compute()
-            0    43200
-            1    84600
-            Name: placed, dtype: int64
+            0    43200 1    84600 Name: placed, dtype: int64
         """
         self._only_durations("seconds")
         rest = call("mod", dtypes.INT, self._as_int(), literal(_DAY * self._scale))
@@ -419,9 +414,7 @@ class DateTimes(ReadOnlyAttributes):
 
         Examples:
             >>> (orders.placed.tail(2) - pd.Timestamp("2025-02-01")).dt.total_seconds().compute()
-            0     43200.0
-            1    257400.0
-            Name: placed, dtype: float64
+            0     43200.0 1    257400.0 Name: placed, dtype: float64
         """
         self._only_durations("total_seconds")
         second = literal(1_000_000 * self._scale)

@@ -657,10 +657,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
         Examples:
             >>> orders.set_index(["city", "id"]).amount.droplevel("city").head(2).compute()
-            id
-            1    10.0
-            2    25.0
-            Name: amount, dtype: float64
+            id 1    10.0 2    25.0 Name: amount, dtype: float64
         """
         result = self._of_frame(lambda df: df.droplevel(level))
         if self._ungrouped is None or len(result._view.index) != len(self._ungrouped._view.index):
@@ -796,10 +793,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
         Examples:
             >>> orders.groupby("city").amount.sum().sort_index(ascending=False).compute()
-            city
-            Rome    65.0
-            Oslo    25.0
-            Name: amount, dtype: float64
+            city Rome    65.0 Oslo    25.0 Name: amount, dtype: float64
         """
         return self._of_frame(lambda df: df.sort_index(ascending=ascending))
 

@@ -43,12 +43,7 @@ def cut(
 
     Examples:
         >>> pd.cut(orders.amount, [0, 20, 50], labels=["small", "large"]).compute()
-        0    small
-        1    large
-        2      NaN
-        3    large
-        4    small
-        Name: amount, dtype: category
+        0    small 1    large 2      NaN 3    large 4    small Name: amount, dtype: category
         Categories (2, str): ['small' < 'large']
     """
     import pandas as pd

@@ -438,8 +438,7 @@ class DataFrameGroupBy(Groups):
 
         Examples:
             >>> orders.groupby("city").rolling("3D", on="placed")["amount"].sum().compute()
-            city  placed
-            Oslo  2025-01-30 09:15:00    10.0
+            city  placed Oslo  2025-01-30 09:15:00    10.0
                   2025-02-01 07:05:00    10.0
                   2025-02-03 23:30:00    15.0
             Rome  2025-01-31 18:40:30    25.0

@@ -148,10 +148,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
 
         Examples:
             >>> orders.groupby("city").amount.pipe(lambda g: g.max() - g.min()).compute()
-            city
-            Oslo     5.0
-            Rome    15.0
-            Name: amount, dtype: float64
+            city Oslo     5.0 Rome    15.0 Name: amount, dtype: float64
         """
         return piped(self, func, args, kwargs)
 
@@ -166,8 +163,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
 
         Examples:
             >>> orders.placed.dt.month.groupby(orders.city).value_counts().compute()
-            city  placed
-            Oslo  2         2
+            city  placed Oslo  2         2
                   1         1
             Rome  1         1
                   2         1
