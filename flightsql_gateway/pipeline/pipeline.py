@@ -73,7 +73,9 @@ class Pipeline:
         routing, tenants, budget = parts.routing, parts.tenants, parts.cache_budget
         self.routing: Final = routing
         self.tenants: Final = tenants
-        self.turns: Final = Turns(tenants, parts.compile_share)
+        self.turns: Final = Turns(
+            tenants, parts.compile_share, others_have_slots=parts.admission.others_have_slots
+        )
         self.planner: Final = Planner(
             routing, parts.observations.heat, self.turns, tenants, budget.split(2)
         )
@@ -206,7 +208,7 @@ class Pipeline:
             record.finish(error)
             raise
         watched = self.named_calls.watched(query.principal, query.options.name, is_cancelled)
-        return RunningQuery(query, table, record, self._parts.monitor, watched)
+        return RunningQuery(query, table, record, self._parts.monitor, watched, self.turns)
 
     def _admit(self, running: RunningQuery) -> None:
         """Wait for one of the tenant's slots."""

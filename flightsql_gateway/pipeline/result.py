@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Final
 
 import pyarrow as pa
 
@@ -13,6 +14,9 @@ from flightsql_gateway.pipeline.admission.slots import Slot
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
+LARGE_BATCH_BYTES: Final = 256 * 1024
+"""Before a batch of this size is sent, the queries of other tenants get to finish."""
+
 
 class QueryResult:
     """The result of one query, as a stream of batches.
@@ -21,8 +25,14 @@ class QueryResult:
     """
 
     def __init__(
-        self, stream: BatchStream, scope: CancelScope, slot: Slot | None, record: QueryRecord
+        self,
+        stream: BatchStream,
+        scope: CancelScope,
+        slot: Slot | None,
+        record: QueryRecord,
+        pause: Callable[[], object],
     ) -> None:
+        self._pause = pause
         self._stream = stream
         self._scope = scope
         self._slot = slot
@@ -62,8 +72,10 @@ class QueryResult:
             self._close(self._cause_of(error))
             raise self._record.error or error from error
         self._record.rows += batch.num_rows
-        self._record.bytes += batch.nbytes
+        self._record.bytes += (size := batch.nbytes)
         self._scope.pause()
+        if size >= LARGE_BATCH_BYTES:
+            self._pause()
         return batch
 
     def batches(self) -> Iterator[pa.RecordBatch]:

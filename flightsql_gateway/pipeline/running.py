@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from accel_dask.model.ids import TenantId
@@ -14,6 +15,7 @@ from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, ClientLimit
 from flightsql_gateway.pipeline.requests.limits import limit_origin, lowered
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.turns import Turns
 from flightsql_gateway.pipeline.result import QueryResult
 
 
@@ -32,7 +34,9 @@ class RunningQuery:
         record: QueryRecord,
         monitor: CancelMonitor,
         is_cancelled: Callable[[], bool],
+        turns: Turns,
     ) -> None:
+        self._turns = turns
         self.query: Final = query
         self.table: Final = table
         """The routing table that was current when the query arrived."""
@@ -91,7 +95,13 @@ class RunningQuery:
         self.record.stream = stream
         if self.query.verify is not None:
             self.query.verify(stream.plan)
-        return QueryResult(stream, self.scope, self.slot, self.record)
+        return QueryResult(
+            stream,
+            self.scope,
+            self.slot,
+            self.record,
+            partial(self._turns.pause, self.query.principal.tenant),
+        )
 
     def __enter__(self) -> RunningQuery:
         return self

@@ -182,3 +182,35 @@ def test_every_wait_for_a_turn_ends_with_the_query(
             with pytest.raises(error):
                 other_connection.submit(pipeline.run, request, is_cancelled).result()
         assert not any(load.in_use for load in pipeline.admission.loads())
+
+
+def test_bulk_work_pauses_only_for_recent_queries_of_other_tenants() -> None:
+    now, have_slots = 100.0, True
+    gateway = Turns(clock=lambda: now, others_have_slots=lambda _: have_slots)
+    gateway.of(ACME, lambda: False)
+    assert gateway.pause(ACME) == 0
+    gateway.of(OTHER, lambda: False)
+    now += turns.SHORT_QUERY_SECONDS / 2
+    assert turns.SHORT_QUERY_SECONDS <= gateway.pause(ACME) < 2 * turns.SHORT_QUERY_SECONDS
+    have_slots = False
+    assert gateway.pause(ACME) == 0, "the other tenant's query has finished"
+    now, have_slots = now + turns.SHORT_QUERY_SECONDS, True
+    assert gateway.pause(ACME) == 0, "the other tenant's query is a long one"
+
+
+def test_compilation_is_paused_for_a_limited_total_time() -> None:
+    pauses: list[float] = []
+
+    def pause() -> float:
+        pauses.append(interpreter.MAX_PAUSE_SECONDS / 4)
+        return pauses[-1]
+
+    tracer = sys.gettrace()
+    sys.settrace(None)
+    try:
+        with interpreter.pausing(pause):
+            sorted(range(10_000), key=lambda number: -number)
+        assert sys.gettrace() is None
+    finally:
+        sys.settrace(tracer)
+    assert len(pauses) == 4

@@ -6,11 +6,40 @@ import gc
 import itertools
 import sys
 import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 _SWITCH_SECONDS: Final = 1e-5
 FULL_COLLECTION_INTERVAL: Final = 64
 """The number of long compilations between two full garbage collections."""
+MAX_PAUSE_SECONDS: Final = 1.0
+"""The total time for which one compilation may be paused."""
+_CALLS_PER_CHECK: Final = 64
+
+
+@contextmanager
+def pausing(pause: Callable[[], float]) -> Iterator[None]:
+    """Call `pause` regularly while the block runs. It returns the seconds that it waited.
+
+    The parser offers no way to interrupt it, so this uses the thread's trace function, which Python
+    calls on entry to every function. If a debugger or a coverage tool has already set a trace
+    function, the block is never paused.
+    """
+    calls, allowance = 0, MAX_PAUSE_SECONDS
+
+    def on_call(*_: object) -> None:
+        nonlocal calls, allowance
+        calls += 1
+        if calls % _CALLS_PER_CHECK == 0 and allowance > 0:
+            allowance -= pause()
+
+    previous = sys.gettrace()
+    sys.settrace(previous or on_call)
+    try:
+        yield
+    finally:
+        sys.settrace(previous)
 
 
 class LongCompilations:

@@ -6,7 +6,9 @@ turn.
 
 Compiling a large statement takes hundreds of milliseconds. Meanwhile, other tenants' queries wait
 for the GIL and for the garbage collector. While other tenants are active, a tenant may therefore
-spend only a fixed fraction of the time (its *share*) on large statements.
+spend only a fixed fraction of the time (its *share*) on large statements. Bulk work also pauses
+while short queries of other tenants are running. Bulk work means compiling a large statement or
+sending a large batch of rows.
 """
 
 from __future__ import annotations
@@ -14,12 +16,14 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from accel_dask.errors import QueryCancelled, ResourceExhausted, TextLimit
 from accel_dask.model.ids import TenantId
-from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS
+from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS, pausing
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_CPU_SECONDS: Final = 5.0
@@ -33,6 +37,11 @@ BURST_SECONDS: Final = 0.5
 """The CPU time by which a tenant may exceed its share before it is throttled."""
 ACTIVE_SECONDS: Final = 1.0
 """How long a tenant counts as active after one of its statements."""
+SHORT_QUERY_SECONDS: Final = 0.025
+"""How long after its arrival a query takes precedence over other tenants' bulk work."""
+_PAUSE_POLL_SECONDS: Final = 0.004
+_ARRIVAL_SECONDS: Final = 0.003
+"""How long a statement counts as running after it arrives. It does not have a slot at first."""
 _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
 
@@ -54,8 +63,13 @@ class Turns:
         tenants: TenantStates | None = None,
         share: float = 0.05,
         clock: Callable[[], float] = time.monotonic,
+        others_have_slots: Callable[[TenantId], bool] = lambda _: False,
     ) -> None:
-        """Limit each tenant's large statements to `share` of the time, between 0 and 1."""
+        """Limit each tenant's large statements to `share` of the time, between 0 and 1.
+
+        `others_have_slots` reports whether any tenant except the given one is running a query.
+        """
+        self._others_have_slots = others_have_slots
         self._accounts = TenantLocal(tenants, lambda _: _Account())
         self._share = share
         self._clock = clock
@@ -75,7 +89,7 @@ class Turns:
         if not account.lock.acquire(timeout=_POLL_SECONDS):
             return None
         is_ahead = account.paid_at - self._clock() > BURST_SECONDS / self._share
-        if is_large and is_ahead and self._others_are_active(tenant):
+        if is_large and is_ahead and self.others_are_active(tenant):
             account.lock.release()
             time.sleep(_POLL_SECONDS)
             return None
@@ -83,13 +97,29 @@ class Turns:
 
     def charge(self, tenant: TenantId, cpu_seconds: float) -> None:
         """Count a finished turn against the tenant's share. The caller must hold the lock."""
-        if cpu_seconds > FREE_SECONDS and self._others_are_active(tenant):
+        if cpu_seconds > FREE_SECONDS and self.others_are_active(tenant):
             account = self._accounts[tenant]
             cost = (cpu_seconds - FREE_SECONDS) / self._share
             account.paid_at = max(account.paid_at, self._clock()) + cost
 
-    def _others_are_active(self, tenant: TenantId) -> bool:
-        since = self._clock() - ACTIVE_SECONDS
+    def pause(self, tenant: TenantId) -> float:
+        """Wait while another tenant is running a short query, and return the seconds waited.
+
+        The wait is at most `SHORT_QUERY_SECONDS`, so that a busy gateway still makes progress.
+        """
+        waited = 0.0
+        while waited < SHORT_QUERY_SECONDS and self._others_run_short_queries(tenant):
+            time.sleep(_PAUSE_POLL_SECONDS)
+            waited += _PAUSE_POLL_SECONDS
+        return waited
+
+    def _others_run_short_queries(self, tenant: TenantId) -> bool:
+        recently = SHORT_QUERY_SECONDS if self._others_have_slots(tenant) else _ARRIVAL_SECONDS
+        return self.others_are_active(tenant, recently)
+
+    def others_are_active(self, tenant: TenantId, seconds: float = ACTIVE_SECONDS) -> bool:
+        """Return whether another tenant has sent a statement within the last `seconds`."""
+        since = self._clock() - seconds
         return any(other != tenant and at > since for other, at in (self._latest, self._previous))
 
 
@@ -108,6 +138,8 @@ class Turn:
         self._is_cancelled = is_cancelled
         self._is_large = is_large
         self._held: list[threading.RLock] = []
+        self._tuning = ExitStack() if is_large else None
+        """Restores the interpreter's settings after a large statement. None for a small one."""
         self._cpu_at_start = 0.0
         self._next_check = float("inf")
 
@@ -129,18 +161,27 @@ class Turn:
         if not self._held:
             self._cpu_at_start = time.thread_time()
             self._next_check = time.monotonic() + _POLL_SECONDS
-            if is_large:
-                LONG_COMPILATIONS.begin()
+            if self._tuning is not None:
+                self._tune(self._tuning)
         self._held.append(lock)
 
     def __exit__(self, *_: object) -> None:
         lock = self._held.pop()
         if not self._held:
-            if self._is_large:
-                LONG_COMPILATIONS.end()
+            if self._tuning is not None:
+                self._tuning.close()
             self._turns.charge(self._tenant, time.thread_time() - self._cpu_at_start)
             self._next_check = float("inf")
         lock.release()
+
+    def _tune(self, tuning: ExitStack) -> None:
+        pause = partial(self._turns.pause, self._tenant)
+        pause()  # `begin` and `end` collect garbage, which cannot be paused once it has started.
+        LONG_COMPILATIONS.begin()
+        tuning.callback(LONG_COMPILATIONS.end)
+        tuning.callback(pause)
+        if self._turns.others_are_active(self._tenant):
+            tuning.enter_context(pausing(pause))
 
     def check(self) -> None:
         """Check the limits. A translation calls this at every step.
