@@ -179,6 +179,8 @@ class GatewaySettings:
     """Maximum number of translations and plans that a gateway caches for one tenant."""
     cache_bytes_per_tenant: int = 32 * 1024 * 1024
     """Maximum estimated size of the translations and plans that a gateway caches for one tenant."""
+    result_cache: bool = True
+    """Whether the gateway caches query results. The `result_cache_bytes` quota sets the size."""
     compile_cpu_percent: float = 5.0
     """Maximum percentage of a gateway's time that one tenant may spend on parsing. Only large,
     uncached statements count. Above this limit, the tenant's large statements wait. The limit

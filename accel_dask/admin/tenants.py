@@ -27,7 +27,7 @@ from accel_dask.model.tenant import (
     user_path,
 )
 
-_MAY_BE_ZERO = frozenset({"cpu_guarantee_percent", "cpu_limit_percent"})
+_MAY_BE_ZERO = frozenset({"cpu_guarantee_percent", "cpu_limit_percent", "result_cache_bytes"})
 
 
 def create_tenant(

@@ -52,6 +52,8 @@ class Quota:
     """The maximum number of rows in a result."""
     max_result_bytes: int = 512 * MIB
     """The maximum size of a result, measured in Arrow buffers."""
+    result_cache_bytes: int = 64 * MIB
+    """The memory for the tenant's cached results in each gateway. 0 disables the result cache."""
     max_scan_rows: int = 200_000_000
     """The maximum total number of rows in the shards that a query reads. The limit is checked
     before the query runs, using the shards' statistics.

@@ -9,8 +9,8 @@ from typing import Final
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.rollup import rollup_name
-from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.model.routing import ExecutorRoute, build_routing
+from accel_dask.model.ids import DatasetId, ShardId, TenantId
+from accel_dask.model.routing import DatasetRoute, ExecutorRoute, build_routing
 from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.query_planner.bind.lineage import Lineage, lineage_of
 from accel_dask.query_planner.bind.resolve import resolve
@@ -151,6 +151,10 @@ def explain(plan: QueryPlan) -> str:
     return "\n".join(lines)
 
 
+def _content(route: DatasetRoute, indexes: set[int]) -> tuple[ShardId, ...]:
+    return tuple(route.shards[index].shard_id for index in sorted(indexes))
+
+
 def _places(executors: tuple[ExecutorRoute, ...]) -> str:
     return ", ".join(
         f"{executor.worker}/{executor.generation}{' (cold)' if executor.is_cold else ''}"
@@ -179,6 +183,7 @@ def _used(draft: QueryDraft, context: PlanContext) -> tuple[UsedDataset, ...]:
             rollup=", ".join(sorted(rollups.get(dataset, ()))),
             cold_shards=sum(1 for cold in draft.cold if cold.dataset == dataset.name),
             reads=reads.get(dataset),
+            content=_content(context.routing.datasets[dataset], read[dataset]),
         )
         for dataset in sorted(read)
     )

@@ -11,7 +11,7 @@ from sqlglot import exp
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import SnapshotId
 from accel_dask.model.heat import ShardReads
-from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
+from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.shard_ref import ShardRef
@@ -33,6 +33,8 @@ class PlanContext:
     quota: Quota = field(default_factory=Quota)
     requested_limits: tuple[tuple[str, int], ...] = ()
     """The limits that the client set for this query. `quota` already includes them."""
+    use_rollups: bool = True
+    """Whether the plan may read rollups instead of the datasets' rows."""
     seed: str = ""
     """The string whose hash determines the order in which executors are tried.
 
@@ -111,6 +113,8 @@ class UsedDataset:
     """
     same_rows_as: EpochNumber | None = None
     """See `Epoch.same_rows_as`."""
+    content: tuple[ShardId, ...] = ()
+    """The dataset's shards that remain after pruning, whether their rows or rollups are read."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -192,6 +196,8 @@ class QueryPlan:
     """For each parameter, the type of the column that it is compared with, or '' if unknown."""
     rollups: tuple[str, ...] = ()
     """See `QueryDraft.rollups`."""
+    not_repeatable: str = ""
+    """Why another run on the same rows could give a different result. Empty if it could not."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

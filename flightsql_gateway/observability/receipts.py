@@ -151,6 +151,17 @@ class Receipt:
 
     These are the tenant's limits, except where the client requested lower values.
     """
+    reuse: str = ""
+    """How the result was produced: `hit` (from the result cache), `rollup` or `scan`.
+
+    Empty if the statement read no dataset or failed before it had a plan.
+    """
+    not_reused: str = ""
+    """Why the result did not come from the result cache or a rollup."""
+    saved_cpu_ms: float = 0.0
+    """For a cache hit, the CPU time that computing the result originally took."""
+    repeats: int = 1
+    """The number of queries that the receipt stands for. Metrics count cache hits in groups."""
     request: str = ""
     """The name that the client set in the `x-accel-request` header, or empty."""
 

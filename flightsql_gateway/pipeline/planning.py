@@ -126,9 +126,14 @@ class Planner:
         self, query: Query, context: PlanContext, avoid: frozenset[str], turn: Turn
     ) -> QueryPlan:
         try:
-            if avoid or query.options.shard is not None:
+            if avoid or query.options.shard is not None or not query.options.use_rollups:
                 with turn:
-                    narrowed = replace(context, avoid=avoid, only=query.options.shard)
+                    narrowed = replace(
+                        context,
+                        avoid=avoid,
+                        only=query.options.shard,
+                        use_rollups=query.options.use_rollups,
+                    )
                     return plan_query(query.sql, narrowed)
             return self._caches[context.tenant].plan(query.sql, context, turn)
         except ScanLimit as error:

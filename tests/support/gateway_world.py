@@ -158,12 +158,16 @@ class World:
     settings: GatewaySettings = field(default_factory=lambda: GatewaySettings(port=0))
     protocol: WireProtocol = WireProtocol.FLIGHT_SQL
     """The protocol that `url` and `port` refer to. The gateway also serves Flight SQL."""
+    result_cache: bool = False
+    """Whether to cache results. Most tests repeat a statement to see how it is executed."""
 
     def __post_init__(self) -> None:
         self.meta = ensure_meta(self.store, "test")
         self.key = bytes.fromhex(self.meta.ticket_key)
         self.executors: list[FakeExecutor] = []
-        settings = replace(self.settings, postgres_port=0, mysql_port=0)
+        settings = replace(
+            self.settings, postgres_port=0, mysql_port=0, result_cache=self.result_cache
+        )
         if self.protocol is not WireProtocol.FLIGHT_SQL:
             settings = replace(settings, port=0, **{self.protocol.value: True})
         self.app = GatewayApp(settings, self.store)

@@ -114,7 +114,9 @@ class Dataset:
     A value of 0 disables merging, as does `cold=allow`.
     """
     rollups: tuple[Rollup, ...] = ()
-    """Pre-aggregated tables that are built with each shard."""
+    """Pre-aggregated tables that are built for each shard."""
+    automatic_rollups: tuple[Rollup, ...] = ()
+    """The rollups that the master has derived from the tenant's queries."""
     cold: ColdPolicy = ColdPolicy.REFUSE
     """Whether queries may read the source's files when a shard is not in memory."""
     hot_shards: int | None = None
@@ -168,6 +170,11 @@ class Dataset:
     @property
     def dataset_id(self) -> DatasetId:
         return DatasetId(self.tenant, self.name)
+
+    @property
+    def all_rollups(self) -> tuple[Rollup, ...]:
+        """The declared rollups, followed by the automatic ones."""
+        return (*self.rollups, *self.automatic_rollups)
 
     @property
     def wanted_replicas(self) -> int:

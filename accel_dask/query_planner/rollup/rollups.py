@@ -50,7 +50,7 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     A rollup is used only if all shards that the query reads are in memory, because the source files
     contain no rollups.
     """
-    if not any(scan.route.rollups for scan in draft.scans):
+    if not context.use_rollups or not any(scan.route.rollups for scan in draft.scans):
         return draft
     assert draft.parsed is not None
     text = SplicedText(draft.parsed, numbered_marks(draft.parsed))

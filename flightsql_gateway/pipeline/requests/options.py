@@ -52,6 +52,10 @@ class Options:
     """The only shard to read, if any. Its epoch is also included in `pins`."""
     may_fall_back: bool = True
     """Whether the query may run on the fallback engine."""
+    use_cache: bool = True
+    """Whether the result may come from the result cache, and may be stored in it."""
+    use_rollups: bool = True
+    """Whether rollups may be read. If they may not, the result cache is bypassed as well."""
     name: str = ""
     """The name by which the user can cancel the query, or empty."""
 
