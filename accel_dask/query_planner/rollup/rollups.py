@@ -16,7 +16,6 @@ from sqlglot import exp
 from accel_dask.errors import QueryError
 from accel_dask.model.datasets.rollup import RollupTable, rollup_table
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.model.serving.executor import Attachment
 from accel_dask.query_planner.bind.nodes import own_select
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.set_orders import order_edits
@@ -25,12 +24,11 @@ from accel_dask.query_planner.physical import SplicedText, numbered_marks
 from accel_dask.query_planner.plan import Edit, PlanContext, QueryDraft, Scan
 from accel_dask.query_planner.rewrite import rewritten
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
+from accel_dask.query_planner.rollup.stored import is_resident, rollup_route
 from accel_dask.sql_text.literals import without_literals
 
 _table = lru_cache(maxsize=1000)(rollup_table)
 logger = logging.getLogger(__name__)
-
-_MAX_VALUE_BYTES = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,21 +83,6 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     return replace(draft, rollups=tuple(dict.fromkeys(notes)))
 
 
-def is_resident(scan: Scan, context: PlanContext) -> bool:
-    """Return whether every shard of the scan is in memory on some executor.
-
-    Executors in `context.avoid` do not count.
-    """
-    attached = frozenset[Attachment]().union(
-        *(
-            executor.attachments
-            for executor in scan.route.executors
-            if not executor.is_cold and executor.address not in context.avoid
-        )
-    )
-    return scan.attachments.keys() <= attached
-
-
 def _candidates(draft: QueryDraft) -> Iterator[tuple[exp.Select, Scan]]:
     """Yield each scan of a dataset that has rollups, with the SELECT that reads it."""
     for scan in draft.scans:
@@ -138,7 +121,7 @@ def _smallest(match: RollupMatch, scan: Scan) -> tuple[_Chosen | None, str]:
     why_not: list[str] = []
     for number, declared in enumerate(scan.route.rollups):
         table = _table(scan.route.dataset_id, declared, scan.route.columns)
-        route = _rollup_route(scan, table, number)
+        route = rollup_route(scan, table, number)
         rows = sum(route.shards[index].rows or 0 for index in scan.shards) if route else 0
         try:
             if route is None:
@@ -150,35 +133,6 @@ def _smallest(match: RollupMatch, scan: Scan) -> tuple[_Chosen | None, str]:
         rollups.append(_Chosen(scan, table, rows, edits, route))
     best = min(rollups, key=lambda rollup: rollup.rows, default=None)
     return best, "; ".join(why_not)
-
-
-def _rollup_route(scan: Scan, table: RollupTable, number: int) -> DatasetRoute | None:
-    """Return a copy of the dataset's route that has the columns and row counts of the rollup.
-
-    Return None if a required shard lacks the rollup, or if the rollup is not smaller than the
-    table.
-    """
-    route = scan.route
-    counts = route.rollup_rows
-    if len(counts) != len(route.shards) or any(
-        len(counts[index]) != len(route.rollups) for index in scan.shards
-    ):
-        return None
-    known = [route.shards[index].rows for index in scan.shards]
-    rows = sum(counts[index][number] for index in scan.shards)
-    if None not in known and rows >= sum(count or 0 for count in known):
-        return None
-    width = _MAX_VALUE_BYTES * len(table.columns)
-    shards = tuple(
-        replace(
-            shard,
-            rows=count[number] if count else None,
-            source_bytes=min(shard.source_bytes, width * count[number]) if count else 0,
-            stats=(),
-        )
-        for shard, count in zip(route.shards, counts, strict=True)
-    )
-    return replace(route, columns=table.columns, shards=shards, table=table.table)
 
 
 def _describe(rollup: _Chosen) -> str:
