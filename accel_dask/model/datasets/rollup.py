@@ -100,6 +100,40 @@ class RollupTable:
     def columns(self) -> tuple[Column, ...]:
         return tuple(column for _, column in (*self.dimensions, *self.measures))
 
+    @property
+    def key_sql(self) -> tuple[str, ...]:
+        """The SQL that computes each dimension from a row of the dataset."""
+        return tuple(_key_sql(dimension, column) for dimension, column in self.dimensions)
+
+    @property
+    def value_sql(self) -> tuple[str, ...]:
+        """The SQL that computes each measure from a group of rows, in the type of its column."""
+        return tuple(_value_sql(measure, column) for measure, column in self.measures)
+
+    def select(self, source: str) -> str:
+        """Return the SELECT that computes the rollup's rows from the dataset's rows.
+
+        `source` is a FROM item, optionally followed by a WHERE clause. If it has no rows, the
+        result has none, even if the rollup has no dimensions.
+        """
+        values = zip((*self.key_sql, *self.value_sql), self.columns, strict=True)
+        items = ", ".join(f"{sql} AS {quoted(column.name)}" for sql, column in values)
+        numbers = ", ".join(str(number + 1) for number in range(len(self.dimensions)))
+        groups = f"GROUP BY {numbers}" if numbers else "HAVING count(*) > 0"
+        return f"SELECT {items} FROM {source} {groups}"  # noqa: S608 - quoted names
+
+
+def _key_sql(dimension: Dimension, column: Column) -> str:
+    name = quoted(column.name)
+    if not dimension.grain:
+        return name
+    return f"CAST(date_trunc('{dimension.grain}', {name}) AS {column.type})"
+
+
+def _value_sql(measure: Measure, column: Column) -> str:
+    name = "*" if measure.column is None else quoted(measure.column)
+    return f"CAST({measure.function}({name}) AS {column.type})"
+
 
 def rollup_name(table: str) -> str:
     """Return the name of the rollup that is stored in `table`."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 import duckdb
 
 from accel_dask.errors import ValidationFailed
-from accel_dask.model.datasets.rollup import Dimension, Measure, RollupTable
+from accel_dask.model.datasets.rollup import Measure, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import quoted
@@ -19,14 +19,10 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
     declared = ", ".join(
         f"{quoted(c.name)} {c.type}{' NOT NULL' if is_not_null(c) else ''}" for c in table.columns
     )
-    keys = [_key(dimension, column) for dimension, column in table.dimensions]
-    values = [_value(measure) for measure, _ in table.measures]
-    numbers = ", ".join(str(number + 1) for number in range(len(keys)))
+    numbers = ", ".join(str(number + 1) for number in range(len(table.dimensions)))
+    order = f" ORDER BY {numbers}" if numbers else ""
     connection.execute(f"CREATE OR REPLACE TABLE main.{name} ({declared})")
-    connection.execute(
-        f"INSERT INTO main.{name} SELECT {', '.join([*keys, *values])} FROM main.data "
-        f"GROUP BY {numbers} ORDER BY {numbers}"
-    )
+    connection.execute(f"INSERT INTO main.{name} {table.select('main.data')}{order}")
 
 
 def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: RollupTable) -> int:
@@ -51,13 +47,6 @@ def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: R
             f"{rollup}."
         )
     return int(rows)
-
-
-def _key(dimension: Dimension, column: Column) -> str:
-    name = quoted(column.name)
-    if not dimension.grain:
-        return name
-    return f"CAST(date_trunc('{dimension.grain}', {name}) AS {column.type})"
 
 
 def _value(measure: Measure) -> str:
