@@ -93,6 +93,10 @@ class MasterSettings:
     """Limits how fast shards in memory are replaced by more useful shards. The value is the
     fraction of a tenant's shard memory that may be replaced per hour.
     """
+    automatic_rollups: bool = True
+    """Whether the master creates and drops rollups according to the queries that tenants run.
+    Turning this off drops the existing automatic rollups.
+    """
     pin_snapshots: bool = True
     """Whether to tag snapshots at the source while they are in use. A tag protects the snapshot's
     files from expiry.

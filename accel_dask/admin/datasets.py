@@ -26,7 +26,7 @@ from accel_dask.model.datasets.dataset import (
     dataset_path,
 )
 from accel_dask.model.datasets.fallback import FallbackSpec
-from accel_dask.model.datasets.rollup import check_rollups
+from accel_dask.model.datasets.rollup import MAX_ROLLUPS, check_rollups
 from accel_dask.model.datasets.set_switch import MAX_SET_MEMBERS
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
@@ -56,7 +56,7 @@ def declare_dataset(
     """Validate, store and return the declaration that `decide` computes.
 
     `decide` receives the current declaration, or None if the dataset does not exist. It is called
-    again after a concurrent change.
+    again after a concurrent change. The dataset keeps its automatic rollups.
 
     Raises:
         ConfigError: If the tenant does not exist or a field is invalid.
@@ -64,7 +64,8 @@ def declare_dataset(
     result: list[Dataset] = []
 
     def checked(view: ClusterView) -> Decided:
-        result[:] = [decide(view.dataset(name))]
+        previous = view.dataset(name)
+        result[:] = [_with_automatic_rollups(decide(previous), previous)]
         check_dataset(view, result[0])
         others = UnchangedUnder((Dataset.KIND, name.tenant), view.revision)
         paths = (tenant_path(name.tenant), dataset_path(name))
@@ -72,6 +73,17 @@ def declare_dataset(
 
     change(store, f"declare dataset {name}", checked)
     return result[0]
+
+
+def _with_automatic_rollups(dataset: Dataset, previous: Dataset | None) -> Dataset:
+    """Return `dataset` with the automatic rollups that the master chose for `previous`.
+
+    Declared rollups take precedence if a name is used twice or there are too many rollups.
+    """
+    automatic = dataset.automatic_rollups or (previous.automatic_rollups if previous else ())
+    declared = {folded(rollup.name) for rollup in dataset.rollups}
+    kept = [rollup for rollup in automatic if folded(rollup.name) not in declared]
+    return replace(dataset, automatic_rollups=tuple(kept[: max(0, MAX_ROLLUPS - len(declared))]))
 
 
 def change_dataset(

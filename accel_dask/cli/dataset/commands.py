@@ -227,7 +227,12 @@ def dataset_create(
         changes.clear()
         if previous is None:
             return declared
-        updated = replace(declared, fallback=previous.fallback, hold=previous.hold)
+        updated = replace(
+            declared,
+            fallback=previous.fallback,
+            hold=previous.hold,
+            allows_automatic_rollups=previous.allows_automatic_rollups,
+        )
         changes.update(differences(previous, updated))
         if not is_replacing:
             raise ConfigError(_already_exists_message(dataset_id, changes))

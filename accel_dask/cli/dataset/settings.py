@@ -35,6 +35,12 @@ def _choice(kind: type[StrEnum]) -> Callable[[str, str], StrEnum]:
     return read
 
 
+def _switch(name: str, text: str) -> bool:
+    if text not in {"on", "off"}:
+        raise ConfigError(f"{name} must be on or off, not {text!r}.")
+    return text == "on"
+
+
 def seconds_or_duration(name: str, text: str) -> float:
     """Parse a number of seconds or a duration such as 5m, or raise ConfigError."""
     try:
@@ -66,13 +72,22 @@ _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingP
         ),
         "pin_where": ("pin_where", lambda _, text: text or None),
         "guaranteed_bytes": ("guaranteed_bytes", lambda name, text: parse_size(name, text or "0")),
+        "automatic_rollups": ("allows_automatic_rollups", _switch),
     }
 )
 _OTHER_COMMANDS: Final = MappingProxyType(
     {"rollups": "dataset rollup", "fallback": "dataset fallback", "hold": "dataset hold"}
 )
 IMMEDIATE_SETTINGS: Final = frozenset(
-    {"poll", "max_staleness", "retain_epochs", "retain_for", "pin_where", "guaranteed_bytes"}
+    {
+        "poll",
+        "max_staleness",
+        "retain_epochs",
+        "retain_for",
+        "pin_where",
+        "guaranteed_bytes",
+        "automatic_rollups",
+    }
 )
 """Settings that take effect without a publish."""
 
@@ -150,6 +165,8 @@ def masked(name: str, text: str) -> str:
 def _text(value: object) -> str:
     if value is None:
         return ""
+    if isinstance(value, bool):
+        return "on" if value else "off"
     if isinstance(value, tuple):
         return ",".join(value)
     return format(value, "g") if isinstance(value, float) else str(value)

@@ -117,6 +117,8 @@ class Dataset:
     """Pre-aggregated tables that are built for each shard."""
     automatic_rollups: tuple[Rollup, ...] = ()
     """The rollups that the master has derived from the tenant's queries."""
+    allows_automatic_rollups: bool = True
+    """Whether the master may create rollups for this dataset."""
     cold: ColdPolicy = ColdPolicy.REFUSE
     """Whether queries may read the source's files when a shard is not in memory."""
     hot_shards: int | None = None

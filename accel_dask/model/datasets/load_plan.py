@@ -129,6 +129,8 @@ class ShardManifest:
     """Exact statistics of every column, measured from the loaded rows."""
     fields: tuple[ColumnStats, ...] = ()
     """Exact statistics of the first few struct fields."""
+    distinct_values: tuple[int, ...] = ()
+    """See `Replica.distinct_values`."""
     contradictions: tuple[Contradiction, ...] = ()
     """The columns in which the rows contradict the source's statistics."""
     load_ms: int

@@ -66,6 +66,10 @@ class Replica:
     contradictions: tuple[Contradiction, ...] = ()
     fields: tuple[ColumnStats, ...] = ()
     """The exact statistics of the first few struct fields, copied from the `ShardManifest`."""
+    distinct_values: tuple[int, ...] = ()
+    """The estimated number of distinct values of each column, in the order of the epoch's columns.
+    The number is 0 if it is unknown. The master uses it to predict the size of a rollup.
+    """
     error_code: str = ""
     retryable: bool = False
     reason: str = ""

@@ -88,6 +88,7 @@ def ready(new: Replica) -> Change:
             "stats": new.stats,
             "contradictions": new.contradictions,
             "fields": new.fields,
+            "distinct_values": new.distinct_values,
             "load_ms": new.load_ms,
             "error_code": "",
             "retryable": False,
@@ -141,6 +142,7 @@ def with_manifest(replica: Replica, manifest: ShardManifest) -> Replica:
         stats=_fitting(manifest.stats),
         contradictions=manifest.contradictions,
         fields=manifest.fields,
+        distinct_values=manifest.distinct_values,
         load_ms=manifest.load_ms,
     )
 

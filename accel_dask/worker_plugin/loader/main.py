@@ -71,6 +71,7 @@ def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) ->
             columns=order.task.columns,
             stats=loaded.stats,
             fields=loaded.fields,
+            distinct_values=loaded.distinct_values,
             contradictions=loaded.contradictions,
             rollup_rows=loaded.rollup_rows,
             load_ms=round((time.monotonic() - started) * 1000),

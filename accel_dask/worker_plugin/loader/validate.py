@@ -34,6 +34,8 @@ class Loaded:
     stats: tuple[ColumnStats, ...]
     fields: tuple[ColumnStats, ...] = ()
     """The statistics of struct fields."""
+    distinct_values: tuple[int, ...] = ()
+    """See `Replica.distinct_values`."""
     contradictions: tuple[Contradiction, ...] = ()
     rollup_rows: tuple[int, ...] = ()
 
@@ -69,10 +71,26 @@ def validate(
         row_checksum=row_checksum(*hashes),
         stats=short[: len(task.columns)],
         fields=short[len(task.columns) :],
+        distinct_values=_distinct_values(connection, task.columns),
         contradictions=tuple(
             find_contradictions(task.columns, task.stats, claimed_rows, stats, rows)
         ),
     )
+
+
+def _distinct_values(
+    connection: duckdb.DuckDBPyConnection, columns: Sequence[Column]
+) -> tuple[int, ...]:
+    """Return the estimated number of distinct values of each column, or 0 if it is unknown.
+
+    DuckDB maintains these estimates while rows are inserted, so no scan is needed.
+    """
+    estimates = ", ".join(
+        "0" if parts_of(c.type) else f"TRY_CAST(stats({quoted(c.name)}).approx_unique AS BIGINT)"
+        for c in columns
+    )
+    found = connection.execute(f"SELECT {estimates} FROM main.data LIMIT 1").fetchall()  # noqa: S608
+    return tuple(count or 0 for row in found for count in row)
 
 
 def row_checksum(hash_xor: int, hash_sum: int) -> str:
