@@ -25,6 +25,7 @@ import psutil
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from accel_dask.demo.without_reuse import disable_reuse
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
@@ -121,6 +122,7 @@ def cancel_latency_ms(argv: list[str | Path], executor: psutil.Process) -> float
 
 
 def main() -> int:
+    disable_reuse()
     argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     ).parse_args()

@@ -25,6 +25,7 @@ from query_results import publish_all
 from tpch_data import tpch_datasets, tpch_directory, tpch_quota
 
 from accel_dask.client import connect
+from accel_dask.demo.without_reuse import disable_reuse
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 
 COLUMNS = ["l_shipmode", "l_quantity", "l_extendedprice", "l_shipdate"]
@@ -123,6 +124,7 @@ def end_to_end(scale: float) -> None:
         frame = pl.from_arrow(table).with_columns(numbers)
         aggregates = [pl.col("l_quantity").sum(), pl.col("l_extendedprice").mean()]
         workloads["polars, in memory"] = lambda: frame.group_by("l_shipmode").agg(aggregates)
+    disable_reuse()
     with LocalAccelCluster(LocalOptions()) as cluster:
         token = cluster.create_tenant("tpch", tpch_quota(scale))
         publish_all(

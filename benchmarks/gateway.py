@@ -26,6 +26,7 @@ from executor_builders import EPOCH, TENANT, make_shard, make_spec, make_ticket,
 from pyarrow import flight
 
 from accel_dask.config import StoreSettings
+from accel_dask.demo.without_reuse import WITHOUT_REUSE
 from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.etcd.server import EmbeddedEtcd
 from accel_dask.metastore.records import ensure_meta, put_record
@@ -107,6 +108,7 @@ def gateway(settings: StoreSettings) -> Iterator[str]:
         text=True,
         env={
             **os.environ,
+            **WITHOUT_REUSE,
             "ACCEL_STORE_ENDPOINTS": ",".join(settings.endpoints),
             "ACCEL_STORE_PREFIX": settings.prefix,
         },

@@ -35,6 +35,7 @@ import pyarrow as pa
 from load import ROWS_SQL
 from pyarrow import flight
 
+from accel_dask.demo.without_reuse import disable_reuse
 from accel_dask.model.tenant import MIB
 from flightsql_gateway.protocols.flight_sql import messages
 
@@ -219,6 +220,7 @@ def changes(table: Path, this: Version, before: Version) -> Measurements:
 
 
 def main() -> int:
+    disable_reuse()
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )

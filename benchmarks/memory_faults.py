@@ -31,6 +31,7 @@ from accel_dask.demo.drill.clients import Load, LoadResult, RunningLoad, Shape
 from accel_dask.demo.drill.run_delay import RunDelay
 from accel_dask.demo.drill.workload import DASHBOARD, write_facts
 from accel_dask.demo.fault_injection import FAULT_HOOK, fault
+from accel_dask.demo.without_reuse import disable_reuse
 from accel_dask.errors import AccelError
 from accel_dask.executor.spec import HOOK_VARIABLE
 from accel_dask.local.cluster import LocalAccelCluster
@@ -242,6 +243,7 @@ def declare(cluster: LocalAccelCluster, tenant: str, directory: Path, quota: Quo
 
 
 def main() -> None:
+    disable_reuse()
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

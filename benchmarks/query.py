@@ -44,6 +44,7 @@ from adbc_driver_flightsql import dbapi
 from query_results import difference, flight_runner, publish_all, to_result
 from tpch_data import FACTS, TABLES, large_tpch_quota, tpch_datasets, tpch_directory
 
+from accel_dask.demo.without_reuse import disable_reuse
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.serving.ticket import shard_database, shard_relation
@@ -455,6 +456,7 @@ def start(
 
 
 def main() -> int:
+    disable_reuse()
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -36,6 +36,7 @@ from whole_cluster import run_query
 
 from accel_dask.demo.drill.clients import Load, RunningLoad, Shape
 from accel_dask.demo.drill.workload import DASHBOARD, HEAVY, write_facts
+from accel_dask.demo.without_reuse import disable_reuse
 
 HERE: Final = Path(__file__).resolve().parent.parent
 FILES: Final = 100
@@ -220,6 +221,7 @@ def check_limit(label: str, ratio: float, limit: float | None) -> bool:
 
 
 def main() -> int:
+    disable_reuse()
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -30,6 +30,7 @@ from gateway_actions import GatewayActions
 from query_results import difference, flight_runner, publish_all, to_result
 from tpch_data import FACTS, tpch_datasets, tpch_quota
 
+from accel_dask.demo.without_reuse import disable_reuse
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId, TenantId
@@ -134,6 +135,7 @@ def measure(
 
 
 def main() -> None:
+    disable_reuse()
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -32,6 +32,7 @@ import duckdb
 from pyarrow import flight
 from query_results import QueryResult, difference, to_result
 
+from accel_dask.demo.without_reuse import disable_reuse
 from accel_dask.errors import AccelError, ResourceExhausted
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
@@ -271,6 +272,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def main() -> int:
+    disable_reuse()
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -57,6 +57,7 @@ from query_results import publish_all
 from tpch_data import large_tpch_quota, tpch_datasets
 from waiting import wait_until
 
+from accel_dask.demo.without_reuse import disable_reuse
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.tenant import MIB
 from flightsql_gateway.protocols.flight_sql import messages
@@ -345,6 +346,7 @@ def measure(
 
 
 def main() -> int:
+    disable_reuse()
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

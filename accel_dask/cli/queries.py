@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import uuid
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
@@ -67,6 +68,12 @@ def query(
     explain: Annotated[
         bool, typer.Option("--explain", help="Print the query plan instead of running the query.")
     ] = False,
+    no_cache: Annotated[
+        bool, typer.Option("--no-cache", help="Run the query even if its result is cached.")
+    ] = False,
+    no_rollups: Annotated[
+        bool, typer.Option("--no-rollups", help="Read the rows, not a rollup or a cached result.")
+    ] = False,
     tls_ca_file: Annotated[
         str | None,
         typer.Option(envvar="ACCEL_TLS_CA_FILE", help="CA certificate for verifying the gateway."),
@@ -87,13 +94,14 @@ def query(
     given = read_given_token(token, token_file)
     user, token = credentials(user, given, config, gateway)
     from accel_dask.cli.query_output import print_listing, write_csv
-    from accel_dask.client.transport import FlightTransport
+    from accel_dask.client.transport import FlightTransport, reuse_headers
     from accel_dask.wire.flight_client import trusted_certificates
 
     transport = FlightTransport(url, user, token, trusted_certificates(tls_ca_file))
+    headers = reuse_headers(result_cache=not no_cache, rollups=not no_rollups)
     try:
         if explain:
-            console.print(str(transport.action("accel.explain", {"sql": sql})))
+            console.print(transport.explain(sql, headers))
             return
         listing = _listing(transport, sql)
         if listing is not None:
@@ -103,17 +111,19 @@ def query(
                 print_listing(listing)
             return
         if csv:
-            result, _ = _run_query(transport, sql, None)
+            result, _ = _run_query(transport, headers, sql, None)
             write_csv(result.schema, result.batches())
         else:
-            result = _print_first(transport, sql, limit)
+            result = _print_first(transport, headers, sql, limit)
         out = errors if csv else console
         out.print(_receipt_line(result.receipt()), style="dim")
     finally:
         transport.close()
 
 
-def _print_first(transport: FlightTransport, sql: str, limit: int) -> ResultStream:
+def _print_first(
+    transport: FlightTransport, headers: Mapping[str, str], sql: str, limit: int
+) -> ResultStream:
     """Run the query `sql` and print the first `limit` rows of the result.
 
     One extra row is requested, to find out whether the result has more rows. If the extra row
@@ -125,19 +135,19 @@ def _print_first(transport: FlightTransport, sql: str, limit: int) -> ResultStre
     from accel_dask.cli.query_output import first_rows, print_rows
 
     try:
-        result, is_bounded = _run_query(transport, sql, first_rows(sql, limit + 1))
+        result, is_bounded = _run_query(transport, headers, sql, first_rows(sql, limit + 1))
         print_rows(result, limit, is_bounded=is_bounded)
     except RowLimit as error:
         bounded = first_rows(sql, limit)
         if bounded is None:
             raise
-        result, is_bounded = _run_query(transport, sql, bounded)
+        result, is_bounded = _run_query(transport, headers, sql, bounded)
         print_rows(result, limit, is_bounded=is_bounded, limit_error=error)
     return result
 
 
 def _run_query(
-    transport: FlightTransport, sql: str, bounded: str | None
+    transport: FlightTransport, headers: Mapping[str, str], sql: str, bounded: str | None
 ) -> tuple[ResultStream, bool]:
     """Run a query, and return its result and whether a LIMIT was added to it.
 
@@ -146,7 +156,7 @@ def _run_query(
     """
 
     def run(text: str) -> ResultStream:
-        return transport.query(text, timeout_ms=_TIMEOUT_MS, headers={}, name=uuid.uuid4().hex)
+        return transport.query(text, timeout_ms=_TIMEOUT_MS, headers=headers, name=uuid.uuid4().hex)
 
     if bounded is not None:
         try:

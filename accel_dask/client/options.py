@@ -27,6 +27,10 @@ class Options:
     """The timeout of each query. The tenant's own timeout also applies."""
     fallback: Fallback = Fallback.WARN
     """The policy for queries that would run on a fallback engine."""
+    result_cache: bool = True
+    """Whether a result may come from a cache. If False, every query is executed."""
+    rollups: bool = True
+    """Whether queries may read rollups. If False, they read the rows and bypass all caches."""
     preview_rows: int = 20
     """The number of rows in a notebook preview. With 0, no preview is shown and no query runs."""
     progress_ms: int = 300

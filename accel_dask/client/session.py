@@ -25,7 +25,7 @@ from accel_dask.client.options import Fallback, Options
 from accel_dask.client.results.provenance import Provenance, from_receipt, published_epoch
 from accel_dask.client.results.running import InterruptibleQuery
 from accel_dask.client.results.snapshots import Pins, ResultCache, Snapshots
-from accel_dask.client.transport import FlightTransport, pin_headers
+from accel_dask.client.transport import FlightTransport, pin_headers, reuse_headers
 from accel_dask.errors import (
     AccelError,
     ConfigError,
@@ -314,7 +314,8 @@ class Session:
             AccelError: If the gateway rejects the query or the query fails.
         """
         pins = self._pins_of(compiled)
-        known = None if pins is None else self._cached(compiled, pins)
+        use_cache = self.options.result_cache and self.options.rollups
+        known = self._cached(compiled, pins) if pins is not None and use_cache else None
         if known is not None:
             return known
         started = time.perf_counter()
@@ -324,7 +325,7 @@ class Session:
         _check_rows(table.num_rows, cap)
         provenance = from_receipt(receipt, compiled.sql, rows=table.num_rows, ms=milliseconds)
         self._record(compiled, provenance)
-        if pins is not None:
+        if pins is not None and use_cache:
             limit = self.options.cache_bytes
             self._cache.put(compiled.sql, pins, table, provenance, limit)
         return table, provenance
@@ -366,7 +367,7 @@ class Session:
         return {**(pins or {}), **dict(compiled.pins)} if compiled.pins else pins
 
     def _start_query(self, compiled: Compiled, pins: Pins | None) -> InterruptibleQuery:
-        name, headers = uuid.uuid4().hex, pin_headers(pins)
+        name, headers = uuid.uuid4().hex, pin_headers(pins) | self._reuse_headers()
         if self.options.fallback == Fallback.FORBID:
             headers["x-accel-fallback"] = "forbid"
         timeout_ms = self.options.timeout_ms
@@ -377,6 +378,9 @@ class Session:
             lambda: self._transport.cancel(name),
             progress_ms=self.options.progress_ms,
         )
+
+    def _reuse_headers(self) -> dict[str, str]:
+        return reuse_headers(result_cache=self.options.result_cache, rollups=self.options.rollups)
 
     def receipts(self, last: int = 10) -> list[dict[str, Any]]:
         """Return the receipts of the tenant's most recent queries, newest first.
@@ -396,7 +400,7 @@ class Session:
         """Describe a compiled query: its SQL, its columns, its row limit and the gateway's plan."""
         columns = ", ".join(f"{table}.{name}" for table, name in compiled.columns)
         bound = "one row" if compiled.is_single_row else f"at most {cap:,} rows (more is an error)"
-        plan = self._transport.action("accel.explain", {"sql": compiled.sql})
+        plan = self._transport.explain(compiled.sql, self._reuse_headers())
         message = f"SQL      {compiled.sql}\nreads    {columns}\nbound    {bound}\n\n{plan}"
         return display.Text(message)
 

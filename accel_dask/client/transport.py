@@ -168,10 +168,19 @@ class FlightTransport:
             )
         }
 
+    def explain(self, sql: str, headers: Mapping[str, str]) -> str:
+        """Return the plan that the query `sql` would have if it were sent with `headers`."""
+        return str(self._action("accel.explain", {"sql": sql}, headers))
+
     def action(self, name: str, body: Mapping[str, Any], pins: Pins | None = None) -> Any:
         """Call a Flight action and return its decoded JSON result."""
+        return self._action(name, body, pin_headers(pins))
+
+    def _action(self, name: str, body: Mapping[str, Any], headers: Mapping[str, str]) -> Any:
         sent = flight.Action(name, json.dumps(dict(body)).encode())
-        results = self._retried(lambda: list(self._client.do_action(sent, self._pinned(pins))))
+        results = self._retried(
+            lambda: list(self._client.do_action(sent, self._options(headers, _CONNECT_SECONDS)))
+        )
         return json.loads(results[0].body.to_pybytes()) if results else None
 
     def close(self) -> None:
@@ -234,6 +243,12 @@ def pin_headers(pins: Pins | None) -> dict[str, str]:
     if not pins:
         return {}
     return {"x-accel-epochs": ",".join(f"{name}@{n}" for name, n in sorted(pins.items()))}
+
+
+def reuse_headers(*, result_cache: bool, rollups: bool) -> dict[str, str]:
+    """Return the headers that make a query bypass the result cache, rollups or both."""
+    switches = {"x-accel-result-cache": result_cache, "x-accel-rollups": rollups}
+    return {name: "off" for name, is_on in switches.items() if not is_on}
 
 
 def _check_address(url: str) -> None:

@@ -60,7 +60,7 @@ class RecentQueries:
                     del minutes[expired]
                 minute = minutes[now] = _Minute()
             if receipt.has_failed:
-                minute.failed[receipt.outcome] += 1
+                minute.failed[receipt.outcome] += receipt.repeats
                 minute.last_failed[receipt.outcome] = receipt
             if len(minute.slowest) < _SHOWN or receipt.total_ms > minute.slowest[-1].total_ms:
                 minute.slowest = _slowest_first([*minute.slowest, receipt])[:_SHOWN]

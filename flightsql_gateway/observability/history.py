@@ -54,15 +54,17 @@ class History:
         recorded.
         """
         self._flush = flush
-        self._pending: deque[tuple[_Shapes, str, float, bool]] = deque(maxlen=_MAX_PENDING)
+        self._pending: deque[tuple[_Shapes, str, float, bool, int]] = deque(maxlen=_MAX_PENDING)
         self._totals = TenantLocal[_Shapes](tenants, lambda _: {})
         self._lock = threading.Lock()
         self._is_full = threading.Event()
         self._folder: threading.Thread | None = None
 
-    def add(self, tenant: TenantId, sql: str, total_ms: float, *, is_rollup: bool) -> None:
-        """Record a successful query."""
-        self._pending.append((self._totals[tenant], sql, total_ms, is_rollup))
+    def add(
+        self, tenant: TenantId, sql: str, total_ms: float, *, is_rollup: bool, repeats: int = 1
+    ) -> None:
+        """Record `repeats` successful runs of a query, each of which took `total_ms`."""
+        self._pending.append((self._totals[tenant], sql, total_ms, is_rollup, repeats))
         if len(self._pending) >= _FOLD_AT:
             self._is_full.set()
             if self._folder is None:
@@ -91,7 +93,7 @@ class History:
     def _fold(self) -> None:
         while True:
             try:
-                totals, sql, total_ms, is_rollup = self._pending.popleft()
+                totals, sql, total_ms, is_rollup, repeats = self._pending.popleft()
             except IndexError:
                 return
             shape = _shape_of(sql)
@@ -101,6 +103,6 @@ class History:
                 if shape not in totals and len(totals) >= _MAX_SHAPES:
                     del totals[min(totals, key=lambda key: totals[key].total_ms)]
                 entry = totals.setdefault(shape, ShapeTotals(shape))
-                entry.queries += 1
-                entry.total_ms += total_ms
-                entry.from_rollups += is_rollup
+                entry.queries += repeats
+                entry.total_ms += total_ms * repeats
+                entry.from_rollups += is_rollup * repeats

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import threading
 import time
+from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Final
+from itertools import accumulate
+from typing import Final, NamedTuple
 
 from accel_dask.model.member import Gateway
 from accel_dask.model.serving.activity import QuerySample, TenantLatency
@@ -18,6 +20,15 @@ from flightsql_gateway.tenant_state import TenantStates
 _WINDOW_SECONDS: Final = 10.0
 _MAX_SAMPLES: Final = 5_000
 _MAX_LATENCIES: Final = 32
+
+
+class _Sample(NamedTuple):
+    """The duration of one receipt's queries. Samples sort by duration."""
+
+    total_ms: float
+    repeats: int
+    tenant: str
+    recorded_at: float
 
 
 class LoadStatistics:
@@ -42,15 +53,17 @@ class LoadStatistics:
         self._started_ns = time.time_ns()
         self._queries = 0
         self._failed = 0
-        self._samples: deque[tuple[float, str, float]] = deque(maxlen=_MAX_SAMPLES)
+        self._samples: deque[_Sample] = deque(maxlen=_MAX_SAMPLES)
 
     def add(self, receipt: Receipt) -> None:
-        """Record a finished query."""
+        """Record the finished queries that a receipt stands for."""
         self._recent.add(receipt)
         with self._lock:
-            self._queries += 1
-            self._failed += receipt.has_failed
-            self._samples.append((time.monotonic(), receipt.tenant, receipt.total_ms))
+            self._queries += receipt.repeats
+            self._failed += receipt.has_failed * receipt.repeats
+            self._samples.append(
+                _Sample(receipt.total_ms, receipt.repeats, receipt.tenant, time.monotonic())
+            )
 
     def shown_in(self, record: Gateway) -> Gateway:
         """Return a copy of `record` with this gateway's statistics filled in.
@@ -60,36 +73,45 @@ class LoadStatistics:
         self._flush()
         now = time.monotonic()
         with self._lock:
-            recent = [sample for sample in self._samples if now - sample[0] <= _WINDOW_SECONDS]
+            recent = [one for one in self._samples if now - one.recorded_at <= _WINDOW_SECONDS]
             queries, failed = self._queries, self._failed
         seconds = max(min(_WINDOW_SECONDS, now - self._started_at), 0.1)
         if recent and len(recent) == _MAX_SAMPLES:
-            seconds = max(now - recent[0][0], 0.1)
-        times = sorted(total_ms for _, _, total_ms in recent)
+            seconds = max(now - recent[0].recorded_at, 0.1)
+        recent.sort()
         tenants = defaultdict(list)
-        for _, tenant, total_ms in recent:
-            tenants[tenant].append(total_ms)
-        busiest = sorted(tenants, key=lambda tenant: -len(tenants[tenant]))[:_MAX_LATENCIES]
+        for sample in recent:
+            tenants[sample.tenant].append(sample)
+        counts = {tenant: sum(one.repeats for one in own) for tenant, own in tenants.items()}
+        busiest = sorted(counts, key=lambda tenant: -counts[tenant])[:_MAX_LATENCIES]
         return replace(
             record,
             started_ns=self._started_ns,
             queries=queries,
             failed=failed,
-            queries_per_second=round(len(recent) / seconds, 2),
-            p50_ms=round(quantile(times, 0.5), 2),
-            p99_ms=round(quantile(times, 0.99), 2),
+            queries_per_second=round(sum(counts.values()) / seconds, 2),
+            p50_ms=round(_quantile_ms(recent, 0.5), 2),
+            p99_ms=round(_quantile_ms(recent, 0.99), 2),
             per_tenant=tuple(
-                (tenant, round(len(tenants[tenant]) / seconds, 2)) for tenant in sorted(tenants)
+                (tenant, round(counts[tenant] / seconds, 2)) for tenant in sorted(tenants)
             ),
-            latencies=tuple(_latency(tenant, sorted(tenants[tenant])) for tenant in busiest),
+            latencies=tuple(_latency(tenant, tenants[tenant]) for tenant in busiest),
             activity=self._recent.activity(self._running()),
         )
 
 
-def _latency(tenant: str, ordered: Sequence[float]) -> TenantLatency:
+def _latency(tenant: str, ordered: Sequence[_Sample]) -> TenantLatency:
     return TenantLatency(
-        tenant=tenant, p50_ms=quantile(ordered, 0.5), p99_ms=quantile(ordered, 0.99)
+        tenant=tenant, p50_ms=_quantile_ms(ordered, 0.5), p99_ms=_quantile_ms(ordered, 0.99)
     )
+
+
+def _quantile_ms(ordered: Sequence[_Sample], share: float) -> float:
+    """Return a quantile of the sorted samples' durations, counting each sample `repeats` times."""
+    if not ordered:
+        return 0.0
+    totals = list(accumulate(sample.repeats for sample in ordered))
+    return ordered[bisect_right(totals, int(share * totals[-1]))].total_ms
 
 
 def quantile(ordered: Sequence[float], share: float) -> float:

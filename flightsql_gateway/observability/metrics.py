@@ -32,6 +32,8 @@ class _Counters:
     buckets: list[int] = field(default_factory=lambda: [0] * (len(_BUCKETS) + 1))
     seconds: float = 0.0
     rows: int = 0
+    reuse: dict[str, int] = field(default_factory=lambda: {"hit": 0, "rollup": 0, "scan": 0})
+    saved_cpu_seconds: float = 0.0
 
 
 class Metrics(Collector):
@@ -55,12 +57,16 @@ class Metrics(Collector):
             self.registry.register(collector)
 
     def observe(self, principal: Principal, receipt: Receipt) -> None:
-        """Count one finished query. Only one thread at a time may call this."""
+        """Count the queries that a receipt stands for. Only one thread at a time may call this."""
         counters, seconds = self._counters[principal.tenant], receipt.total_ms / 1000
-        counters.outcomes[receipt.outcome] = counters.outcomes.get(receipt.outcome, 0) + 1
-        counters.buckets[bisect_left(_BUCKETS, seconds)] += 1
-        counters.seconds += seconds
-        counters.rows += receipt.rows
+        count = receipt.repeats
+        counters.outcomes[receipt.outcome] = counters.outcomes.get(receipt.outcome, 0) + count
+        counters.buckets[bisect_left(_BUCKETS, seconds)] += count
+        counters.seconds += seconds * count
+        counters.rows += receipt.rows * count
+        if receipt.reuse and receipt.outcome == "OK":
+            counters.reuse[receipt.reuse] += count
+            counters.saved_cpu_seconds += receipt.saved_cpu_ms / 1000 * count
 
     def collect(self) -> Iterator[Metric]:
         self._flush()
@@ -77,6 +83,17 @@ class Metrics(Collector):
         rows = CounterMetricFamily(
             "accel_gateway_rows", "Number of result rows sent to clients", labels=("tenant",)
         )
+        reuse = CounterMetricFamily(
+            "accel_gateway_reuse_queries",
+            "Number of successful queries whose result came from the result cache (hit), from a "
+            "rollup (rollup) or from a dataset's rows (scan)",
+            labels=("tenant", "reuse"),
+        )
+        saved = CounterMetricFamily(
+            "accel_gateway_result_cache_saved_cpu_seconds",
+            "CPU time that the results of all cache hits originally took to compute",
+            labels=("tenant",),
+        )
         bounds = [*(str(float(bound)) for bound in _BUCKETS), "+Inf"]
         for tenant, counters in self._counters.items():
             for outcome, count in counters.outcomes.copy().items():
@@ -84,7 +101,10 @@ class Metrics(Collector):
             cumulative = list(zip(bounds, accumulate(counters.buckets), strict=True))
             seconds.add_metric((tenant,), cumulative, counters.seconds)
             rows.add_metric((tenant,), counters.rows)
-        yield from (queries, seconds, rows)
+            for kind, count in counters.reuse.items():
+                reuse.add_metric((tenant, kind), count)
+            saved.add_metric((tenant,), counters.saved_cpu_seconds)
+        yield from (queries, seconds, rows, reuse, saved)
 
     def serve(self, port: int, host: str, token: str) -> None:
         """Serve the metrics to authorized clients on background threads.

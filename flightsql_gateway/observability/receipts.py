@@ -204,7 +204,13 @@ class Receipts:
     def add(self, tenant: TenantId, receipt: Receipt) -> None:
         if receipt.outcome == "OK" and receipt.route:
             is_rollup = any(dataset.rollup for dataset in receipt.datasets)
-            self.history.add(tenant, receipt.duckdb_sql, receipt.total_ms, is_rollup=is_rollup)
+            self.history.add(
+                tenant,
+                receipt.duckdb_sql,
+                receipt.total_ms,
+                is_rollup=is_rollup,
+                repeats=receipt.repeats,
+            )
         self._recent[tenant].append(receipt)
 
     def last(self, tenant: TenantId, count: int, user: str = "") -> tuple[Receipt, ...]:

@@ -125,8 +125,12 @@ class Planner:
     def _plan(
         self, query: Query, context: PlanContext, avoid: frozenset[str], turn: Turn
     ) -> QueryPlan:
+        # A cached plan may read a rollup, unless the tenant has none.
+        avoids_rollups = not query.options.use_rollups and any(
+            route.rollups for route in context.routing.datasets_of(context.tenant)
+        )
         try:
-            if avoid or query.options.shard is not None or not query.options.use_rollups:
+            if avoid or query.options.shard is not None or avoids_rollups:
                 with turn:
                     narrowed = replace(
                         context,

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import threading
+from dataclasses import replace
 from functools import partial
+from typing import Any
 
 import pytest
 
-from accel_dask.model.ids import TenantId
+from accel_dask.model.ids import GatewayId, Revision, TenantId
+from accel_dask.model.member import Gateway
 from accel_dask.model.principal import Principal
+from flightsql_gateway.observability.load_statistics import LoadStatistics
+from flightsql_gateway.observability.metrics import Metrics
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.receipts import Receipt, Receipts
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
@@ -86,3 +91,28 @@ def test_large_backlog_is_flushed_immediately() -> None:
     for number in range(1001):
         observations.add(ANN, partial(receipt, number))
     assert len(told) == 1001
+
+
+def test_grouped_receipt_counts_like_its_queries() -> None:
+    hit = replace(receipt(1), reuse="hit", route="hot", total_ms=0.25, rows=3, saved_cpu_ms=500.0)
+    scan = replace(receipt(2), reuse="scan", route="hot", total_ms=250.0, rows=1)
+
+    def observed(receipts: list[Receipt]) -> tuple[dict[Any, float], Gateway]:
+        metrics, statistics = Metrics(), LoadStatistics()
+        for one in receipts:
+            metrics.observe(ANN, one)
+            statistics.add(one)
+        samples = (sample for metric in metrics.collect() for sample in metric.samples)
+        record = Gateway(gateway=GatewayId("g"), address="", applied_revision=Revision(0))
+        values = {(one.name, *one.labels.values()): one.value for one in samples}
+        return values, statistics.shown_in(record)
+
+    grouped, record = observed([scan, replace(hit, repeats=49)])
+    single, expected = observed([scan, *[hit] * 49])
+    assert grouped == pytest.approx(single)
+    assert grouped["accel_gateway_reuse_queries_total", "acme", "hit"] == 49
+    assert grouped["accel_gateway_result_cache_saved_cpu_seconds_total", "acme"] == 24.5
+    assert (record.queries, record.p50_ms, record.p99_ms) == (50, 0.25, 250.0)
+    assert record.latencies == expected.latencies
+    assert record.per_tenant == (("acme", record.queries_per_second),)
+    assert record.queries_per_second >= 5  # The window is at most ten seconds long.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import datetime as dt
 import uuid
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Final, Self
@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from accel_dask.client.drivers.parameters import bind
 from accel_dask.client.drivers.results import Row, description_of, rows_of
-from accel_dask.client.transport import FlightTransport
+from accel_dask.client.transport import FlightTransport, reuse_headers
 from accel_dask.errors import AccelError, LimitExceeded, QueryError, ReadOnly, UnsupportedQuery
 from accel_dask.sql_text.tokens import tokens
 from accel_dask.wire.flight_client import trusted_certificates
@@ -88,27 +88,33 @@ def connect(
     tls_ca_file: str | None = None,
     timeout_ms: int = 3_600_000,
     fallback: str = "allow",
+    result_cache: bool = True,
+    rollups: bool = True,
 ) -> Connection:
     """Connect to the gateway at `grpc://host:port` or `grpc+tls://host:port`.
 
     `timeout_ms` is the timeout for each query. The tenant's own timeout also applies. With
-    `fallback="forbid"`, queries never run on a fallback engine.
+    `fallback="forbid"`, queries never run on a fallback engine. With `result_cache=False`, they
+    bypass the gateway's result cache. With `rollups=False`, they bypass both the cache and rollups.
 
     Raises:
         OperationalError: If the gateway is unreachable or untrusted, or rejects the login.
     """
     with _as_dbapi_errors():
         transport = FlightTransport(url, user, token, trusted_certificates(tls_ca_file))
-    return Connection(transport, timeout_ms, fallback)
+    headers = reuse_headers(result_cache=result_cache, rollups=rollups)
+    return Connection(transport, timeout_ms, {"x-accel-fallback": fallback, **headers})
 
 
 class Connection:
     """A session with one gateway."""
 
-    def __init__(self, transport: FlightTransport, timeout_ms: int, fallback: str) -> None:
+    def __init__(
+        self, transport: FlightTransport, timeout_ms: int, headers: Mapping[str, str]
+    ) -> None:
         self._transport: FlightTransport | None = transport
         self._timeout_ms = timeout_ms
-        self._headers = {"x-accel-fallback": fallback}
+        self._headers = headers
         self._in_transaction = False
         self.autocommit = True
         """Whether each statement reads the current epochs. If false, the first statement begins a

@@ -19,6 +19,8 @@ _OPTIONS: Final[dict[str, Any]] = {
     "tls_ca_file": str,
     "timeout_ms": int,
     "fallback": str,
+    "result_cache": util.asbool,
+    "rollups": util.asbool,
 }
 _LEVELS: Final = ("AUTOCOMMIT", "REPEATABLE READ")
 

@@ -28,12 +28,14 @@ from pathlib import Path
 
 import msgspec
 
-from accel_dask.client.transport import FlightTransport
+from accel_dask.client.transport import FlightTransport, reuse_headers
 from accel_dask.demo.drill.arrivals import arrivals, fill_template, percentile
 from accel_dask.errors import AccelError
 from accel_dask.system.launch import dying_with_parent
 
 _CALL_MS = 120_000
+_HEADERS = reuse_headers(result_cache=False, rollups=False)
+"""The drill measures execution, so its queries must scan the rows on any cluster."""
 _HIGH_PRIORITY = -10
 """Nice value of the measured clients. With a high priority, the load on this machine barely delays
 them, as if they ran on another machine.
@@ -146,7 +148,7 @@ def _client(load: Load) -> FlightTransport:
 
 
 def _run_query(client: FlightTransport, sql: str) -> None:
-    result = client.query(sql, timeout_ms=_CALL_MS, headers={}, name=uuid.uuid4().hex)
+    result = client.query(sql, timeout_ms=_CALL_MS, headers=_HEADERS, name=uuid.uuid4().hex)
     for _ in result.batches():
         pass
 

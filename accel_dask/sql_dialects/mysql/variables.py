@@ -36,6 +36,8 @@ DEFAULTS: Final[dict[str, Constant]] = {
     **dict.fromkeys(_CHARACTER_SETS, "utf8mb4"),
     **{f"character_set_{of}": "utf8mb4" for of in ("database", "server", "system")},
     **{f"collation_{of}": COLLATION for of in ("connection", "database", "server")},
+    "accel_result_cache": 1,
+    "accel_rollups": 1,
     "auto_increment_increment": 1,
     "autocommit": 1,
     "default_storage_engine": "MEMORY",
@@ -120,6 +122,8 @@ _SETTABLE: Final[dict[str, Callable[[Constant], Constant]]] = {
     # These variables only affect writes, which are always rejected.
     **dict.fromkeys(["foreign_key_checks", "sql_safe_updates", "transaction_read_only"], _switch),
     **dict.fromkeys(["interactive_timeout", "wait_timeout"], partial(_number, 1, _YEAR_SECONDS)),
+    "accel_result_cache": _switch,
+    "accel_rollups": _switch,
     "autocommit": _switch,
     "group_concat_max_len": partial(_number, NO_LIMIT, NO_LIMIT),
     "max_execution_time": partial(_number, 0, 2**32),

@@ -26,6 +26,8 @@ _DURATION: Final = r"(\d{1,10}) *(ms|s|min|h|d|)"
 _MILLISECONDS: Final = {"": 1, "ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 _SWITCH: Final = "on|off|true|false|1|0"
 _CHANGEABLE: Final = {
+    "accel.result_cache": ("on", _SWITCH),
+    "accel.rollups": ("on", _SWITCH),
     "application_name": ("", ".*"),
     "client_encoding": ("UTF8", "SQL_ASCII"),
     "client_min_messages": ("notice", r"debug\d?|log|notice|warning|error"),
@@ -128,6 +130,11 @@ def timeout_ms(settings: Settings) -> int:
     found = re.fullmatch(_DURATION, settings["statement_timeout"])
     assert found is not None
     return int(found[1]) * _MILLISECONDS[found[2]]
+
+
+def is_on(settings: Settings, name: str) -> bool:
+    """Return the value of the Boolean setting `name`."""
+    return settings[name] in {"on", "true", "1"}
 
 
 def searches(settings: Settings, tenant: str) -> bool:

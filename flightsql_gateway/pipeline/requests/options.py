@@ -1,14 +1,14 @@
 """The options that a client sets in request headers.
 
-They include limits, the epochs or the shard to read, whether fallback is allowed, and a name by
-which the query can be canceled.
+They include limits, the epochs or the shard to read, whether fallback, the result cache and rollups
+are allowed, and a name by which the query can be canceled.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from accel_dask.errors import InvalidQuery
@@ -30,6 +30,17 @@ FALLBACK: Final = "x-accel-fallback"
 """The header that controls the use of fallback engines.
 
 `forbid` disables them. `allow`, the default, follows the dataset's policy.
+"""
+RESULT_CACHE: Final = "x-accel-result-cache"
+"""The header that controls the use of the result cache.
+
+With `off`, the result is neither read from the cache nor stored in it. The default is `on`.
+"""
+ROLLUPS: Final = "x-accel-rollups"
+"""The header that controls the use of rollups.
+
+With `off`, the query reads the datasets' rows, and also bypasses the result cache. The default is
+`on`.
 """
 REQUEST: Final = "x-accel-request"
 """The header that names a query, so that the client can cancel it or find its receipt.
@@ -59,6 +70,19 @@ class Options:
     name: str = ""
     """The name by which the user can cancel the query, or empty."""
 
+    def restricted(self, *, use_cache: bool, use_rollups: bool) -> Options:
+        """Return these options, with the result cache or rollups disabled if an argument is False.
+
+        An argument that is True leaves the corresponding option unchanged.
+        """
+        if use_cache and use_rollups:
+            return self
+        return replace(
+            self,
+            use_cache=self.use_cache and use_cache,
+            use_rollups=self.use_rollups and use_rollups,
+        )
+
 
 DEFAULTS: Final = Options()
 
@@ -86,8 +110,17 @@ def read_options(headers: Mapping[str, Iterable[str]], tenant: str) -> Options:
         pins=(*pins, *pin_of(shard)),
         shard=shard,
         may_fall_back=fallback != "forbid",
+        use_cache=_is_on(headers, RESULT_CACHE),
+        use_rollups=_is_on(headers, ROLLUPS),
         name=name,
     )
+
+
+def _is_on(headers: Mapping[str, Iterable[str]], name: str) -> bool:
+    value = ",".join(headers.get(name, ())).strip()
+    if value not in {"", "on", "off"}:
+        raise InvalidQuery(f"Header {name} must be on or off, not {value[:30]!r}.")
+    return value != "off"
 
 
 def _pins(text: str) -> Pins:

@@ -13,9 +13,8 @@ from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql.bindings import Bindings
-from flightsql_gateway.protocols.flight_sql.open_sessions import OpenSessions
+from flightsql_gateway.protocols.flight_sql.open_sessions import FlightSession, OpenSessions
 from flightsql_gateway.protocols.sessions.commands import command_of
-from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.routing.pins import seen_by
 
 
@@ -41,7 +40,7 @@ class FlightCall:
     options: Options
 
     @property
-    def session(self) -> Session:
+    def session(self) -> FlightSession:
         return self.sessions.find(self.principal, self.session_id)
 
     @property

@@ -1,4 +1,4 @@
-"""Stores the Flight sessions that have begun a transaction.
+"""Stores the Flight sessions that have begun a transaction or changed a session option.
 
 Other protocols store a session with its connection, but Flight does not expose connections.
 """
@@ -22,24 +22,37 @@ Flight does not report when a client has gone, so the least recently used sessio
 """
 
 
+class FlightSession(Session):
+    """A session with the options that SetSessionOptions can change."""
+
+    use_cache = True
+    use_rollups = True
+
+
 class OpenSessions:
     """The open sessions, by user and session ID. Thread-safe."""
 
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
-        self._by_user = TenantLocal[dict[str, BoundedCache[str, Session]]](
+        self._by_user = TenantLocal[dict[str, BoundedCache[str, FlightSession]]](
             pipeline.tenants, lambda _: {}
         )
 
-    def find(self, principal: Principal, session_id: str) -> Session:
+    def find(self, principal: Principal, session_id: str) -> FlightSession:
         """Return the stored session, or a temporary session if none is stored.
 
-        A session is stored once it begins a transaction.
+        A session is stored once it begins a transaction or changes a session option.
         """
         sessions = self._by_user[principal.tenant].get(principal.user)
         if sessions is None or (session := sessions.get(session_id)) is None:
-            return Session(self._pipeline, principal)
+            return FlightSession(self._pipeline, principal)
         return session
+
+    def store(self, session_id: str, session: FlightSession) -> None:
+        """Store `session`, so that `find` returns it to the client's later calls."""
+        principal = session.principal
+        empty = BoundedCache[str, FlightSession](CacheBudget(MAX_PER_USER))
+        self._by_user[principal.tenant].setdefault(principal.user, empty).put(session_id, session)
 
     def apply(self, principal: Principal, session_id: str, command: Command) -> None:
         """Apply a session command.
@@ -50,10 +63,7 @@ class OpenSessions:
         session = self.find(principal, session_id)
         if command is Command.BEGIN:
             session.begin()
-            empty = BoundedCache[str, Session](CacheBudget(MAX_PER_USER))
-            self._by_user[principal.tenant].setdefault(principal.user, empty).put(
-                session_id, session
-            )
+            self.store(session_id, session)
         elif command is Command.COMMIT and not session.in_transaction:
             # gRPC reconnects silently, so this error is the client's only sign of a lost session.
             raise InvalidQuery(

@@ -76,10 +76,12 @@ ACTIONS: Final[dict[str, _Action]] = {
         "Close a prepared statement and discard its bound values.", prepared_statement.close
     ),
     "GetSessionOptions": _Action(
-        "Return the session's catalog and schema.", session_actions.get_options
+        "Return the session options: catalog, schema, accel.result_cache and accel.rollups.",
+        session_actions.get_options,
     ),
     "SetSessionOptions": _Action(
-        "Set the catalog or schema. Only the current values are accepted.",
+        "Set accel.result_cache or accel.rollups to on or off. The catalog and the schema accept "
+        "only their current values.",
         session_actions.set_options,
     ),
     "CloseSession": _Action("Close the session and end its transaction.", session_actions.close),
@@ -364,19 +366,23 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         table = self._routing.current()
         tenant, peer = session.principal.tenant, context.peer()
         self._authenticator.admit_connection(tenant, peer)
+        session_id = session.session_id or peer
+        stored = self._sessions.find(session.principal, session_id)
         return FlightCall(
             principal=session.principal,
             table=table,
             pipeline=self._pipeline,
             sessions=self._sessions,
-            session_id=session.session_id or peer,
+            session_id=session_id,
             receipts=self._receipts,
             bindings=self._bindings,
             handle_key=purpose_key(self._routing.ticket_key(), "handle"),
             is_cancelled=context.is_cancelled,
             temporary_token=lambda: self._authenticator.temporary_token(session.login),
             user_agent=session.user_agent,
-            options=read_options(session.headers, tenant),
+            options=read_options(session.headers, tenant).restricted(
+                use_cache=stored.use_cache, use_rollups=stored.use_rollups
+            ),
         )
 
 

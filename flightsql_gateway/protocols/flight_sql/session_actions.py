@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from accel_dask.query_planner.plan import CATALOG
 from flightsql_gateway.protocols.flight_sql import messages
@@ -11,6 +11,9 @@ from flightsql_gateway.protocols.flight_sql.call import FlightCall
 _INVALID_NAME, _INVALID_VALUE = 1, 2
 _CLOSED = 1
 _NOT_CANCELLABLE = 3
+_SWITCHES: Final = {"accel.result_cache": "use_cache", "accel.rollups": "use_rollups"}
+"""The session options that can be changed, each with its attribute of `FlightSession`."""
+_STATES: Final = {"on": True, "true": True, "off": False, "false": False}
 
 
 def get_options(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001 - shared signature
@@ -23,13 +26,18 @@ def get_options(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001 - share
 
 
 def set_options(body: bytes, call: FlightCall) -> bytes:
-    """Handle SetSessionOptions. No option can be changed.
+    """Handle SetSessionOptions. Only the use of the result cache and of rollups can be changed.
 
-    Setting an option to its current value succeeds. Every other option is reported as an error.
+    Setting the catalog or the schema to its current value succeeds. Every other option is reported
+    as an error.
     """
-    options = _options(call)
+    options, session = _options(call), call.session
     result = messages.new("SetSessionOptionsResult")
     for option in messages.decode("SetSessionOptionsRequest", body).session_options:
+        if option.key in _SWITCHES and (is_on := _state(option.value)) is not None:
+            setattr(session, _SWITCHES[option.key], is_on)
+            call.sessions.store(call.session_id, session)
+            continue
         expected = options.get(option.key)
         if expected is not None and option.value.string_value == expected:
             continue
@@ -40,7 +48,9 @@ def set_options(body: bytes, call: FlightCall) -> bytes:
 
 
 def close(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001
-    call.session.close()
+    session = call.session
+    session.close()
+    session.use_cache = session.use_rollups = True
     return _bytes(messages.new("CloseSessionResult", status=_CLOSED))
 
 
@@ -50,7 +60,19 @@ def cancel(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001
 
 
 def _options(call: FlightCall) -> dict[str, str]:
-    return {"catalog": CATALOG, "schema": call.principal.tenant}
+    session = call.session
+    switches = {key: "on" if getattr(session, name) else "off" for key, name in _SWITCHES.items()}
+    return {"catalog": CATALOG, "schema": call.principal.tenant, **switches}
+
+
+def _state(value: Any) -> bool | None:
+    """Return whether a SessionOptionValue means on or off, or None if it means neither.
+
+    In Flight SQL, an option without a value is reset to its default, which is on.
+    """
+    if value.HasField("bool_value"):
+        return bool(value.bool_value)
+    return _STATES.get(value.string_value.lower()) if value.ListFields() else True
 
 
 def _bytes(message: Any) -> bytes:

@@ -61,6 +61,7 @@ def ticket(body: bytes, call: FlightCall) -> bytes:
             limits=call.options.limits,
             pins=(*call.options.pins, *pin_of(requested)),
             shard=requested,
+            use_rollups=call.options.use_rollups,
         ),
     )
     plan, signed = call.pipeline.issue_ticket(statement)

@@ -50,6 +50,8 @@ _ACCESS: Final = _words(r"SET (?:SESSION )?TRANSACTION READ (?:(ONLY)|WRITE)")
 _CHANGE: Final = _words(
     r"(?:ALTER|CALL|CREATE|DELETE|DROP|GRANT|INSERT|LOAD|LOCK|RENAME|REPLACE|REVOKE|TRUNCATE|UPDATE)\b"
 )
+_NO_CACHE: Final = _words(r"SQL_NO_CACHE")
+"""MySQL's modifier that bypasses the cache. A match inside a string only costs a cache miss."""
 
 Columns = Sequence[tuple[str, MySqlType]]
 
@@ -144,11 +146,16 @@ class Statements:
 
     def _translate(self, text: str, values: Sequence[Constant] | None) -> tuple[Query, Description]:
         deadline = self.variables.number("max_execution_time")
+        options = Options(limits=(("deadline_ms", deadline),)) if deadline else NO_OPTIONS
         request = Request(
             principal=self._principal,
             dialect=self._dialect(values),
             text=text,
-            options=Options(limits=(("deadline_ms", deadline),)) if deadline else NO_OPTIONS,
+            options=options.restricted(
+                use_cache=bool(self.variables.get("accel_result_cache"))
+                and not _NO_CACHE.search(text),
+                use_rollups=bool(self.variables.get("accel_rollups")),
+            ),
             transaction=self._session.transaction,
         )
         return self._session.pipeline.translate(request, self._process.is_cancelled)

@@ -11,7 +11,7 @@ import pyarrow as pa
 from accel_dask.errors import AccelError, InvalidQuery
 from accel_dask.model.principal import Principal
 from accel_dask.sql_dialects.postgres import types
-from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings, setting, timeout_ms
+from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings, is_on, setting, timeout_ms
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import (
     Declare,
@@ -189,8 +189,14 @@ class Runner:
         The query starts when the first batch is requested, and uses the session's settings at that
         time.
         """
-        if timeout := timeout_ms(self.transaction.settings):
-            options = replace(query.options, limits=(("deadline_ms", timeout),))
+        settings = self.transaction.settings
+        options = query.options.restricted(
+            use_cache=is_on(settings, "accel.result_cache"),
+            use_rollups=is_on(settings, "accel.rollups"),
+        )
+        if timeout := timeout_ms(settings):
+            options = replace(options, limits=(("deadline_ms", timeout),))
+        if options is not query.options:
             query = replace(query, options=options)
         if query.constants is None:
             self.transaction.before_reading()
