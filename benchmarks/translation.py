@@ -314,7 +314,7 @@ def translate(dialect: str, query: str) -> str:
         table=lambda *_: mysql_scope.Relation("data", outputs),
         variable=lambda _: None,
         facts={},
-        now=dt.datetime.now(dt.UTC).replace(tzinfo=None),
+        now=lambda: dt.datetime.now(dt.UTC).replace(tzinfo=None),
         parameters={},
     )
     return MySqlTranslator().translate(query, session).sql

@@ -28,6 +28,7 @@ from accel_dask.query_planner.plan import (
 )
 from accel_dask.query_planner.prune.prune import prune
 from accel_dask.query_planner.query_limits import bound
+from accel_dask.query_planner.repeatable import check_repeatable
 from accel_dask.query_planner.rollup.rollups import use_rollups
 from accel_dask.query_planner.route import route, shard_reads
 from accel_dask.query_planner.session import replace_session_values
@@ -35,8 +36,8 @@ from accel_dask.query_planner.session import replace_session_values
 Pass = Callable[[QueryDraft, PlanContext], QueryDraft]
 
 PASSES: Final[tuple[Pass, ...]] = (
-    parse, resolve, keep_enum_order, prune, replace_session_values, use_rollups,
-    work_around_engine_bugs, bound, route, split, optimize_date_trunc,
+    parse, resolve, check_repeatable, keep_enum_order, prune, replace_session_values,
+    use_rollups, work_around_engine_bugs, bound, route, split, optimize_date_trunc,
 )  # fmt: skip
 
 
@@ -81,6 +82,7 @@ def plan_of(draft: QueryDraft, context: PlanContext) -> QueryPlan:
             for dataset in {scan.route.dataset_id: None for scan in draft.scans}
         ),
         rollups=draft.rollups,
+        not_repeatable=draft.not_repeatable,
     )
 
 

@@ -383,3 +383,5 @@ class QueryDraft:
     rollups: tuple[str, ...] = ()
     """Notes on which rollups are read, and why other declared rollups are not."""
     reasons: tuple[str, ...] = ()
+    not_repeatable: str = ""
+    """See `QueryPlan.not_repeatable`."""

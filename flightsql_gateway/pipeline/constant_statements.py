@@ -92,6 +92,7 @@ def local_plan(sql: str, tenant: TenantId, quota: Quota, shape: str, rows: int) 
         verdict=Verdict(shape=shape, scan_rows=0, scan_bytes=0, result_rows=rows),
         reasons=(f"{shape}: evaluated by the gateway",),
         routes=(),
+        not_repeatable="the gateway evaluates it",
     )
 
 

@@ -122,7 +122,7 @@ def mysql_context(columns: dict[str, str] = MYSQL_COLUMNS, **changes: Any) -> sc
         table=lambda _, name: scope.Relation(name, outputs),
         variable=lambda _: 1,
         facts={"USER": "ann"},
-        now=dt.datetime.fromisoformat("2026-01-01"),
+        now=lambda: dt.datetime.fromisoformat("2026-01-01"),
     )
     return replace(context, **changes)
 
@@ -247,7 +247,7 @@ def test_mysql_session_and_schema_changes(sql: str) -> None:
     changed = (
         mysql_context(facts={"USER": "bob"}),
         mysql_context(variable=lambda _: 1.0),
-        mysql_context(now=dt.datetime.fromisoformat("2027-01-01")),
+        mysql_context(now=lambda: dt.datetime.fromisoformat("2027-01-01")),
         mysql_context(MYSQL_COLUMNS | {"id": "DOUBLE"}),
     )
     for context in changed:
@@ -267,6 +267,8 @@ def test_hits_do_not_take_a_turn() -> None:
         context = replace(postgres_context(f"user{n}", pid=n), parameters=parameters)
         assert_same_in_postgres(postgres, f"{sql} $1", context, turns)
         now = dt.datetime.fromisoformat(f"20{n + 10}-01-01")
-        assert_same_in_mysql(mysql, f"{sql} ?", mysql_context(now=now), (str(n),), turns)
+        assert_same_in_mysql(
+            mysql, f"{sql} ?", mysql_context(now=lambda now=now: now), (str(n),), turns
+        )
         postgres.split("BEGIN", turns)
     assert turns.count == 4  # The first split of each text, and one translation per dialect.

@@ -125,6 +125,7 @@ class _PlanTemplate(NamedTuple):
             reasons=plan.reasons,
             routes=plan.routes,
             parameters=plan.parameters,
+            not_repeatable=plan.not_repeatable,
         )
 
 

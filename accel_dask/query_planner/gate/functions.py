@@ -13,15 +13,18 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
+# A function belongs in one of the next seven lists only if its result depends on nothing but its
+# arguments and the tenant, because results are cached. DuckDB's `stability` is no guide: it marks
+# `age` as consistent. Add any other function to its group in `GROUPS` separately.
 _AGGREGATES = """
-any_value approx_count_distinct approx_quantile approx_top_k arbitrary arg_max arg_max_null
-arg_min arg_min_null argmax argmin array_agg avg bit_and bit_or bit_xor bool_and bool_or corr
-count count_if count_star countif covar_pop covar_samp entropy favg first fsum geomean
-geometric_mean group_concat grouping grouping_id histogram kahan_sum kurtosis kurtosis_pop last
-list listagg mad max max_by mean median min min_by mode percentile_cont percentile_disc product
-quantile quantile_cont quantile_disc regr_avgx regr_avgy regr_count regr_intercept regr_r2
-regr_slope regr_sxx regr_sxy regr_syy reservoir_quantile sem skewness stddev stddev_pop
-stddev_samp string_agg sum sum_no_overflow sumkahan var_pop var_samp variance wavg weighted_avg
+any_value approx_count_distinct approx_quantile approx_top_k arbitrary arg_max arg_max_null arg_min
+arg_min_null argmax argmin array_agg avg bit_and bit_or bit_xor bool_and bool_or corr count count_if
+count_star countif covar_pop covar_samp entropy favg first fsum geomean geometric_mean group_concat
+grouping grouping_id histogram kahan_sum kurtosis kurtosis_pop last list listagg mad max max_by mean
+median min min_by mode percentile_cont percentile_disc product quantile quantile_cont quantile_disc
+regr_avgx regr_avgy regr_count regr_intercept regr_r2 regr_slope regr_sxx regr_sxy regr_syy sem
+skewness stddev stddev_pop stddev_samp string_agg sum sum_no_overflow sumkahan var_pop var_samp
+variance wavg weighted_avg
 """
 
 _WINDOW = """
@@ -31,10 +34,9 @@ rank_dense row_number
 
 _NUMBERS = """
 abs acos acosh add asin asinh atan atan2 atanh bit_count cbrt ceil ceiling cos cosh cot degrees
-divide even exp factorial fdiv floor fmod gamma gcd greatest greatest_common_divisor isfinite
-isinf isnan lcm least least_common_multiple lgamma ln log log10 log2 mod multiply nextafter pi
-pow power radians random round round_even roundbankers sign signbit sin sinh sqrt subtract tan
-tanh trunc xor
+divide even exp factorial fdiv floor fmod gamma gcd greatest greatest_common_divisor isfinite isinf
+isnan lcm least least_common_multiple lgamma ln log log10 log2 mod multiply nextafter pi pow power
+radians round round_even roundbankers sign signbit sin sinh sqrt subtract tan tanh trunc xor
 """
 
 _TEXT = """
@@ -50,16 +52,14 @@ url_encode
 """
 
 _TIME = """
-age ago century current_date current_localtime current_localtimestamp current_timestamp
-date date_add date_diff date_part date_sub date_trunc datediff datepart datesub datetrunc day
-dayname dayofmonth dayofweek dayofyear days_in_month decade epoch epoch_ms epoch_ns epoch_us era
-extract get_current_time get_current_timestamp hour isodow isoyear julian last_day make_date
-make_time make_timestamp make_timestamp_ms make_timestamp_ns make_timestamptz microsecond millennium
-millisecond minute month monthname nanosecond normalized_interval now quarter second strftime
-strptime time_bucket timezone timezone_hour timezone_minute to_centuries to_days to_decades
-to_hours to_microseconds to_millennia to_milliseconds to_minutes to_months to_quarters to_seconds
-to_timestamp to_weeks to_years today transaction_timestamp try_strptime week weekday weekofyear
-year yearweek
+century date date_add date_diff date_part date_sub date_trunc datediff datepart datesub datetrunc
+day dayname dayofmonth dayofweek dayofyear days_in_month decade epoch epoch_ms epoch_ns epoch_us era
+extract hour isodow isoyear julian last_day make_date make_time make_timestamp make_timestamp_ms
+make_timestamp_ns make_timestamptz microsecond millennium millisecond minute month monthname
+nanosecond normalized_interval quarter second strftime strptime time_bucket timezone timezone_hour
+timezone_minute to_centuries to_days to_decades to_hours to_microseconds to_millennia
+to_milliseconds to_minutes to_months to_quarters to_seconds to_timestamp to_weeks to_years
+try_strptime week weekday weekofyear year yearweek
 """
 
 _NESTED = """
@@ -82,25 +82,30 @@ to_json unnest
 """
 
 _OTHER = """
-array cast coalesce current_catalog current_database current_schema current_user enum_code
-gen_random_uuid if ifnull nullif session_user try try_cast typeof uuid uuidv4 uuidv7 version
+array cast coalesce current_catalog current_database current_schema current_user enum_code if ifnull
+nullif session_user try try_cast typeof
 """
 
-_UNREPEATABLE = """
-age ago current_date current_localtime current_localtimestamp current_time current_timestamp
-gen_random_uuid get_current_time get_current_timestamp localtime localtimestamp now random today
-transaction_timestamp uuid uuidv4 uuidv7
+_CLOCK = """
+age ago current_date current_localtime current_localtimestamp current_timestamp get_current_time
+get_current_timestamp now today transaction_timestamp
 """
+_UUIDS = "gen_random_uuid uuid uuidv4 uuidv7"
+
+
+def _names(*lists: str) -> tuple[str, ...]:
+    return tuple(sorted(" ".join(lists).split()))
+
 
 GROUPS: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
     {
-        "Aggregates": tuple(_AGGREGATES.split()),
-        "Windows": tuple(_WINDOW.split()),
-        "Numbers": tuple(_NUMBERS.split()),
-        "Strings": tuple(_TEXT.split()),
-        "Dates and times": tuple(_TIME.split()),
-        "Lists, structs, maps and JSON": tuple(_NESTED.split()),
-        "Others": tuple(_OTHER.split()),
+        "Aggregates": _names(_AGGREGATES, "reservoir_quantile"),
+        "Windows": _names(_WINDOW),
+        "Numbers": _names(_NUMBERS, "random"),
+        "Strings": _names(_TEXT),
+        "Dates and times": _names(_TIME, _CLOCK),
+        "Lists, structs, maps and JSON": _names(_NESTED),
+        "Others": _names(_OTHER, _UUIDS, "version"),
     }
 )
 """All functions, grouped as in the SQL reference."""
@@ -112,9 +117,17 @@ SIZED: Final = SERIES | {"format", "lpad", "printf", "rpad"}
 
 They are not in `FUNCTIONS`, because each call must pass the checks in `sized_calls`.
 """
-AGGREGATES: Final = frozenset(_AGGREGATES.split())
+AGGREGATES: Final = frozenset(GROUPS["Aggregates"])
 """The names of the aggregate functions."""
-UNREPEATABLE: Final = frozenset(_UNREPEATABLE.split())
+REPEATABLE: Final = SIZED.union(
+    _names(_AGGREGATES, _WINDOW, _NUMBERS, _TEXT, _TIME, _NESTED, _OTHER)
+)
+"""The functions that always return the same result for the same arguments."""
+CLOCK_WORDS: Final = frozenset(
+    ["current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"]
+)
+"""The words that read the clock without parentheses, unless a column has the same name."""
+UNREPEATABLE: Final = CLOCK_WORDS.union(_names(_CLOCK, _UUIDS, "random"))
 """Volatile functions, whose results may differ between executors or between calls."""
 
 TYPES_WITH_ARGUMENTS: Final = frozenset(

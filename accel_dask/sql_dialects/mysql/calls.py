@@ -143,9 +143,9 @@ def call(name: str, nodes: list[exp.Expr], scope: Scope) -> Value:
     if name in context.facts and not nodes:
         return literal(context.facts[name])
     if name in _NOW:
-        return _apply(name, times.clock, context.now, *map(scope.value, nodes))
+        return _apply(name, times.clock, context.now(), *map(scope.value, nodes))
     if name in _DERIVED_FROM_NOW and not nodes:
-        return SCALARS[_DERIVED_FROM_NOW[name]](times.clock(context.now))
+        return SCALARS[_DERIVED_FROM_NOW[name]](times.clock(context.now()))
     if name in _SHIFTS and len(nodes) == 2:
         return shift(scope.value(nodes[0]), _SHIFTS[name], nodes[1], scope)
     if name in {"TIMESTAMPADD", "TIMESTAMPDIFF"} and len(nodes) == 3:

@@ -65,7 +65,8 @@ class Context:
     variable: Callable[[str], Constant]
     facts: Mapping[str, Constant]
     """The results of session functions such as DATABASE(), by function name."""
-    now: dt.datetime
+    now: Callable[[], dt.datetime]
+    """Returns the time of the statement in UTC."""
     parameters: Mapping[int, Constant] | None = None
     """Maps the offset of each `?` in the SQL text to the parameter's value. It is None while the
     statement is being prepared.

@@ -36,6 +36,7 @@ from accel_dask.query_planner.plan import (
     UsedDataset,
     Verdict,
 )
+from accel_dask.query_planner.repeatable import why_not_repeatable
 from flightsql_gateway.observability.receipts import FallbackNote
 from flightsql_gateway.pipeline.fallback.engines import EngineKey, Engines, TenantEngine
 from flightsql_gateway.pipeline.fallback.request import FallbackRequest
@@ -44,7 +45,6 @@ from flightsql_gateway.pipeline.fallback.source_query import SharedReader, Sourc
 from flightsql_gateway.pipeline.fallback.target import Target, target_of
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.pipeline.requests.limits import lowered_at_engine
-from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 log = logging.getLogger(__name__)
@@ -152,7 +152,7 @@ class TenantFallback:
         target = target_of(request, table)
         because = "" if error is None else f"{error.code}: {error}"
         note = FallbackNote(reason, because, target.description, target.is_pinned)
-        plan = _plan_of(query, target, quota, note)
+        plan = _plan_of(request, target, quota, note)
         if query.describe_only:
             return FallbackStream(plan, target.schema, note, None)
         reader = self._join(target, quota)
@@ -292,9 +292,12 @@ def combine_errors(memory: AccelError | None, engine: BaseException) -> BaseExce
     return engine
 
 
-def _plan_of(query: Query, target: Target, quota: Quota, note: FallbackNote) -> QueryPlan:
+def _plan_of(
+    request: FallbackRequest, target: Target, quota: Quota, note: FallbackNote
+) -> QueryPlan:
     """Return a `QueryPlan` that describes a fallback query in receipts and to protocol servers."""
-    parts = target.query
+    query, parts = request.query, target.query
+    columns = (column for route, _, _ in target.tables for column in route.columns)
     because = f", because {note.because}" if note.because else ""
     return QueryPlan(
         tenant=target.tenant,
@@ -327,4 +330,6 @@ def _plan_of(query: Query, target: Target, quota: Quota, note: FallbackNote) -> 
         ),
         reasons=(f"fallback ({note.reason}) to {note.engine}{because}",),
         routes=(),
+        not_repeatable=why_not_repeatable(request.statement, columns)
+        or ("" if target.is_pinned else "the fallback engine is not pinned to a snapshot"),
     )

@@ -48,6 +48,12 @@ class Query:
 
     It raises an AccelError if the columns of a dataset have changed.
     """
+    reads_clock: bool = False
+    """Whether translating the same request again could give a different query.
+
+    That is the case if the translation read the clock, the connection's ID or anything else besides
+    the principal, the text, the parameters, the session's settings and the routing table.
+    """
     text: str = ""
     """The statement as the client sent it. If empty, it equals `sql`."""
     dialect: str = "duckdb"

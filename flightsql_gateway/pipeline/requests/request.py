@@ -52,6 +52,8 @@ class Translation(Generic[D_co]):
     catalog: CatalogFlavor | None = None
     constants: pa.RecordBatch | None = None
     verify: Callable[[QueryPlan], None] | None = None
+    reads_clock: bool = False
+    """See `Query.reads_clock`."""
 
 
 class Dialect(Protocol[D_co]):

@@ -83,9 +83,17 @@ class MySqlDialect(NamedTuple):
         if query["explain"]:
             rows = Relation(f"EXPLAIN {rows.sql}", _PLAN)
         description = Description(len(self.values), rows.columns)
+        varies = tables.has_read_session or "connection_id" in text.lower()
         if rows.constants is not None:
-            return Translation(rows.sql, description, constants=_row(rows.constants, rows.columns))
-        return Translation(rows.sql, description, tables.catalog(), verify=tables.check_unchanged)
+            row = _row(rows.constants, rows.columns)
+            return Translation(rows.sql, description, constants=row, reads_clock=varies)
+        return Translation(
+            rows.sql,
+            description,
+            tables.catalog(),
+            verify=tables.check_unchanged,
+            reads_clock=varies,
+        )
 
 
 class Tables:
@@ -96,6 +104,18 @@ class Tables:
         self._context = context
         self._read: dict[DatasetId, DatasetRoute] = {}
         self._reads_metadata = False
+        self._now: dt.datetime | None = None
+
+    @property
+    def has_read_session(self) -> bool:
+        """Whether the translation has read the clock or the session's information_schema."""
+        return self._now is not None or self._reads_metadata
+
+    def now(self) -> dt.datetime:
+        """Return the time of the statement in UTC. Every call returns the same value."""
+        if self._now is None:
+            self._now = dt.datetime.now(dt.UTC).replace(tzinfo=None)
+        return self._now
 
     @cached_property
     def _routes(self) -> list[DatasetRoute]:
@@ -116,7 +136,7 @@ class Tables:
                 "CONNECTION_ID": dialect.connection_id,
                 "VERSION": SERVER_VERSION,
             },
-            now=dt.datetime.now(dt.UTC).replace(tzinfo=None),
+            now=self.now,
             parameters={},
             check=self._context.turn.check,
         )

@@ -42,12 +42,13 @@ class PostgresDialect(NamedTuple):
     def translate(self, text: str, context: TranslationContext) -> Translation[tuple[Field, ...]]:
         session = self.session_context(context)
         result = context.translators.postgres.translate(text, session, context.turn)
+        varies = "pg_backend_pid" in text.lower()
         if self.explain:
-            return Translation(f"EXPLAIN {result.sql}", _PLAN)
+            return Translation(f"EXPLAIN {result.sql}", _PLAN, reads_clock=varies)
         if result.row is not None:
             values = [pa.array([value], pa.string()) for value in result.row]
             row = pa.record_batch(values, [column.name for column in result.columns])
-            return Translation(result.sql, result.columns, constants=row)
+            return Translation(result.sql, result.columns, constants=row, reads_clock=varies)
         # A tenant without data has no executor, so its catalog process evaluates the statement.
         has_executor = session.datasets or context.routing().datasets.of(context.principal.tenant)
         return Translation(
@@ -55,6 +56,7 @@ class PostgresDialect(NamedTuple):
             result.columns,
             catalog=_CATALOG if result.reads_catalog or not has_executor else None,
             verify=partial(_check_unchanged, context, session.datasets),
+            reads_clock=varies,
         )
 
     def session_context(self, context: TranslationContext) -> Context:

@@ -67,6 +67,7 @@ class TranslationStage:
             catalog=translation.catalog,
             constants=translation.constants,
             verify=translation.verify,
+            reads_clock=translation.reads_clock,
             text=request.text,
             dialect=request.dialect.name,
             translate_ms=(time.monotonic() - started) * 1000,

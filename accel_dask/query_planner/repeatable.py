@@ -1,0 +1,107 @@
+"""Decides whether a statement's result depends only on its text, its parameters and its rows.
+
+Only such a result may be cached. Executors run in UTC with locked settings, so a function that
+depends on the session's time zone or on a setting is still repeatable.
+
+SQL leaves some results open, such as the rows that LIMIT returns without ORDER BY, or the last
+digits of a sum of doubles. These count as repeatable, because a cached result is a valid one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.names import folded
+from accel_dask.query_planner.gate.functions import CLOCK_WORDS, FUNCTIONS, REPEATABLE, SIZED
+from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
+from accel_dask.sql_text.tokens import tokens
+
+_TIMES_OF_DAY: Final = frozenset([exp.DType.TIME, exp.DType.TIMETZ])
+_TODAYS_OFFSET: Final = "it may convert a time of day to a time zone, which uses today's offset"
+
+
+class _Findings:
+    """The results of analyzing one statement form."""
+
+    reason: str | None = None
+    """Why the form is not repeatable on any table, or None if it has not been analyzed."""
+    converts_zones = False
+
+
+def check_repeatable(draft: QueryDraft, context: PlanContext) -> QueryDraft:  # noqa: ARG001
+    """Record in the draft why its result must not be cached, if there is a reason."""
+    assert draft.parsed is not None
+    columns = (column for scan in draft.scans for column in scan.route.columns)
+    reason = why_not_repeatable(draft.parsed, columns)
+    return replace(draft, not_repeatable=reason) if reason else draft
+
+
+def why_not_repeatable(parsed: ParsedQuery, columns: Iterable[Column]) -> str:
+    """Return why two runs of a statement on the same rows could differ, or '' if they could not.
+
+    `columns` are the columns of the statement's datasets. The reason contains no literals.
+    """
+    found = parsed.facts.of(_Findings)
+    if found.reason is None:
+        words = _words(parsed.text)
+        found.converts_zones = "timezone" in words or bool(parsed.tree.find(exp.AtTimeZone))
+        found.reason = _call_reason(words) or _construct_reason(parsed.tree, words, found)
+    if not found.reason and found.converts_zones and any(map(_has_time_of_day, columns)):
+        return _TODAYS_OFFSET
+    return found.reason
+
+
+def _words(sql: str) -> list[str]:
+    """Return the tokens of `sql` in lowercase, with names unquoted and literals left empty."""
+    return [
+        "" if kind == "value" else folded(text.strip('"') if text[1:-1].isidentifier() else text)
+        for kind, text in tokens(sql)
+        if kind != "space"
+    ]
+
+
+def _call_reason(words: list[str]) -> str:
+    # The gate has checked that a word before a parenthesis is either an allowed function or no
+    # function at all. sqlglot's tree is no guide, because it renames and merges functions.
+    for index, word in enumerate(words):
+        if word in CLOCK_WORDS:
+            return f"it uses {word}"
+        is_call = words[index + 1 : index + 2] == ["("] and (word in FUNCTIONS or word in SIZED)
+        is_difference = is_call and word == "age" and _has_two_arguments(words[index + 1 :])
+        if is_call and word not in REPEATABLE and not is_difference:
+            return f"it calls {word}()"
+    return ""
+
+
+def _has_two_arguments(words: list[str]) -> bool:
+    """Return whether the argument list at the start of `words` has at least two arguments."""
+    depth = 0
+    for index, word in enumerate(words):
+        depth += (word in {"(", "[", "{"}) - (word in {")", "]", "}"})
+        if not depth:
+            break
+        if depth == 1 and word == ",":
+            return words[index + 1] != ")"
+    return False
+
+
+def _construct_reason(tree: exp.Expr, words: list[str], found: _Findings) -> str:
+    if tree.find(exp.TableSample):
+        return "it reads a random sample"
+    if found.converts_zones and (
+        "make_time" in words
+        or any(kind.this in _TIMES_OF_DAY for kind in tree.find_all(exp.DataType))
+    ):
+        return _TODAYS_OFFSET
+    return ""
+
+
+def _has_time_of_day(column: Column) -> bool:
+    return not {"time", "timetz"}.isdisjoint(
+        _words(column.type.replace(" WITH TIME ZONE", "").replace(" with time zone", ""))
+    )
