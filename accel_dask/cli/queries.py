@@ -208,7 +208,8 @@ def _zones(transport: FlightTransport, table: str) -> dict[str, str]:
 
 def _receipt_line(receipt: dict[str, Any]) -> str:
     used = ", ".join(f"{one['dataset']}@{one['epoch']}" for one in receipt.get("datasets", ()))
-    parts = (receipt.get("route", ""), used, f"{receipt.get('total_ms', 0.0):.1f} ms")
+    reuse = {"hit": "cache hit", "rollup": "rollup"}.get(receipt.get("reuse", ""), "")
+    parts = (receipt.get("route", ""), reuse, used, f"{receipt.get('total_ms', 0.0):.1f} ms")
     return " · ".join(part for part in parts if part)
 
 

@@ -20,7 +20,7 @@ from accel_dask.model.ids import (
     TenantId,
     WorkerId,
 )
-from accel_dask.model.serving.activity import Activity, TenantLatency
+from accel_dask.model.serving.activity import Activity, TenantLatency, TenantReuse
 
 _NEVER: Final = Revision(0)
 _IDLE: Final = Activity()
@@ -166,6 +166,8 @@ class Gateway:
     """The queries per second of each tenant."""
     latencies: tuple[TenantLatency, ...] = ()
     """The latencies of the busiest tenants."""
+    reuse: tuple[TenantReuse, ...] = ()
+    """The cache hits and rollup reads of the busiest tenants."""
     activity: Activity = _IDLE
     admission: tuple[TenantLoad, ...] = ()
     engines: tuple[EngineLoad, ...] = ()

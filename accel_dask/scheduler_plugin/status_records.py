@@ -282,6 +282,23 @@ class GatewayRow:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ReuseRow(TenantScoped):
+    """How a tenant's recent queries were served, summed over all gateways. See `TenantReuse`."""
+
+    hits: int
+    rollups: int
+    scans: int
+    saved_cpu_seconds: float
+    cache_entries: int
+    cache_bytes: int
+    cache_budget_bytes: int
+
+    @property
+    def queries(self) -> int:
+        return self.hits + self.rollups + self.scans
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SlotShareRow(TenantScoped):
     """The part of a tenant's concurrent query slots that is assigned to one gateway."""
 
@@ -372,6 +389,7 @@ class Summary:
     moves: tuple[ShardRow, ...]
     hosts: tuple[HostRow, ...]
     gateways: tuple[GatewayRow, ...]
+    reuse: tuple[ReuseRow, ...]
     shares: tuple[SlotShareRow, ...]
     engines: tuple[FallbackEngineRow, ...]
     queries_per_second: Mapping[str, float]

@@ -15,6 +15,7 @@ from accel_dask.model.member import Gateway
 from accel_dask.model.serving.activity import QuerySample, TenantLatency
 from flightsql_gateway.observability.activity import RecentQueries
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.observability.reuse import CacheUsage, RecentReuse
 from flightsql_gateway.tenant_state import TenantStates
 
 _WINDOW_SECONDS: Final = 10.0
@@ -39,6 +40,7 @@ class LoadStatistics:
         running: Callable[[], Sequence[QuerySample]] = tuple,
         tenants: TenantStates | None = None,
         flush: Callable[[], None] = lambda: None,
+        cache_usage: CacheUsage = lambda _: (0, 0, 0),
     ) -> None:
         """Create empty statistics.
 
@@ -48,6 +50,7 @@ class LoadStatistics:
         self._flush = flush
         self._running = running
         self._recent = RecentQueries(tenants=tenants)
+        self._reuse = RecentReuse(cache_usage, tenants)
         self._lock = threading.Lock()
         self._started_at = time.monotonic()
         self._started_ns = time.time_ns()
@@ -58,6 +61,7 @@ class LoadStatistics:
     def add(self, receipt: Receipt) -> None:
         """Record the finished queries that a receipt stands for."""
         self._recent.add(receipt)
+        self._reuse.add(receipt)
         with self._lock:
             self._queries += receipt.repeats
             self._failed += receipt.has_failed * receipt.repeats
@@ -96,6 +100,7 @@ class LoadStatistics:
                 (tenant, round(counts[tenant] / seconds, 2)) for tenant in sorted(tenants)
             ),
             latencies=tuple(_latency(tenant, tenants[tenant]) for tenant in busiest),
+            reuse=self._reuse.current(),
             activity=self._recent.activity(self._running()),
         )
 

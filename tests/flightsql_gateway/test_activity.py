@@ -14,15 +14,18 @@ from hypothesis import strategies as st
 from waiting import wait_until
 
 from accel_dask.client.drivers import dbapi
-from accel_dask.model.codec import encode
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.ids import GatewayId, Revision, TenantId
 from accel_dask.model.member import Gateway
 from accel_dask.model.serving.activity import Activity
 from accel_dask.model.tenant import Quota
+from accel_dask.scheduler_plugin.status.queries import reuse_rows
+from accel_dask.scheduler_plugin.status_records import ReuseRow
 from accel_dask.sql_text.tokens import outline, tokens
 from flightsql_gateway.observability.activity import RecentQueries
 from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt
+from flightsql_gateway.observability.reuse import RecentReuse
 from flightsql_gateway.tenant_state import TenantStates
 
 RECORD = Gateway(gateway=GatewayId("g"), address="", applied_revision=Revision(1))
@@ -149,3 +152,25 @@ def test_metastore_receives_queries_without_literals(world: World) -> None:
     assert during.running[0].statement == "FROM flights WHERE carrier = ?"
     assert [(one.last.outcome, one.count) for one in activity().failures] == [("INVALID_QUERY", 3)]
     assert b"private" not in encode([during, world.gateway_record()])
+
+
+def test_reuse_is_summed_over_gateways_and_expires() -> None:
+    now, entries = 0, {"acme": 2, "quiet": 0}
+    recent = RecentReuse(lambda tenant: (entries[tenant], 100, 1000), clock=lambda: now)
+    recent.add(replace(receipt("quiet", 1), reuse="scan"))
+    recent.add(replace(receipt("acme", 1), reuse="hit", repeats=8, saved_cpu_ms=250.0))
+    recent.add(replace(receipt("acme", 1, "ROW_LIMIT"), reuse="scan"))
+    recent.add(receipt("acme", 1))  # It read no dataset.
+    now = 200
+    recent.add(replace(receipt("acme", 1), reuse="rollup"))
+    record = decode(encode(replace(RECORD, reuse=recent.current())), Gateway)
+    acme, quiet = reuse_rows([record, record])
+    assert acme == ReuseRow(
+        tenant="acme", hits=16, rollups=2, scans=0, saved_cpu_seconds=4.0, cache_entries=4,
+        cache_bytes=200, cache_budget_bytes=2000,
+    )  # fmt: skip
+    assert (quiet.tenant, quiet.scans) == ("quiet", 2)
+    now = 360
+    assert [(one.tenant, one.hits, one.rollups) for one in recent.current()] == [("acme", 0, 1)]
+    now = 560
+    assert [(one.queries, one.cache_entries) for one in recent.current()] == [(0, 2)]

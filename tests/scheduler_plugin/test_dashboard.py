@@ -196,7 +196,7 @@ def test_queries_of_all_gateways_are_shown_together() -> None:
     assert [(row.count, row.user) for row in state.failures] == [(3, "user-1")]
     assert (state.p50_ms, state.p99_ms) == ({"acme": 2}, {"acme": 10})
     assert "<b>18</b><span>running" in render_overview(state)
-    assert "The tenant has no dataset of that name<" in render_tables(state)
+    assert "The tenant has no dataset with the requested name<" in render_tables(state)
     assert "SELECT a &lt;b" in render_tables(state)
 
 

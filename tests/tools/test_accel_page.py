@@ -37,7 +37,7 @@ def test_the_page_shows_queries_fits_the_window_and_filters(tmp_path: Path) -> N
         cursor = connection.cursor()
         with pytest.raises(dbapi.ProgrammingError):
             cursor.execute("FROM returns")
-        section(page, "Failures").get_by_text("has no dataset of that name").wait_for()
+        section(page, "Failures").get_by_text("has no dataset with the requested name").wait_for()
         pool.submit(cursor.execute, LONG_QUERY)
         section(page, "Running queries").get_by_text("a.city <> ?").wait_for()
         assert cursor.cancel()

@@ -44,6 +44,13 @@ class Provenance:
     total_ms: float = 0.0
     """The duration of the query as measured by the client."""
     is_cached: bool = False
+    """Whether the session returned a result of its own cache, without contacting the gateway."""
+    reuse: str = ""
+    """How the gateway produced the result: `hit` (from its result cache), `rollup` or `scan`."""
+    not_reused: str = ""
+    """Why the result did not come from the gateway's result cache or a rollup."""
+    saved_cpu_ms: float = 0.0
+    """For a cache hit, the CPU time that computing the result originally took."""
 
     @property
     def epochs(self) -> tuple[tuple[str, int], ...]:
@@ -59,14 +66,18 @@ class Provenance:
         used = ", ".join(f"{dataset.dataset}@{dataset.epoch}" for dataset in self.datasets)
         shards = sum(dataset.shards for dataset in self.datasets)
         total = sum(dataset.total_shards for dataset in self.datasets)
-        where = (
-            "cached result" if self.is_cached else _ROUTE_DESCRIPTIONS.get(self.route, self.route)
-        )
+        where = "cached result" if self.is_cached else self._origin()
         parts = [where, self._engine_note(), used, f"{shards} of {total} shards" if total else ""]
         if self.is_cached:
             return " · ".join(part for part in parts if part)
         parts.append(f"{self.total_ms:.1f} ms ({self.server_ms:.1f} at the server)")
         return " · ".join(part for part in parts if part)
+
+    def _origin(self) -> str:
+        if self.reuse == "hit":
+            return "from the result cache"
+        origin = _ROUTE_DESCRIPTIONS.get(self.route, self.route)
+        return f"{origin}, using a rollup" if self.reuse == "rollup" else origin
 
     def _engine_note(self) -> str:
         if not self.fallback:
@@ -109,6 +120,9 @@ def from_receipt(receipt: Mapping[str, Any], sql: str, *, rows: int, ms: float) 
         fallback=str(receipt.get("fallback", "")),
         engine=str(receipt.get("engine", "")),
         is_pinned=receipt.get("is_pinned"),
+        reuse=str(receipt.get("reuse", "")),
+        not_reused=str(receipt.get("not_reused", "")),
+        saved_cpu_ms=float(receipt.get("saved_cpu_ms", 0.0)),
         datasets=datasets,
         rows=rows,
         server_ms=float(receipt.get("total_ms", 0.0)),

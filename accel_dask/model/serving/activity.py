@@ -70,6 +70,28 @@ class TenantLatency:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class TenantReuse:
+    """How a tenant's recent queries were served, and the size of its result cache.
+
+    The counts cover the successful queries of the last `RECENT_MINUTES` that read a dataset.
+    """
+
+    tenant: str
+    hits: int
+    rollups: int
+    scans: int
+    saved_cpu_seconds: float
+    """The CPU time that the results of the hits originally took to compute."""
+    cache_entries: int
+    cache_bytes: int
+    cache_budget_bytes: int
+
+    @property
+    def queries(self) -> int:
+        return self.hits + self.rollups + self.scans
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Activity:
     running_count: int = 0
     running: tuple[QuerySample, ...] = ()

@@ -83,6 +83,8 @@ def render_overview(state: Summary) -> str:
     failed = sum(row.failed for row in state.gateways)
     ages = [row.data_seconds for row in state.datasets if row.data_seconds is not None]
     late = sum(row.is_late for row in state.datasets)
+    hits, queries = sum(row.hits for row in state.reuse), sum(row.queries for row in state.reuse)
+    saved = sum(row.saved_cpu_seconds for row in state.reuse)
     tiles = [
         (_role(state), "this master", not state.leader),
         (f"{serving} / {len(state.datasets)}", "datasets served", False),
@@ -95,6 +97,8 @@ def render_overview(state: Summary) -> str:
         (f"{running} / {len(executors)}", "executors READY", running < len(executors)),
         (str(len(state.gateways)), "gateways", False),
         (f"{sum(state.queries_per_second.values()):,.1f}", "queries per second", False),
+        (tables.percentage(hits, queries), "cache hits", False),
+        (tables.cpu_time(saved), "CPU saved", False),
         (f"{sum(row.running for row in state.gateways):,}", "running", False),
         (f"{failed:,}", "failed queries", bool(state.failures)),
         (str(len(master.loads)), "loads", False),

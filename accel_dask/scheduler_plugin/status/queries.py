@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import asdict
+from typing import Any
 
 from accel_dask.errors import AccelError, error_class
 from accel_dask.model.member import Gateway
@@ -11,6 +12,7 @@ from accel_dask.model.serving.activity import QuerySample
 from accel_dask.scheduler_plugin.status_records import (
     FailureRow,
     QueryRow,
+    ReuseRow,
 )
 
 
@@ -36,6 +38,18 @@ def failure_rows(gateways: Iterable[Gateway], now_ns: int) -> tuple[FailureRow, 
             reason=_meaning(last.outcome),
         )
     return tuple(sorted(rows.values(), key=lambda row: -row.count))
+
+
+def reuse_rows(gateways: Iterable[Gateway]) -> tuple[ReuseRow, ...]:
+    """Return each tenant's reuse statistics, summed over the gateways, busiest tenant first."""
+    totals: dict[str, dict[str, Any]] = {}
+    for reuse in (reuse for gateway in gateways for reuse in gateway.reuse):
+        values = asdict(reuse)
+        total = totals.setdefault(values.pop("tenant"), {})
+        for name, value in values.items():
+            total[name] = total.get(name, 0) + value
+    rows = (ReuseRow(tenant=tenant, **total) for tenant, total in totals.items())
+    return tuple(sorted(rows, key=lambda row: (-row.queries, row.tenant)))
 
 
 def tenant_statistics(gateways: Iterable[Gateway]) -> dict[str, dict[str, float]]:

@@ -23,7 +23,12 @@ from accel_dask.model.serving.replica import Replica
 from accel_dask.model.slot_shares import concurrency_of
 from accel_dask.scheduler_plugin.round import executor_of
 from accel_dask.scheduler_plugin.status.health import headline, missing_replicas, problems
-from accel_dask.scheduler_plugin.status.queries import failure_rows, query_rows, tenant_statistics
+from accel_dask.scheduler_plugin.status.queries import (
+    failure_rows,
+    query_rows,
+    reuse_rows,
+    tenant_statistics,
+)
 from accel_dask.scheduler_plugin.status.waiting import (
     describe_publish,
     request_waits_for,
@@ -87,6 +92,7 @@ def summarize(
         moves=residency.moves if residency else (),
         hosts=tuple(_host(view, worker) for worker in view.records(Worker)),
         gateways=tuple(_gateway(gateway, now_ns) for gateway in gateways),
+        reuse=reuse_rows(gateways),
         shares=tuple(row for gateway in gateways for row in _shares(view, gateway)),
         engines=tuple(
             FallbackEngineRow(gateway=gateway.gateway, **asdict(load))

@@ -24,6 +24,7 @@ from accel_dask.scheduler_plugin.status_records import (
     QueryRow,
     RequestRow,
     ResidencyRow,
+    ReuseRow,
     ShardRow,
     SlotShareRow,
     Summary,
@@ -104,6 +105,16 @@ def age(seconds: float) -> str:
     if whole < 2 * 86_400:
         return f"{whole // 3600} h {whole % 3600 // 60} min"
     return f"{whole // 86_400} d {whole % 86_400 // 3600} h"
+
+
+def percentage(part: int, whole: int) -> str:
+    """Format a share with one decimal. It is rounded down, so that 100% means all."""
+    return f"{part * 1000 // whole / 10:g}%" if whole else "-"
+
+
+def cpu_time(seconds: float) -> str:
+    """Format a CPU time, with tenths of a second if it is short."""
+    return f"{seconds:.1f} s" if seconds < 10 else age(seconds)
 
 
 def dataset_note(row: DatasetRow) -> str:
@@ -227,6 +238,12 @@ def _per_tenant(row: GatewayRow) -> str:
     return ", ".join(f"{tenant} {rate:,.1f}" for tenant, rate in row.per_tenant.items())
 
 
+def _cache_size(row: ReuseRow) -> Cell | str:
+    if not row.cache_budget_bytes:
+        return "disabled"
+    return _bar(row.cache_bytes, whole=row.cache_budget_bytes)
+
+
 def _outcome(row: QueryRow) -> Cell:
     return Cell(row.outcome, "" if row.outcome in {"OK", "QUERY_CANCELLED"} else ERROR)
 
@@ -336,6 +353,16 @@ _GATEWAYS: Final[tuple[Column[GatewayRow], ...]] = (
     _extra("name", lambda row: row.gateway, NAME),
     _extra("at revision", lambda row: str(row.applied_revision), NUMBER),
 )
+_REUSE: Final[tuple[Column[ReuseRow], ...]] = (
+    _TENANT,
+    Column("queries", lambda row: f"{row.queries:,}", NUMBER),
+    Column("cache hits", lambda row: percentage(row.hits, row.queries), NUMBER),
+    Column("rollups", lambda row: percentage(row.rollups, row.queries), NUMBER),
+    Column("scans", lambda row: percentage(row.scans, row.queries), NUMBER),
+    Column("CPU saved by hits", lambda row: cpu_time(row.saved_cpu_seconds), NUMBER),
+    Column("result cache", _cache_size, NAME),
+    _extra("entries", lambda row: f"{row.cache_entries:,}", NUMBER),
+)
 _SLOTS: Final[tuple[Column[SlotShareRow], ...]] = (
     _TENANT,
     Column("gateway", lambda row: row.gateway, NAME),
@@ -425,6 +452,7 @@ TABLES: Final[tuple[StatusTable[Any], ...]] = (
     StatusTable(
         f"Slowest queries {_RECENT}", lambda s: s.slowest, _SLOWEST, "None.", is_detail=True
     ),
+    StatusTable(f"Reuse {_RECENT}", lambda s: s.reuse, _REUSE),
     DATASETS,
     StatusTable("Publish requests", lambda s: s.requests, _REQUESTS, is_detail=True),
     EPOCHS,
