@@ -103,6 +103,7 @@ class GatewayApp:
                 observations=self._observations,
                 tenants=tenants,
                 cache_budget=budget,
+                caches_results=settings.result_cache,
                 compile_share=settings.compile_cpu_percent / 100,
             )
         )

@@ -52,7 +52,9 @@ class HeatCounter:
     """
 
     def __init__(self) -> None:
-        self._queue: deque[tuple[Sequence[ShardReads], _Run | None]] = deque(maxlen=_MAX_QUEUED)
+        self._queue: deque[tuple[Sequence[ShardReads], _Run | None, int]] = deque(
+            maxlen=_MAX_QUEUED
+        )
         self._counted: dict[DatasetId, _Counted] = {}
 
     def ran(
@@ -62,7 +64,15 @@ class HeatCounter:
         reads = [used.reads for used in plan.datasets if used.reads is not None]
         if reads:
             run = (plan, executor, measured) if executor and measured else None
-            self._queue.append((reads, run))
+            self._queue.append((reads, run, 1))
+
+    def read(self, reads: Sequence[ShardReads], times: int) -> None:
+        """Record that `times` cache hits stood in for `reads`.
+
+        If hits were not counted, the shards behind the most popular results would be evicted.
+        """
+        if reads:
+            self._queue.append((reads, None, times))
 
     def refused(self, reads: Sequence[ShardReads]) -> None:
         """Record the shards of a query that was rejected for reading too much cold data.
@@ -70,7 +80,7 @@ class HeatCounter:
         Shards are loaded into memory according to how often they are read. If rejected queries were
         not counted, the shards that they need would never be loaded.
         """
-        self._queue.append((reads, None))
+        self._queue.append((reads, None, 1))
 
     def report(self, now: float, send: Callable[[list[HeatReport]], None]) -> None:
         """Report the accumulated read counts by calling `send`, unless there are none.
@@ -98,10 +108,10 @@ class HeatCounter:
     def _count(self, now: float) -> None:
         repeated: Counter[ShardReads] = Counter()
         for _ in range(len(self._queue)):
-            all_reads, run = self._queue.popleft()
+            all_reads, run, times = self._queue.popleft()
             rates = _ms_per_byte(all_reads, *run) if run else None
-            repeated.update(all_reads)
             for reads in all_reads:
+                repeated[reads] += times
                 counted = self._counted.get(reads.dataset_id)
                 if counted is None:
                     counted = self._counted[reads.dataset_id] = _Counted(now)

@@ -23,7 +23,7 @@ from flightsql_gateway.pipeline.constant_statements import local_plan
 from flightsql_gateway.pipeline.describe import Descriptions
 from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.execution.tickets import TicketContext, ticket_of
-from flightsql_gateway.pipeline.fallback.governor import Fallback, combine_errors
+from flightsql_gateway.pipeline.fallback.governor import Fallback, combine_errors, plan_fallback
 from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_request
 from flightsql_gateway.pipeline.local import LocalStream, evaluate_locally
 from flightsql_gateway.pipeline.planning import Planner
@@ -33,6 +33,7 @@ from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.requests.turns import Turns
 from flightsql_gateway.pipeline.result import QueryResult
+from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.pipeline.translation.stage import TranslationStage
 from flightsql_gateway.routing.cache import RoutingCache
@@ -57,6 +58,7 @@ class PipelineParts:
     tenants: TenantStates
     cache_budget: CacheBudget
     """The capacity of the caches of one tenant."""
+    caches_results: bool
     compile_share: float
     """The fraction of time that one tenant may spend compiling large statements; see `Turns`."""
 
@@ -81,6 +83,9 @@ class Pipeline:
         )
         self.translation: Final = TranslationStage(
             routing, self.planner, self.turns, tenants, budget.split(6)
+        )
+        self.results: Final = ResultCache(
+            routing, parts.observations, tenants, is_enabled=parts.caches_results
         )
         self.admission: Final = parts.admission
         self.fallback: Final = parts.fallback
@@ -110,8 +115,10 @@ class Pipeline:
             if (fallback := self._fallback_for(running, None)) is None:
                 try:
                     plan = self.planner.plan_before_admission(running)
-                    self._admit(running)
-                    stream = self._execute(running, plan)
+                    with self.results.lookup(query, plan, running.scope) as cached:
+                        if (stream := running.cached_result(cached)) is None:
+                            self._admit(running)
+                            stream = running.store(cached, self._execute(running, plan))
                 except AccelError as error:
                     if (fallback := self._fallback_for(running, error)) is None:
                         raise
@@ -255,8 +262,12 @@ class Pipeline:
         running.switch_to_fallback()
         try:
             table = self.routing.current()
-            engine = self.fallback.of(query.principal.tenant)
-            record.stream = stream = engine.start(request, table, running.quota, running.scope)
+            planned, scope = plan_fallback(request, table, running.quota), running.scope
+            with self.results.lookup(query, planned.plan, scope, planned.note) as cached:
+                if (stream := running.cached_result(cached)) is None:
+                    engine = self.fallback.of(query.principal.tenant)
+                    stream = running.store(cached, engine.start(planned, scope))
+            record.stream = stream
             # A fallback engine reads the serving epochs, so they must match the epochs that the
             # transaction has pinned.
             if query.transaction is not None and not query.transaction.pin(stream.plan, table):
@@ -270,7 +281,7 @@ class Pipeline:
                 raise
             raise combined from failure
         record.run_ms = (time.monotonic() - started) * 1000
-        record.fallback = stream.note
+        record.fallback = planned.note
         return stream
 
     def _query_catalog(self, running: RunningQuery, flavor: CatalogFlavor) -> BatchStream:

@@ -77,11 +77,15 @@ class QueryRecord:
         self.fallback: FallbackNote | None = None
         self.note = ""
         """Additional text to append to the `reason` field of the receipt."""
+        self.not_cached = ""
+        """Why the result did not come from the result cache."""
+        self.saved_cpu_ms: float | None = None
+        """The CPU time that a cache hit saved. None if the query was not a hit."""
         self.plan_ms = query.translate_ms
         self.queue_ms = self.run_ms = 0.0
         self.rows = self.bytes = 0
         self.error: AccelError | None = None
-        self._query = query
+        self.query: Final = query
         self._observations = observations
         self._outcome = ""
         """`OK` or an error code, once the query has finished."""
@@ -97,10 +101,10 @@ class QueryRecord:
         if self._outcome:
             return None
         return QuerySample(
-            tenant=self._query.principal.tenant,
-            user=self._query.principal.user,
+            tenant=self.query.principal.tenant,
+            user=self.query.principal.user,
             query_id=self.query_id,
-            statement=shortened(self._query.sql) if self.plan or self.stream else "",
+            statement=shortened(self.query.sql) if self.plan or self.stream else "",
             started_at_ms=self._started_at_ms,
             total_ms=round((time.monotonic() - self._started) * 1000, 1),
             rows=self.rows,
@@ -119,10 +123,10 @@ class QueryRecord:
         elif error is not None:
             self._reason = "Internal error."
         self._outcome = "OK" if error is None else getattr(error, "code", "ACCEL_ERROR")
-        if not self._query.describe_only:
+        if not self.query.describe_only:
             if self.error is not None:
                 self.error.query_id = self.query_id
-            self._observations.add(self._query.principal, self._observe)
+            self._observations.add(self.query.principal, self._observe)
 
     @property
     def summary(self) -> Receipt | None:
@@ -137,12 +141,17 @@ class QueryRecord:
 
     def _observe(self) -> Receipt:
         """Add the query's shard reads to the heat counts, and return its full receipt."""
-        query, stream = self._query, self.stream
+        stream = self.stream
         # A fallback plan lists no shards, so count the shards of the in-memory plan instead.
         plan = stream.plan if stream and not self.fallback else self.plan
         if plan is not None:
             executor, measured = (stream.executor, stream.measured) if stream else (None, None)
             self._observations.heat.ran(plan, executor, measured)
+        return self.receipt()
+
+    def receipt(self) -> Receipt:
+        """Return the full receipt of the finished query."""
+        query = self.query
         translated = "" if query.dialect == "duckdb" else shortened(query.sql)
         return self._build(shortened(query.text or query.sql), translated, self._full_reason())
 
@@ -153,8 +162,19 @@ class QueryRecord:
         reasons = plan.reasons if plan else ()
         return "; ".join((*reasons, self.note) if self.note else reasons)
 
+    def _reuse(self, plan: QueryPlan | None) -> dict[str, Any]:
+        """Return the receipt fields that say whether earlier work was reused, and why not."""
+        if self.saved_cpu_ms is not None:
+            return {"reuse": "hit", "saved_cpu_ms": round(self.saved_cpu_ms, 3)}
+        if plan is None or not plan.datasets or self.stream is None or not self.not_cached:
+            return {}
+        if any(used.rollup for used in plan.datasets):
+            return {"reuse": "rollup", "not_reused": self.not_cached}
+        reasons = (self.not_cached, *(f"rollup: {note}" for note in plan.rollups))
+        return {"reuse": "scan", "not_reused": "; ".join(reasons)[:_MAX_SUMMARY_REASON]}
+
     def _build(self, sql: str, translated_sql: str, reason: str) -> Receipt:
-        query = self._query
+        query = self.query
         plan = self.stream.plan if self.stream else self.plan
         executor = self.stream.executor if self.stream else None
         measured = self.stream.measured if self.stream else None
@@ -185,6 +205,7 @@ class QueryRecord:
             retries=self.stream.retries if self.stream else 0,
             predicted_scan_rows=plan.verdict.scan_rows if plan else None,
             limits=_limits(plan.limits) if plan else {},
+            **self._reuse(plan),
             request=query.options.name,
             **_measured(plan, measured),
         )

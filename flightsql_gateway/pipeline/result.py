@@ -50,6 +50,10 @@ class QueryResult:
         return self._stream.plan
 
     @property
+    def record(self) -> QueryRecord:
+        return self._record
+
+    @property
     def summary(self) -> Receipt | None:
         """The short receipt (see `QueryRecord.summary`), or None until the query has finished."""
         return self._record.summary

@@ -17,6 +17,8 @@ from flightsql_gateway.pipeline.requests.limits import limit_origin, lowered
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.turns import Turns
 from flightsql_gateway.pipeline.result import QueryResult
+from flightsql_gateway.pipeline.result_cache.lookup import Bypass, Lookup
+from flightsql_gateway.pipeline.result_cache.streams import ReadAheadStream
 
 
 class RunningQuery:
@@ -67,6 +69,22 @@ class RunningQuery:
         slot, self.slot = self.slot, None
         if slot is not None:
             slot.release()
+
+    def cached_result(self, lookup: Lookup | Bypass) -> BatchStream | None:
+        """Return the result that `lookup` found, or None, and note the outcome for the receipt."""
+        if lookup.hit is None:
+            self.record.not_cached = lookup.reason
+        else:
+            self.record.saved_cpu_ms = lookup.hit.entry.cpu_ms
+        return lookup.hit
+
+    def store(self, lookup: Lookup | Bypass, stream: BatchStream) -> BatchStream:
+        """Store the result of `stream` in the result cache if possible, and return its batches."""
+        stream = lookup.store(stream)
+        self.record.not_cached = lookup.reason
+        if isinstance(stream, ReadAheadStream) and stream.is_complete:
+            self.release_slot()
+        return stream
 
     def switch_to_fallback(self) -> None:
         """Release the query's slot, and replace its deadline with the fallback deadline.

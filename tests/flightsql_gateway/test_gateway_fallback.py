@@ -612,10 +612,16 @@ def test_fallback_reads_served_snapshot_instead_of_latest(
         world.declare_fallback(fallback_to(sail, FallbackPolicy.ALWAYS))
         assert world.run_query().rows == expected.rows
         assert world.receipt().is_pinned
+        world.app.pipeline.results.is_enabled = True
+        before = world.source_queries
+        assert [world.run_query().rows for _ in range(3)] == [expected.rows] * 3
+        assert (world.source_queries - before, world.receipt().reuse) == (1, "hit")
         world.declare_fallback(fallback_to(sail, FallbackPolicy.ALWAYS, time_travel="never"))
         assert [row[1] for row in world.run_query().rows] == [2 * row[1] for row in expected.rows]
         assert world.receipt().is_pinned is False
         assert "not pinned" in world.receipt().engine
+        world.run_query()
+        assert world.receipt().reuse == "scan", "an unpinned result must not be cached"
         world.change_epoch(snapshot_id=SnapshotId(table_uuid="u", snapshot="12345", schema_id="0"))
         world.declare_fallback(fallback_to(sail, FallbackPolicy.ALWAYS))
         assert world.refusal().code == "ENGINE_FAILED"

@@ -11,7 +11,7 @@ import logging
 import threading
 import time
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
@@ -45,11 +45,40 @@ from flightsql_gateway.pipeline.fallback.source_query import SharedReader, Sourc
 from flightsql_gateway.pipeline.fallback.target import Target, target_of
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 from flightsql_gateway.pipeline.requests.limits import lowered_at_engine
+from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 log = logging.getLogger(__name__)
 
 _LATE_SECONDS: Final = 0.25
+
+
+class PlannedFallback(NamedTuple):
+    """A query that is ready to be sent to its fallback engine."""
+
+    query: Query
+    target: Target
+    quota: Quota
+    """The tenant's quota, with the fallback limits lowered to those that the client set."""
+    plan: QueryPlan
+    note: FallbackNote
+
+
+def plan_fallback(request: FallbackRequest, table: RoutingTable, quota: Quota) -> PlannedFallback:
+    """Choose the fallback engine for `request`, and write the query in that engine's SQL.
+
+    Raises:
+        FallbackForbidden: If the request forbids fallbacks.
+        FallbackError: If the fallback engine cannot or must not run the query.
+    """
+    query, reason, error = request.query, request.reason, request.error
+    if not query.options.may_fall_back:
+        raise _forbidden(error)
+    quota = lowered_at_engine(quota, query.options.limits)
+    target = target_of(request, table)
+    because = "" if error is None else f"{error.code}: {error}"
+    note = FallbackNote(reason, because, target.description, target.is_pinned)
+    return PlannedFallback(query, target, quota, _plan_of(request, target, quota, note), note)
 
 
 class FallbackStream:
@@ -133,26 +162,16 @@ class TenantFallback:
         self.source_queries = 0
         """The number of queries that have been started on fallback engines."""
 
-    def start(
-        self, request: FallbackRequest, table: RoutingTable, quota: Quota, scope: CancelScope
-    ) -> FallbackStream:
-        """Run the request on its fallback engine, and return once the first batch has arrived.
+    def start(self, planned: PlannedFallback, scope: CancelScope) -> FallbackStream:
+        """Run the query on its fallback engine, and return once the first batch has arrived.
 
         Raises:
-            FallbackForbidden: If the request forbids fallbacks.
-            FallbackError: If the fallback engine cannot or must not run the query.
+            FallbackError: If the fallback engine cannot run the query.
             ResourceExhausted: If all of the tenant's fallback slots are in use.
             LimitExceeded: If the result exceeds the tenant's fallback limits.
             DeadlineExceeded, QueryCancelled: If the request timed out or was canceled.
         """
-        query, reason, error = request.query, request.reason, request.error
-        if not query.options.may_fall_back:
-            raise _forbidden(error)
-        quota = lowered_at_engine(quota, query.options.limits)
-        target = target_of(request, table)
-        because = "" if error is None else f"{error.code}: {error}"
-        note = FallbackNote(reason, because, target.description, target.is_pinned)
-        plan = _plan_of(request, target, quota, note)
+        query, target, quota, plan, note = planned
         if query.describe_only:
             return FallbackStream(plan, target.schema, note, None)
         reader = self._join(target, quota)

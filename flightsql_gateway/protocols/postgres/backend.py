@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
 from typing import Final
@@ -15,9 +15,11 @@ from accel_dask.errors import (
     TextLimit,
     UnsupportedQuery,
 )
+from accel_dask.model.routing import RoutingTable
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
+from accel_dask.sql_dialects.postgres.syntax.tree import QueryText
 from accel_dask.sql_dialects.postgres.translate.context import Parameters
 from accel_dask.sql_dialects.postgres.types import PgType
 from flightsql_gateway.protocols.postgres import messages
@@ -27,6 +29,7 @@ from flightsql_gateway.protocols.postgres.portals import Portal, Prepared
 from flightsql_gateway.protocols.postgres.runner import Runner
 from flightsql_gateway.protocols.postgres.values.data_rows import data_rows
 from flightsql_gateway.protocols.postgres.values.parameters import text_of_binary
+from flightsql_gateway.protocols.sessions.shortcuts import Shortcuts
 
 log = logging.getLogger(__name__)
 
@@ -45,15 +48,35 @@ class Backend:
         self._awaits_sync = False
         self._sql = ""
         """The SQL text that the current message refers to."""
+        self._shortcuts = Shortcuts(runner.session, "postgres")
+        self._is_at_rest = True
+        """Whether the last message ended a query cycle outside a transaction."""
+        self._is_repeatable = False
+        """Whether the response to the current Query message may be stored as a shortcut."""
 
-    def handle(self, received: Iterable[tuple[bytes, bytes]]) -> bytearray:
+    def repeat(self, received: Sequence[tuple[bytes, bytes]], table: RoutingTable) -> bytes | None:
+        """Return the stored response if `received` repeats a cached query, and otherwise None."""
+        if not self._is_simple_query(received):
+            return None
+        response = self._shortcuts.find(received[0][1], self._transaction.settings, table)
+        if response is not None:
+            self._runner.statements.discard("")
+        return response
+
+    def _is_simple_query(self, received: Sequence[tuple[bytes, bytes]]) -> bool:
+        return self._is_at_rest and len(received) == 1 and received[0][0] == b"Q"
+
+    def handle(self, received: Sequence[tuple[bytes, bytes]], table: RoutingTable) -> bytearray:
         """Handle messages, given as (type, body) pairs, and return the output not yet written.
 
         Large results are written to the client as they are produced.
 
+        `table` is the routing table that was current when the messages arrived.
+
         Raises:
             OSError: If the client has disconnected.
         """
+        self._is_repeatable = self._is_simple_query(received)
         for kind, data in received:
             if self._awaits_sync and kind != b"S":
                 continue
@@ -69,11 +92,17 @@ class Backend:
                 self._send(messages.error_response(reported))
                 self._transaction.has_failed = self._transaction.is_open
                 self._runner.portals.discard("")
-                self._awaits_sync = True
+                self._awaits_sync, self._is_repeatable = True, False
             self._sql = ""
             if kind in b"QS":
                 self._send(self.ready())
+        self._is_at_rest = received[-1][0] in b"QS" and not (
+            self._awaits_sync or self._transaction.is_open
+        )
         output, self._output = self._output, bytearray()
+        record, self._runner.last_query = self._runner.last_query, None
+        if self._is_repeatable and record is not None:
+            self._shortcuts.add(received[0][1], self._transaction.settings, table, record, output)
         return output
 
     def ready(self) -> bytes:
@@ -125,6 +154,7 @@ class Backend:
         self._runner.statements.discard("")
         self._runner.portals.discard("")
         statements, as_of = self._runner.split(sql)
+        self._is_repeatable &= len(statements) == 1 and isinstance(statements[0], QueryText)
         for number, statement in enumerate(statements, 1):
             is_last = number == len(statements)
             portal = self._runner.bind(statement, Parameters([], ()), as_of if is_last else "")
@@ -214,6 +244,7 @@ class Backend:
         self._output += data
         if len(self._output) >= _FLUSH_BYTES:
             output, self._output = self._output, bytearray()
+            self._is_repeatable = False
             self._key.link.write_rows(output)
 
 

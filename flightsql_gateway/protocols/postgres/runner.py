@@ -30,6 +30,7 @@ from accel_dask.sql_dialects.postgres.translate.queries import (
     constant_arguments,
 )
 from accel_dask.sql_dialects.postgres.types import Field
+from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.translation.postgres import PostgresDialect
@@ -60,6 +61,8 @@ class Runner:
         self._backend = backend
         self._ended_transactions = 0
         """The number of transactions that have ended."""
+        self.last_query: QueryRecord | None = None
+        """The record of the most recent query that was read to its end."""
         self.session: Final = Session(parts.pipeline, principal)
         self.transaction: Final = TransactionState(self.session, settings)
         self.statements: Final = Registry[Prepared](
@@ -202,6 +205,7 @@ class Runner:
             self.transaction.before_reading()
         with self.session.run(query, self._backend.is_cancelled) as result:
             yield from result.batches()
+        self.last_query = result.record
 
     def _call(self, query: SessionCall, parameters: Parameters) -> Portal:
         call, column = query.call, query.column

@@ -77,9 +77,12 @@ class _Server:
                         return
                     link.end_idle()
                     self._parts.authenticator.check(login)
-                    quota = self._parts.routing.current().quota_of(tenant)
-                    link.write_limit = client_limit(tenant, quota)
-                    link.write(backend.handle(received))
+                    table = self._parts.routing.current()
+                    if (response := backend.repeat(received, table)) is not None:
+                        link.write(response)
+                    else:
+                        link.write_limit = client_limit(tenant, table.quota_of(tenant))
+                        link.write(backend.handle(received, table))
                     received.clear()
             finally:
                 runner.close()

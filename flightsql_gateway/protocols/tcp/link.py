@@ -115,6 +115,14 @@ class Link:
 
     def write(self, data: Buffer) -> None:
         """Send all of `data`. If the client stalls, keep waiting for up to an hour."""
+        if self._tls is None and not self._backlog:  # The common case needs one system call.
+            try:
+                sent = self._socket.send(data)
+            except BlockingIOError:
+                sent = 0
+            if sent == len(data):
+                return
+            data = memoryview(data)[sent:]
         self._enqueue(data)
         self._finish_backlog()
 

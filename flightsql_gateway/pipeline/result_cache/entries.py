@@ -1,0 +1,93 @@
+"""A cached result, and the memory that it is charged for."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import pyarrow as pa
+
+from accel_dask.query_planner.plan import QueryPlan
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.result_cache.keys import DataVersion, Statement
+
+ENTRY_BYTES: Final = 4096
+"""The memory of the Python objects that every entry needs, rounded up."""
+_FIELD_BYTES: Final = 256
+_SHARD_BYTES: Final = 16
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class CachedResult:
+    """The complete result of one statement on one version of the data."""
+
+    statement: Statement
+    version: DataVersion
+    """The version on which the result was last found to be valid."""
+    query: Query
+    """A query that computes the result again. It belongs to no session or transaction."""
+    plan: QueryPlan
+    """The plan that computed the result, without its routes and fragments."""
+    schema: pa.Schema
+    messages: tuple[bytes, ...] = ()
+    """The batches as Arrow IPC messages. These are copies, so they retain no larger buffer."""
+    rows: int = 0
+    result_bytes: int = 0
+    """The size of the result as the `max_result_bytes` limit measures it."""
+    cpu_ms: float = 0.0
+    """The CPU time that executors spent on computing the result."""
+    unusable_because: str = ""
+    """If set, the entry has no rows, and only records why the result must not be cached."""
+    size: int = 0
+    """The number of bytes that the entry counts against its tenant's budget."""
+    hits: int = 0
+    """The number of hits, including some of the hits on earlier versions of the result."""
+    hits_when_spared: int = 0
+    """The value of `hits` when eviction last passed over the entry."""
+    shortcuts: set[Hashable] = field(default_factory=set)
+    """The keys of the encoded responses that were made from this result."""
+
+    def batches(self) -> list[pa.RecordBatch]:
+        """Decode the batches without copying their data."""
+        schema = self.schema
+        return [pa.ipc.read_record_batch(pa.py_buffer(data), schema) for data in self.messages]
+
+    @property
+    def table(self) -> pa.Table:
+        """The result as an Arrow table."""
+        return pa.Table.from_batches(self.batches(), self.schema)
+
+
+def new_entry(
+    statement: Statement,
+    version: DataVersion,
+    query: Query,
+    plan: QueryPlan,
+    schema: pa.Schema,
+    batches: Sequence[pa.RecordBatch],
+) -> CachedResult:
+    """Return an entry that contains a copy of `batches`."""
+    messages = tuple(batch.serialize().to_pybytes() for batch in batches)
+    shards = sum(len(used.content) for used in plan.datasets)
+    strings = len(statement.sql) + 2 * len(query.sql) + len(query.parameters)
+    return CachedResult(
+        statement=statement,
+        version=version,
+        query=Query(
+            sql=query.sql,
+            principal=query.principal,
+            parameters=query.parameters,
+            parameter_count=query.parameter_count,
+        ),
+        # Routes and fragments would keep the routing tables of replaced epochs in memory.
+        plan=replace(plan, routes=(), fragments=(), reasons=()),
+        schema=schema,
+        messages=messages,
+        rows=sum(batch.num_rows for batch in batches),
+        size=ENTRY_BYTES
+        + strings
+        + _FIELD_BYTES * len(schema)
+        + _SHARD_BYTES * shards
+        + sum(map(len, messages)),
+    )

@@ -1,0 +1,73 @@
+"""The key of a cached result: a statement, and the version of the data that it reads.
+
+Each tenant has its own cache, so the key does not name the tenant. Session settings such as the
+dialect and the time zone are not part of the key either. Translation writes their effect into the
+statement, and executors have no session state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import NamedTuple
+
+from accel_dask.query_planner.plan import FragmentKind, QueryPlan
+from accel_dask.sql_text.forms import DUCKDB
+from flightsql_gateway.pipeline.requests.query import Query
+
+
+class Statement(NamedTuple):
+    """The part of a cache key that does not depend on the data."""
+
+    sql: str
+    """The statement in DuckDB's SQL, without comments."""
+    parameters: bytes
+    """The values and types of the parameters, as an Arrow IPC stream."""
+
+
+class DataVersion(NamedTuple):
+    """Two independent descriptions of the data that a query reads.
+
+    If either description is equal for two plans of a statement, their results are equal.
+    """
+
+    content: Hashable
+    """The columns of each dataset, and the IDs of the shards that remain after pruning.
+
+    A shard's ID is a hash of its content. This description therefore survives a refresh that
+    changes only other shards.
+    """
+    epochs: Hashable
+    """For each dataset, the epoch in which its current rows were published.
+
+    This description survives a merge, which replaces shards without changing any row.
+    """
+
+    def matches(self, other: DataVersion) -> bool:
+        return self.epochs == other.epochs or self.content == other.content
+
+
+def statement_of(query: Query) -> Statement:
+    """Return the part of the cache key that comes from `query`."""
+    sql = query.sql
+    has_comments = "--" in sql or "/*" in sql
+    return Statement(DUCKDB.form(sql).text if has_comments else sql, query.parameters)
+
+
+def version_of(plan: QueryPlan, engine: str = "") -> DataVersion:
+    """Return the version of the data that `plan` reads.
+
+    If the plan runs on a fallback engine, `engine` identifies that engine.
+    """
+    epochs = tuple(
+        (used.dataset_id, used.same_rows_as or used.epoch, used.snapshot_id)
+        for used in plan.datasets
+    )
+    fragment = plan.fragments[0]
+    if fragment.kind is FragmentKind.OLAP:
+        snapshots = (engine, fragment.sql, epochs)
+        return DataVersion(snapshots, snapshots)
+    columns = {route.dataset_id: route.columns for route in plan.routes}
+    content = tuple(
+        (used.dataset_id, columns[used.dataset_id], used.content) for used in plan.datasets
+    )
+    return DataVersion(content, epochs)

@@ -1,0 +1,237 @@
+"""One query's use of the result cache: find its result, wait for an equal query, or store it."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import pyarrow as pa
+
+from accel_dask.errors import DeadlineExceeded, QueryCancelled, ResourceExhausted
+from accel_dask.query_planner.plan import QueryPlan
+from flightsql_gateway.pipeline.record import BatchStream
+from flightsql_gateway.pipeline.requests.cancellation import CancelScope
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.result_cache.entries import CachedResult, new_entry
+from flightsql_gateway.pipeline.result_cache.keys import Statement, statement_of, version_of
+from flightsql_gateway.pipeline.result_cache.store import ResultStore
+from flightsql_gateway.pipeline.result_cache.streams import HitStream, ReadAheadStream
+
+NOT_CACHED: Final = "the result was not in the result cache"
+MAX_WAITING: Final = 1024
+"""The number of a tenant's queries that may wait for equal queries. Each occupies a thread."""
+_ENTRY_PARTS: Final = 16
+"""One result may use the tenant's budget divided by this number."""
+_MAX_ENTRY_BYTES: Final = 16 * 1024 * 1024
+"""The size limit of one result for any budget, because a result is buffered until it is stored."""
+_POLL_SECONDS: Final = 0.5
+_CALLER_SPECIFIC: Final = (QueryCancelled, DeadlineExceeded, ResourceExhausted)
+"""The errors that say nothing about whether an equal query would fail."""
+
+
+@dataclass(slots=True)
+class _Computation:
+    """A query in progress whose result equal queries are waiting for."""
+
+    waiters: list[threading.Event] = field(default_factory=list)
+    has_failed: bool = False
+    """Whether it failed in a way that equal queries are likely to repeat."""
+
+
+class Computations:
+    """The cache misses of one tenant that are being computed. Thread-safe."""
+
+    def __init__(self) -> None:
+        self.waiting = 0
+        """The number of queries that are waiting for an equal query."""
+        self._lock = threading.Lock()
+        self._running: dict[object, _Computation] = {}
+
+    def begin(self, key: object) -> bool:
+        """Return True if the caller is the first to compute `key`. It must then call `end`."""
+        computation = _Computation()
+        with self._lock:
+            return self._running.setdefault(key, computation) is computation
+
+    def end(self, key: object, *, has_failed: bool) -> None:
+        with self._lock:
+            computation = self._running.pop(key)
+            computation.has_failed = has_failed
+        for waiter in computation.waiters:
+            waiter.set()
+
+    def wait(self, key: object, scope: CancelScope) -> bool:
+        """Wait until the computation of `key` ends. Return False if waiting again is pointless.
+
+        Raises:
+            QueryCancelled, DeadlineExceeded: If the waiting query is canceled or times out.
+        """
+        ended = threading.Event()
+        with self._lock:
+            if (computation := self._running.get(key)) is None:
+                return True
+            if self.waiting >= MAX_WAITING:
+                return False
+            self.waiting += 1
+            computation.waiters.append(ended)
+        scope.on_end(ended.set)
+        try:
+            while not ended.wait(min(scope.remaining(), _POLL_SECONDS)):
+                pass
+            scope.remaining()
+        finally:
+            scope.on_end(None)
+            with self._lock:
+                self.waiting -= 1
+        return not computation.has_failed
+
+
+class Bypass:
+    """A `Lookup` for a query that neither reads nor fills the result cache."""
+
+    hit: Final = None
+
+    def __init__(self, reason: str) -> None:
+        self.reason: Final = reason
+
+    def store(self, stream: BatchStream) -> BatchStream:
+        return stream
+
+    def __enter__(self) -> Bypass:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Do nothing, since no other query waits for this one."""
+
+
+class Lookup:
+    """A context manager that finds the result of a query, or else lets the caller store it.
+
+    Of several equal queries that miss at the same time, one computes the result, and the others
+    wait for it without a slot. If that query is canceled, one of the waiting queries takes over.
+    """
+
+    def __init__(
+        self,
+        results: ResultStore[Any],
+        computations: Computations,
+        query: Query,
+        plan: QueryPlan,
+        scope: CancelScope,
+        engine: str,
+    ) -> None:
+        self.hit: HitStream | None = None
+        self.reason = NOT_CACHED
+        """Why there is no hit."""
+        self._results = results
+        self._computations = computations
+        self._query = query
+        self._plan = plan
+        self._scope = scope
+        self._engine = engine
+        self._statement: Final[Statement] = statement_of(query)
+        self._version: Final = version_of(plan, engine)
+        self._may_store = True
+        self._computes: object | None = None
+        """The key under which equal queries wait for this one, if they may."""
+
+    def __enter__(self) -> Lookup:
+        key = (self._statement, self._version.epochs)
+        while not self._find():
+            if self._computations.begin(key):
+                self._computes = key
+                if self._find():  # An equal query has finished since the first attempt.
+                    self._release()
+                break
+            if not self._computations.wait(key, self._scope):
+                break
+        return self
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        self._release(has_failed=not isinstance(error, _CALLER_SPECIFIC) and error is not None)
+
+    def store(self, stream: BatchStream) -> BatchStream:
+        """Read `stream` to its end, store the result, and return a stream of the same batches.
+
+        The result is read here, not at the client's pace, so that a slow client cannot delay the
+        equal queries that wait. Reading stops early if the result is too large to cache.
+
+        Raises:
+            AccelError: If the query fails. Nothing is stored, and `stream` is closed.
+        """
+        if not self._may_store:
+            return stream
+        budget = self._plan.limits.result_cache_bytes
+        limit = min(budget // _ENTRY_PARTS, _MAX_ENTRY_BYTES)
+        batches, size = self._read_ahead(stream, limit)
+        is_complete = size <= limit
+        unusable_because = ""
+        if not is_complete:
+            unusable_because = f"results of more than {limit:,} bytes are not cached"
+        elif any(map(_has_dictionary, stream.schema.types)):
+            unusable_because = "results with dictionary-encoded columns are not cached"
+        # After a retry, the query may have run on newer epochs than it was first planned on.
+        plan = stream.plan
+        version = self._version if plan is self._plan else version_of(plan, self._engine)
+        stored = () if unusable_because else batches
+        entry = new_entry(self._statement, version, self._query, plan, stream.schema, stored)
+        entry.result_bytes, entry.unusable_because = size, unusable_because
+        if is_complete and (measured := stream.measured) is not None:
+            entry.cpu_ms = measured.total_cpu_ms
+            entry.result_bytes = max(size, measured.bytes)
+        self.reason = unusable_because or self.reason
+        self._results.add(entry, budget)
+        # If the budget is too small even for this entry, equal queries must not wait in turn.
+        self._release(has_failed=self._results.find(self._statement, version) is None)
+        return ReadAheadStream(stream, batches, is_complete=is_complete)
+
+    def _find(self) -> bool:
+        """Look for the result, and return whether the cache has an entry for the query."""
+        entry = self._results.find(self._statement, self._version)
+        if entry is None:
+            return False
+        if reason := why_unusable(entry, self._plan):
+            self.reason, self._may_store = reason, False
+        else:
+            entry.hits += 1
+            entry.version = self._version
+            self.hit = HitStream(self._plan, entry)
+        return True
+
+    def _read_ahead(self, stream: BatchStream, limit: int) -> tuple[list[pa.RecordBatch], int]:
+        """Return the batches of `stream` and their size, stopping once that exceeds `limit`."""
+        batches, size = [], 0
+        try:
+            while size <= limit and (batch := stream.read()) is not None:
+                batches.append(batch)
+                size += batch.nbytes
+            self._scope.remaining()  # The stream of a canceled query must not count as complete.
+        except BaseException:
+            stream.close()
+            self._scope.check()  # A cancellation or timeout breaks the stream, and is the cause.
+            raise
+        return batches, size
+
+    def _release(self, *, has_failed: bool = False) -> None:
+        key, self._computes = self._computes, None
+        if key is not None:
+            self._computations.end(key, has_failed=has_failed)
+
+
+def why_unusable(entry: CachedResult, plan: QueryPlan) -> str:
+    """Return why a query with `plan` cannot use `entry`, or an empty string if it can.
+
+    A query whose limits the result exceeds is executed, so that it fails as it would without a
+    cache.
+    """
+    limits = plan.limits
+    is_within = (
+        entry.rows <= limits.max_result_rows and entry.result_bytes <= limits.max_result_bytes
+    )
+    return entry.unusable_because or ("" if is_within else "the result exceeds the query's limits")
+
+
+def _has_dictionary(kind: pa.DataType) -> bool:
+    children = (kind.field(index).type for index in range(kind.num_fields))
+    return bool(pa.types.is_dictionary(kind)) or any(map(_has_dictionary, children))

@@ -1,0 +1,177 @@
+"""The result cache of a gateway, as the pipeline and the protocols use it."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple
+
+from accel_dask.model.ids import TenantId
+from accel_dask.model.routing import RoutingTable
+from accel_dask.query_planner.plan import QueryPlan
+from flightsql_gateway.observability.observations import Observations
+from flightsql_gateway.observability.receipts import FallbackNote
+from flightsql_gateway.pipeline.record import QueryRecord
+from flightsql_gateway.pipeline.requests.cancellation import CancelScope
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.result_cache.entries import CachedResult
+from flightsql_gateway.pipeline.result_cache.keys import statement_of, version_of
+from flightsql_gateway.pipeline.result_cache.lookup import (
+    NOT_CACHED,
+    Bypass,
+    Computations,
+    Lookup,
+    why_unusable,
+)
+from flightsql_gateway.pipeline.result_cache.shortcuts import SHORTCUT_BYTES, Shortcut
+from flightsql_gateway.pipeline.result_cache.store import ResultStore
+from flightsql_gateway.pipeline.result_cache.streams import HitStream
+from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
+
+
+class Usage(NamedTuple):
+    """The size of one tenant's result cache."""
+
+    entries: int
+    bytes: int
+    budget: int
+
+
+@dataclass(frozen=True, slots=True)
+class _TenantCache:
+    results: ResultStore[Shortcut] = field(default_factory=ResultStore)
+    computations: Computations = field(default_factory=Computations)
+
+
+class ResultCache:
+    """The cached results of all tenants. Each tenant has its own budget. Thread-safe."""
+
+    def __init__(
+        self,
+        routing: RoutingCache,
+        observations: Observations,
+        tenants: TenantStates,
+        *,
+        is_enabled: bool,
+    ) -> None:
+        self.is_enabled: Final = is_enabled
+        self._routing = routing
+        self._observations = observations
+        self._caches = TenantLocal(tenants, lambda _: _TenantCache())
+
+    def lookup(
+        self,
+        query: Query,
+        plan: QueryPlan | None,
+        scope: CancelScope,
+        fallback: FallbackNote | None = None,
+    ) -> Lookup | Bypass:
+        """Return a context manager that finds the result of `query`, or lets the caller store it.
+
+        Entering it waits if an equal query is running. `fallback` describes the fallback engine,
+        if `plan` runs on one.
+        """
+        if plan is None:
+            return Bypass("no executor was available when the query arrived")
+        cache = self._caches[plan.tenant]
+        if cache.results.bytes > (budget := plan.limits.result_cache_bytes):
+            cache.results.trim(budget)  # The quota was lowered.
+        if reason := self._why_bypassed(query, plan, fallback):
+            return Bypass(reason)
+        engine = fallback.engine if fallback else ""
+        return Lookup(cache.results, cache.computations, query, plan, scope, engine)
+
+    def explain(self, query: Query, plan: QueryPlan) -> str:
+        """Return a line for EXPLAIN that says whether `query` would be a hit, and why not."""
+        reason = self._why_bypassed(query, plan, None)
+        if not reason:
+            entry = self._caches[plan.tenant].results.find(statement_of(query), version_of(plan))
+            reason = NOT_CACHED if entry is None else why_unusable(entry, plan)
+        return f"miss, because {reason}" if reason else "hit"
+
+    def _why_bypassed(self, query: Query, plan: QueryPlan, fallback: FallbackNote | None) -> str:
+        options = query.options
+        if not self.is_enabled:
+            return "the result cache is disabled (gateway.result_cache)"
+        if not plan.limits.result_cache_bytes:
+            return "the tenant has no result cache (result_cache_bytes)"
+        if not options.use_cache or not options.use_rollups:
+            return "the query or its session bypasses the result cache"
+        if query.describe_only or options.shard is not None or not plan.datasets:
+            return "this kind of request is not cached"
+        if fallback is not None and not fallback.is_pinned:
+            return "the fallback engine reads current data instead of a snapshot"
+        return plan.not_repeatable
+
+    # Shortcuts
+
+    def shortcut(self, tenant: TenantId, key: Hashable, table: RoutingTable) -> Shortcut | None:
+        """Return the shortcut that is stored under `key`, if it is valid on `table`."""
+        shortcut = self._caches[tenant].results.shortcuts.get(key)
+        return shortcut if shortcut is not None and shortcut.table() is table else None
+
+    def add_shortcut(
+        self,
+        key: tuple[bytes, bytes],
+        table: RoutingTable,
+        record: QueryRecord,
+        response: bytes | bytearray,
+    ) -> None:
+        """Store the `response` that a protocol sent for the finished query of `record`.
+
+        Nothing is stored unless the query was a hit and would be translated the same way again.
+
+        Args:
+            key: A digest of the session's principal and state, and the request as it arrived.
+            table: The routing table that was current before the statement was translated.
+            record: The record of the query.
+            response: The encoded response.
+        """
+        hit, query = record.stream, record.query
+        if not isinstance(hit, HitStream) or record.fallback or query.reads_clock:
+            return
+        response = bytes(response)
+        principal, request = query.principal, key[1]
+        shortcut = Shortcut(response, table, principal, hit, record, self._observations)
+        size = SHORTCUT_BYTES + 3 * len(request) + len(response)
+        budget = hit.plan.limits.result_cache_bytes
+        self._caches[principal.tenant].results.add_shortcut(hit.entry, key, shortcut, size, budget)
+
+    # Upkeep
+
+    def tenants(self) -> list[TenantId]:
+        """Return the tenants that have cached results."""
+        return [tenant for tenant, cache in self._caches.items() if len(cache.results)]
+
+    def usage(self, tenant: TenantId) -> Usage:
+        """Return the size and the budget of the tenant's result cache."""
+        cache = self._caches.get(tenant)
+        budget = self._budget(tenant) if self.is_enabled else 0
+        return (
+            Usage(len(cache.results), cache.results.bytes, budget) if cache else Usage(0, 0, budget)
+        )
+
+    def popular(self, tenant: TenantId, limit: int) -> list[CachedResult]:
+        """Return the newest results of the tenant's `limit` statements with the most hits."""
+        cache = self._caches.get(tenant)
+        usable = (e for e in cache.results.newest() if not e.unusable_because) if cache else ()
+        return heapq.nlargest(limit, usable, key=lambda entry: entry.hits)
+
+    def disable(self, entry: CachedResult) -> None:
+        """Stop using `entry`, and do not cache its statement again on the same data."""
+        tenant, reason = entry.plan.tenant, "a cached result of this query failed verification"
+        size = entry.size - sum(map(len, entry.messages))
+        marker = replace(entry, messages=(), unusable_because=reason, size=size, shortcuts=set())
+        results = self._caches[tenant].results
+        results.discard(lambda other: other is entry)
+        results.add(marker, self._budget(tenant))
+
+    def discard(self, tenant: TenantId, predicate: Callable[[CachedResult], bool]) -> None:
+        """Remove the tenant's entries for which `predicate` returns True."""
+        self._caches[tenant].results.discard(predicate)
+
+    def _budget(self, tenant: TenantId) -> int:
+        stored = self._routing.view.tenant(tenant)
+        return stored.quota.result_cache_bytes if stored is not None else 0

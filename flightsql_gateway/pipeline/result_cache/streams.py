@@ -1,0 +1,67 @@
+"""The streams through which the pipeline reads a cache hit, and a result that was just stored."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+import pyarrow as pa
+
+from accel_dask.model.serving.measured import Measured
+from accel_dask.query_planner.plan import QueryPlan
+from flightsql_gateway.pipeline.record import BatchStream
+from flightsql_gateway.pipeline.result_cache.entries import CachedResult
+
+
+class HitStream:
+    """A `record.BatchStream` over a cached result."""
+
+    executor: Final = None
+    retries: Final = 0
+    measured: Final = None
+
+    def __init__(self, plan: QueryPlan, entry: CachedResult) -> None:
+        """Create the stream. `plan` is that of the current query, which names current epochs."""
+        self.plan: Final = plan
+        self.entry: Final = entry
+        self.schema: Final = entry.schema
+        self._batches = iter(entry.batches())
+
+    def read(self) -> pa.RecordBatch | None:
+        return next(self._batches, None)
+
+    def cancel(self) -> None:
+        """Do nothing, since no query is running."""
+
+    def close(self) -> None:
+        """Do nothing, since the stream holds no resources."""
+
+
+class ReadAheadStream:
+    """A `record.BatchStream` whose first batches, or all batches, have already been read."""
+
+    def __init__(
+        self, source: BatchStream, batches: Iterable[pa.RecordBatch], *, is_complete: bool
+    ) -> None:
+        self.plan: Final = source.plan
+        self.executor: Final = source.executor
+        self.schema: Final = source.schema
+        self.retries: Final = source.retries
+        self.is_complete: Final = is_complete
+        self._source = source
+        self._batches = iter(batches)
+
+    @property
+    def measured(self) -> Measured | None:
+        return self._source.measured
+
+    def read(self) -> pa.RecordBatch | None:
+        batch = next(self._batches, None)
+        return self._source.read() if batch is None and not self.is_complete else batch
+
+    def cancel(self) -> None:
+        if not self.is_complete:
+            self._source.cancel()
+
+    def close(self) -> None:
+        self._source.close()

@@ -1,0 +1,60 @@
+"""A session's access to the stored responses for repeated requests."""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Mapping
+
+from accel_dask.model.routing import RoutingTable
+from flightsql_gateway.pipeline.record import QueryRecord
+from flightsql_gateway.protocols.sessions.session import Session
+
+
+class Shortcuts:
+    """Finds and stores responses, which all sessions of one user with equal settings share.
+
+    Use it only outside a transaction. In both methods, `settings` must contain all session state
+    that affects a response. The caller must replace that mapping instead of changing it.
+    """
+
+    def __init__(self, session: Session, protocol: str) -> None:
+        self._results = session.pipeline.results
+        self._principal = session.principal
+        self._protocol = protocol
+        self._settings: Mapping[str, object] | None = None
+        self._digest = b""
+
+    def find(
+        self, request: bytes, settings: Mapping[str, object], table: RoutingTable
+    ) -> bytes | None:
+        """Return the response to `request` and count it as a query, or None if none is stored."""
+        if not self._results.is_enabled:
+            return None
+        started = time.monotonic()
+        key = self._digest_of(settings), request
+        shortcut = self._results.shortcut(self._principal.tenant, key, table)
+        if shortcut is None:
+            return None
+        shortcut.record_hit(time.monotonic() - started)
+        return shortcut.response
+
+    def add(
+        self,
+        request: bytes,
+        settings: Mapping[str, object],
+        table: RoutingTable,
+        record: QueryRecord,
+        response: bytes | bytearray,
+    ) -> None:
+        """Store the response to `request` if it was a cache hit; see `ResultCache.add_shortcut`."""
+        if self._results.is_enabled:
+            self._results.add_shortcut(
+                (self._digest_of(settings), request), table, record, response
+            )
+
+    def _digest_of(self, settings: Mapping[str, object]) -> bytes:
+        if settings is not self._settings:
+            state = repr((self._protocol, self._principal, sorted(settings.items())))
+            self._settings, self._digest = settings, hashlib.sha256(state.encode()).digest()
+        return self._digest
