@@ -1,0 +1,1 @@
+"""The data, queries, clients and servers of `benchmarks/dashboards.py`."""
