@@ -39,7 +39,8 @@ def _sales(first_id: int, rows: int, start: int, end: int) -> str:
     """Return a query that generates sales at whole seconds from `start` to `end`, in time order."""
 
     def skewed(column: str, values: int) -> str:
-        return f"floor(pow(hash(i + {crc32(column.encode()) << 30}) % 1000000 / 1e6, 2) * {values})::INT"
+        uniform = f"hash(i + {crc32(column.encode()) << 30}) % 1000000 / 1e6"
+        return f"floor(pow({uniform}, 2) * {values})::INT"
 
     return f"""
         SELECT to_timestamp({start} + (i - {first_id}) * {end - start} // {rows}) AS ts,
