@@ -12,11 +12,13 @@ from typing import Any
 import gateway_world
 import psycopg
 import pyarrow as pa
+import pymysql
 import pytest
 from gateway_world import FakeExecutor, World
 from postgres_world import connect
 from waiting import wait_until
 
+from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError, InvalidQuery, QueryCancelled
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.datasets.epoch import Epoch, ShardSummary
@@ -50,7 +52,9 @@ class Site:
     """A gateway with a result cache. As in a cluster, a shard's ID is a hash of its rows."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
-        self.world = World(protocol=WireProtocol.POSTGRES, result_cache=True)
+        self.world = World(
+            settings=GatewaySettings(mysql=True), protocol=WireProtocol.POSTGRES, result_cache=True
+        )
         self.pipeline = self.world.app.pipeline
         self._patch = patch
         self._shard_id = gateway_world._shard_id
@@ -331,7 +335,7 @@ def test_disabled_entry_is_not_used_or_stored_again(site: Site) -> None:
 
 
 class TestShortcuts:
-    """Repeated PostgreSQL queries, whose encoded responses are stored."""
+    """Repeated PostgreSQL and MySQL queries, whose encoded responses are stored."""
 
     @staticmethod
     def repeated(connection: psycopg.Connection, sql: str) -> Any:
@@ -389,3 +393,35 @@ class TestShortcuts:
                 first.execute("RESET TimeZone")
                 first.execute(f"SET TimeZone = 'Asia/Tokyo'; {TOTAL}")
                 assert first.execute("SHOW TimeZone").fetchall() == [("Asia/Tokyo",)]
+
+    def test_mysql_responses_follow_variables_transactions_and_publishes(
+        self, site: Site, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        site.publish(t=[rows(1, 2)])
+        port = int(site.world.app.urls[WireProtocol.MYSQL].rpartition(":")[2])
+        login = {"user": "acme", "password": "secret-of-acme", "ssl_disabled": True}
+        with pymysql.connect(host="127.0.0.1", port=port, autocommit=True, **login) as connection:
+            cursor = connection.cursor()
+
+            def counts() -> set[int]:
+                return {cursor.execute("SELECT x FROM t") for _ in range(4)}
+
+            with monkeypatch.context() as patch:
+                table = site.world.app.routing.current()
+                patch.setattr(site.world.app.routing, "current", lambda: table)
+                assert counts() == {2}
+                patch.delattr(type(site.pipeline), "translate")
+                assert counts() == {2}
+            site.publish(t=[rows(1, 2, 3)])
+            assert counts() == {3}
+            cursor.execute("SET sql_select_limit = 1")
+            assert counts() == {1}
+            cursor.execute("SET sql_select_limit = DEFAULT, autocommit = 0")
+            cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            assert counts() == {3}
+            site.publish(t=[rows(1)])
+            site.world.retire("acme", "t", 2)
+            site.world.wait_applied()
+            assert counts() == {3}
+            connection.commit()
+            assert counts() == {1}

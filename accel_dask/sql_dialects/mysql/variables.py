@@ -151,12 +151,13 @@ class Variables:
     """The system variables of one session, by lowercase name."""
 
     def __init__(self) -> None:
-        self._changed: dict[str, Constant] = {}
+        self.changed: dict[str, Constant] = {}
+        """The variables that the session has set. The dictionary is replaced, never mutated."""
 
     def get(self, name: str) -> Constant:
         """Return the value of a variable, or its default if `name` starts with `global.`."""
         known = _canonical_name(name.removeprefix("global."))
-        return DEFAULTS[known] if "." in name else self._changed.get(known, DEFAULTS[known])
+        return DEFAULTS[known] if "." in name else self.changed.get(known, DEFAULTS[known])
 
     def shown(self, name: str) -> str:
         """Return the value of a variable as SHOW VARIABLES displays it."""
@@ -182,4 +183,4 @@ class Variables:
                 checked[name] = _SETTABLE[name](value)
             except ValueError as error:
                 raise refused(what, str(error)) from error
-        self._changed |= checked
+        self.changed = self.changed | checked

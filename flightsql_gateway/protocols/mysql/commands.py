@@ -14,6 +14,7 @@ from mysql_mimic.types import Commands, ServerStatus, uint_len
 from accel_dask.errors import AccelError, InvalidQuery, InvariantViolated, QueryCancelled
 from accel_dask.sql_dialects.mysql.column_types import MySqlType, definition, mysql_type
 from accel_dask.sql_dialects.mysql.parse import refused
+from flightsql_gateway.pipeline.translation.mysql import returns_rows
 from flightsql_gateway.protocols.mysql.packets import Channel, Fields, decoded
 from flightsql_gateway.protocols.mysql.prepared import PreparedStatements
 from flightsql_gateway.protocols.mysql.processes import Process
@@ -60,7 +61,10 @@ class Responder:
         """
         fields, self._sql = Fields(packet), ""
         try:
-            self._dispatch(fields.integer(1), fields)
+            if (command := fields.integer(1)) == Commands.COM_QUERY:
+                self._query(fields, packet)
+            else:
+                self._dispatch(command, fields)
         except AccelError as error:
             if self._sql:
                 self._session.record_error(self._sql, error)
@@ -75,8 +79,6 @@ class Responder:
 
     def _dispatch(self, command: int, fields: Fields) -> None:
         match command:
-            case Commands.COM_QUERY:
-                self._query(fields)
             case Commands.COM_STMT_PREPARE:
                 self._prepare(fields)
             case Commands.COM_STMT_EXECUTE:
@@ -110,13 +112,23 @@ class Responder:
             name = next((known.name for known in Commands if known == command), command)
             raise refused(f"the command {name}", "send SQL, or open a new connection")
 
-    def _query(self, fields: Fields) -> None:
+    def _query(self, fields: Fields, packet: bytes) -> None:
+        session, channel = self._session, self._channel
+        table = session.routing.current()
+        state = session.state if channel.response is not None else None
+        if state and (stored := session.shortcuts.find(packet, state, table)) is not None:
+            channel.send_response(stored)
+            return
         found = self._statements(fields, allows_multi_statements=self._allows_multi_statements)
         for number, statement in enumerate(found, 1):
             self._flush_and_check_killed()
             more = ServerStatus.SERVER_MORE_RESULTS_EXISTS if number < len(found) else 0
             with self._session.run(statement) as result:
                 self._send(result, text_rows, self._session.status | more)
+        record, session.last_query = session.last_query, None
+        is_repeatable = len(found) == 1 and returns_rows(found[0]) and session.state == state
+        if state and record and is_repeatable and (response := channel.response):
+            session.shortcuts.add(packet, state, table, record, response)
 
     def _prepare(self, fields: Fields) -> None:
         number = self._prepared.next_id()

@@ -86,6 +86,12 @@ class Channel:
         self._link = link
         self._sequence = 0
         self._pending = bytearray()
+        self._is_whole = False
+
+    @property
+    def response(self) -> bytearray | None:
+        """The buffered response to a command, or None if some of it has already been written."""
+        return self._pending if self._is_whole else None
 
     def receive(self, limit: int) -> bytes:
         """Read the next packet.
@@ -95,6 +101,7 @@ class Channel:
         """
         header = self._link.read(4)
         size, self._sequence = int.from_bytes(header[:3], "little"), header[3] + 1
+        self._is_whole = self._sequence == 1 and not self._pending
         if size > limit:
             raise TextLimit(
                 f"The packet has {size:,} bytes, which exceeds the limit of {limit:,} bytes. "
@@ -107,6 +114,10 @@ class Channel:
             frame = packet[start : start + _FULL_FRAME]
             self._pending += (len(frame) | self._sequence % 256 << 24).to_bytes(4, "little") + frame
             self._sequence += 1
+
+    def send_response(self, response: bytes) -> None:
+        """Send the packets of an earlier `response` again."""
+        self._pending += response
 
     def send_rows(self, rows: pa.Array | list[bytes]) -> None:
         """Send one packet for each row."""
@@ -137,4 +148,5 @@ class Channel:
         """Write the buffered output if the buffer is full, blocking while the client is slow."""
         if len(self._pending) >= _FLUSH_BYTES:
             data, self._pending = self._pending, bytearray()
+            self._is_whole = False
             self._link.write_rows(data)

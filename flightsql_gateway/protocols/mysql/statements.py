@@ -23,6 +23,7 @@ from accel_dask.sql_dialects.mysql.translator import Description
 from accel_dask.sql_dialects.mysql.values import Constant
 from accel_dask.sql_dialects.mysql.variables import DEFAULTS, Variables
 from accel_dask.wire.arrow_types import result_arrow_type
+from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.options import DEFAULTS as NO_OPTIONS
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
@@ -35,6 +36,7 @@ from flightsql_gateway.pipeline.translation.mysql import (
 )
 from flightsql_gateway.protocols.mysql.processes import Process, Processes
 from flightsql_gateway.protocols.sessions.session import Session
+from flightsql_gateway.protocols.sessions.shortcuts import Shortcuts
 
 
 def _words(pattern: str) -> re.Pattern[str]:
@@ -71,6 +73,10 @@ class Statements:
         self.variables = Variables()
         self._session = session
         self._principal = session.principal
+        self.routing: Final = session.pipeline.routing
+        self.shortcuts: Final = Shortcuts(session, "mysql")
+        self.last_query: QueryRecord | None = None
+        """The record of the most recent query."""
         self._process = process
         self._processes = processes
         self._database: str = session.principal.tenant
@@ -81,6 +87,11 @@ class Statements:
             ServerStatus.SERVER_STATUS_AUTOCOMMIT * self.variables.number("autocommit")
             | ServerStatus.SERVER_STATUS_IN_TRANS * self._session.in_transaction
         )
+
+    @property
+    def state(self) -> object | None:
+        """The session state that affects responses, or None inside a transaction."""
+        return None if self._session.in_transaction else (self.variables.changed, self._database)
 
     def use(self, database: str) -> None:
         is_metadata = folded(database) == METADATA
@@ -128,6 +139,7 @@ class Statements:
                 self._session.begin()
             with self._session.run(query, self._process.is_cancelled) as result:
                 yield Result(_typed(description.columns, result.schema.types), result.batches())
+            self.last_query = result.record
         except EpochRetired:
             self._session.end()  # Clients treat this error as a deadlock and assume a rollback.
             raise

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import time
-from collections.abc import Mapping
 
 from accel_dask.model.routing import RoutingTable
 from flightsql_gateway.pipeline.record import QueryRecord
@@ -14,25 +13,23 @@ from flightsql_gateway.protocols.sessions.session import Session
 class Shortcuts:
     """Finds and stores responses, which all sessions of one user with equal settings share.
 
-    Use it only outside a transaction. In both methods, `settings` must contain all session state
-    that affects a response. The caller must replace that mapping instead of changing it.
+    Use it only outside a transaction. In both methods, the `repr` of `state` must show all session
+    state that affects a response. The caller must never mutate a state that it has passed.
     """
 
     def __init__(self, session: Session, protocol: str) -> None:
         self._results = session.pipeline.results
         self._principal = session.principal
         self._protocol = protocol
-        self._settings: Mapping[str, object] | None = None
+        self._state: object = None
         self._digest = b""
 
-    def find(
-        self, request: bytes, settings: Mapping[str, object], table: RoutingTable
-    ) -> bytes | None:
+    def find(self, request: bytes, state: object, table: RoutingTable) -> bytes | None:
         """Return the response to `request` and count it as a query, or None if none is stored."""
         if not self._results.is_enabled:
             return None
         started = time.monotonic()
-        key = self._digest_of(settings), request
+        key = self._digest_of(state), request
         shortcut = self._results.shortcut(self._principal.tenant, key, table)
         if shortcut is None:
             return None
@@ -42,19 +39,17 @@ class Shortcuts:
     def add(
         self,
         request: bytes,
-        settings: Mapping[str, object],
+        state: object,
         table: RoutingTable,
         record: QueryRecord,
         response: bytes | bytearray,
     ) -> None:
         """Store the response to `request` if it was a cache hit; see `ResultCache.add_shortcut`."""
         if self._results.is_enabled:
-            self._results.add_shortcut(
-                (self._digest_of(settings), request), table, record, response
-            )
+            self._results.add_shortcut((self._digest_of(state), request), table, record, response)
 
-    def _digest_of(self, settings: Mapping[str, object]) -> bytes:
-        if settings is not self._settings:
-            state = repr((self._protocol, self._principal, sorted(settings.items())))
-            self._settings, self._digest = settings, hashlib.sha256(state.encode()).digest()
+    def _digest_of(self, state: object) -> bytes:
+        if state is not self._state and state != self._state:
+            described = repr((self._protocol, self._principal, state))
+            self._state, self._digest = state, hashlib.sha256(described.encode()).digest()
         return self._digest
