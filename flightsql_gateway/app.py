@@ -29,7 +29,11 @@ from flightsql_gateway.observability.receipts import Receipt, Receipts
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
-from flightsql_gateway.pipeline.collectors import FallbackCollector, SlotCollector
+from flightsql_gateway.pipeline.collectors import (
+    FallbackCollector,
+    ResultCacheCollector,
+    SlotCollector,
+)
 from flightsql_gateway.pipeline.execution.clients import ExecutorClients
 from flightsql_gateway.pipeline.execution.execute import Execution
 from flightsql_gateway.pipeline.fallback.governor import Fallback
@@ -64,7 +68,7 @@ class GatewayApp:
         self._observations = Observations((self._observe,))
         self._receipts = Receipts(self._observations.flush, tenants)
         self._statistics = LoadStatistics(
-            self._observations.running, tenants, self._observations.flush
+            self._observations.running, tenants, self._observations.flush, self._cache_usage
         )
         self._shares = Shares(store)
         self._admission = AdmissionController(
@@ -107,6 +111,7 @@ class GatewayApp:
                 compile_share=settings.compile_cpu_percent / 100,
             )
         )
+        self._metrics.registry.register(ResultCacheCollector(self.pipeline.results))
         self._authenticator = Authenticator(self.routing, settings.token_seconds, tenants=tenants)
         self._flight: flight_sql.FlightSqlServer | None = None
         self._listener: Listener | None = None
@@ -167,6 +172,9 @@ class GatewayApp:
         self._shares.start(_SHARES_SECONDS)
         log.info("%s is listening on %s", self._registration.gateway, ", ".join(self.urls.values()))
         return self._flight.url
+
+    def _cache_usage(self, tenant: TenantId) -> tuple[int, int, int]:
+        return self.pipeline.results.usage(tenant)
 
     def _applied(self, view: ClusterView) -> None:
         if self._registration is not None:

@@ -1,4 +1,4 @@
-"""Prometheus collectors that read the state of admission and of the fallback engines."""
+"""Prometheus collectors that read the state of admission, result caches and fallback engines."""
 
 from __future__ import annotations
 
@@ -17,12 +17,19 @@ from prometheus_client.registry import Collector
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.fallback.engine_metrics import BUCKETS
 from flightsql_gateway.pipeline.fallback.governor import Fallback
+from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 
 _GAUGES: Final = {
     "share": "Number of concurrent queries that the tenant may run in this gateway",
     "in_use": "Number of running queries",
     "queued": "Number of queries waiting for a slot",
 }
+_CACHE_GAUGES: Final = {
+    "entries": "Number of entries in the tenant's result cache",
+    "bytes": "Size of the tenant's result cache",
+    "budget_bytes": "Maximum size of the tenant's result cache",
+}
+"""The gauges of a result cache, in the order of the fields of `Usage`."""
 
 
 class SlotCollector(Collector):
@@ -46,6 +53,23 @@ class SlotCollector(Collector):
         for (tenant, reason), count in sorted(self._admission.shed().items()):
             shed.add_metric((tenant, reason), count)
         yield shed
+
+
+class ResultCacheCollector(Collector):
+    """Reads the sizes of the result caches at scrape time. Empty caches are not listed."""
+
+    def __init__(self, results: ResultCache) -> None:
+        self._results = results
+
+    def collect(self) -> Iterator[Metric]:
+        usages = {tenant: self._results.usage(tenant) for tenant in self._results.tenants()}
+        for index, (name, description) in enumerate(_CACHE_GAUGES.items()):
+            gauge = GaugeMetricFamily(
+                f"accel_gateway_result_cache_{name}", description, labels=("tenant",)
+            )
+            for tenant, usage in usages.items():
+                gauge.add_metric((tenant,), usage[index])
+            yield gauge
 
 
 class FallbackCollector(Collector):

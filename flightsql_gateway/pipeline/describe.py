@@ -17,6 +17,7 @@ from flightsql_gateway.pipeline.local import evaluate_locally, explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result import QueryResult
+from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 
@@ -26,11 +27,13 @@ class Descriptions:
     def __init__(
         self,
         planner: Planner,
+        results: ResultCache,
         run: Callable[[Query, Callable[[], bool]], QueryResult],
         tenants: TenantStates,
         budget: CacheBudget,
     ) -> None:
         self._planner = planner
+        self._results = results
         self._run = run
         self._schemas = TenantLocal(tenants, lambda _: BoundedCache[Hashable, pa.Schema](budget))
 
@@ -76,7 +79,7 @@ class Descriptions:
             AccelError: In the same cases as `Pipeline.run`.
         """
         quota = self._planner.routing.current().quota_of(query.principal.tenant)
-        local = evaluate_locally(query, quota, self._planner, is_cancelled)
+        local = evaluate_locally(query, quota, self._planner, self._results, is_cancelled)
         if local is not None:
             return local.plan, local.schema
         plan = self.check(query, is_cancelled)

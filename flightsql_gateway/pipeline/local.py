@@ -16,6 +16,7 @@ from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.pipeline.constant_statements import constants, local_plan
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 
 _SPACE: Final = r"(?:\s|--[^\n]*(?:\n|$)|/\*.*?\*/)"
 _EXPLAIN: Final = re.compile(rf"{_SPACE}*EXPLAIN\b{_SPACE}*(ANALYZE\b)?", re.IGNORECASE | re.DOTALL)
@@ -44,7 +45,11 @@ class LocalStream:
 
 
 def evaluate_locally(
-    query: Query, quota: Quota, planner: Planner, is_cancelled: Callable[[], bool]
+    query: Query,
+    quota: Quota,
+    planner: Planner,
+    results: ResultCache,
+    is_cancelled: Callable[[], bool],
 ) -> LocalStream | None:
     """Return the result of `query`, or None if the gateway cannot evaluate it itself.
 
@@ -58,13 +63,32 @@ def evaluate_locally(
         return None
     statement = explained(query.sql)
     if statement is not None:
-        plan = planner.plan(replace(query, sql=statement), is_cancelled=is_cancelled)
-        lines = explain(plan).splitlines()
+        query = replace(query, sql=statement)
+        plan = planner.plan(query, is_cancelled=is_cancelled)
+        lines = explanation(query, plan, results).splitlines()
         return LocalStream(plan, pa.record_batch({"plan": pa.array(lines, pa.string())}))
     if query.options.shard is not None or query.parameter_count:
         return None
     result = constants(query.sql, query.principal.tenant, quota)
     return None if result is None else LocalStream(*result)
+
+
+def explanation(query: Query, plan: QueryPlan, results: ResultCache) -> str:
+    """Return the output of EXPLAIN: the plan, and whether running it now would reuse any work.
+
+    The `reuse` line has the value that the query's receipt would have. The lines of the plan say
+    why no rollup is read.
+    """
+    if not plan.datasets:
+        return explain(plan)
+    cache = results.explain(query, plan)
+    if cache == "hit":
+        reuse = ["reuse: hit"]
+    else:
+        source = "rollup" if any(used.rollup for used in plan.datasets) else "scan"
+        reuse = [f"reuse: {source}", f"result cache: {cache}"]
+    tenant, _, passes = explain(plan).partition("\n")
+    return "\n".join([tenant, *reuse, passes])
 
 
 def explained(sql: str) -> str | None:

@@ -91,7 +91,9 @@ class Pipeline:
         self.fallback: Final = parts.fallback
         self.transactions: Final = Transactions(routing)
         self.named_calls: Final = NamedQueries()
-        self._descriptions = Descriptions(self.planner, self.run, tenants, budget.split(8))
+        self._descriptions = Descriptions(
+            self.planner, self.results, self.run, tenants, budget.split(8)
+        )
         self._parts = parts
 
     def run(self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]) -> QueryResult:
@@ -108,7 +110,9 @@ class Pipeline:
         with self._start(query, is_cancelled) as running:
             if (flavor := flavor_of(query)) is not None:
                 return running.result(self._query_catalog(running, flavor))
-            rows = evaluate_locally(query, running.quota, self.planner, running.raise_if_ended)
+            rows = evaluate_locally(
+                query, running.quota, self.planner, self.results, running.raise_if_ended
+            )
             if rows is not None:
                 return running.result(rows)
             # A dataset's policy can send a query to its fallback engine without trying memory.

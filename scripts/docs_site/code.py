@@ -30,6 +30,10 @@ from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.summary import summarize
 from flightsql_gateway.observability.metrics import Metrics
 from flightsql_gateway.observability.receipts import Receipt
-from flightsql_gateway.pipeline.collectors import FallbackCollector, SlotCollector
+from flightsql_gateway.pipeline.collectors import (
+    FallbackCollector,
+    ResultCacheCollector,
+    SlotCollector,
+)
 from flightsql_gateway.pipeline.requests.limits import LIMITS, PREFIX
 from flightsql_gateway.protocols.flight_sql.server import ACTIONS

@@ -96,7 +96,9 @@ def gateway_metrics() -> list[Any]:
     """Collect the metrics of a gateway that has run one query."""
     admission: Any = SimpleNamespace(loads=list, shed=dict)
     fallback: Any = SimpleNamespace(engines=list)
+    results: Any = SimpleNamespace(tenants=list)
     found = code.Metrics((code.SlotCollector(admission), code.FallbackCollector(fallback)))
+    found.registry.register(code.ResultCacheCollector(results))
     principal = code.Principal(user="ann", tenant=code.TenantId("acme"))
     found.observe(principal, code.Receipt(
         query_id="", tenant="acme", user="ann", sql="", outcome="OK", reason="",

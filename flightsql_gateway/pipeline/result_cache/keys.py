@@ -19,7 +19,7 @@ class Statement(NamedTuple):
     """The part of a cache key that does not depend on the data."""
 
     sql: str
-    """The statement in DuckDB's SQL, without comments."""
+    """The statement in DuckDB's SQL, without comments and surrounding whitespace."""
     parameters: bytes
     """The values and types of the parameters, as an Arrow IPC stream."""
 
@@ -50,7 +50,8 @@ def statement_of(query: Query) -> Statement:
     """Return the part of the cache key that comes from `query`."""
     sql = query.sql
     has_comments = "--" in sql or "/*" in sql
-    return Statement(DUCKDB.form(sql).text if has_comments else sql, query.parameters)
+    text = DUCKDB.form(sql).text if has_comments else sql
+    return Statement(text.strip(" \t\r\n"), query.parameters)
 
 
 def version_of(plan: QueryPlan, engine: str = "") -> DataVersion:

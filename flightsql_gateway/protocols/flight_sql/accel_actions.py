@@ -7,8 +7,9 @@ from typing import Any
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.codec import encode
-from accel_dask.query_planner.pipeline import explain as explain_plan
-from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.local import explanation
+from flightsql_gateway.pipeline.requests.request import Request
+from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
 
 
@@ -78,9 +79,10 @@ def explain(body: bytes, call: FlightCall) -> bytes:
     if not isinstance(sql, str):
         raise InvalidQuery("The field 'sql' of the action body must be a string.")
     with call.recording_errors(sql):
-        query = Query(sql=sql, principal=call.principal)
+        request = Request(principal=call.principal, dialect=DUCKDB, text=sql, options=call.options)
+        query, _ = call.pipeline.translate(request, call.is_cancelled)
         plan = call.pipeline.planner.plan(query, is_cancelled=call.is_cancelled)
-    return json.dumps(explain_plan(plan)).encode()
+    return json.dumps(explanation(query, plan, call.pipeline.results)).encode()
 
 
 def read_body(body: bytes) -> dict[str, Any]:
