@@ -55,7 +55,7 @@ SERVERS: Final = {
     "on": ("accel-dask", partial(servers.accel, tenants=TENANTS)),
     "off": ("accel-dask, reuse off", partial(servers.accel, tenants=TENANTS, reuse=False)),
     "roapi": ("RoAPI", servers.roapi),
-    "clickhouse": ("ClickHouse (chdb), query cache on", servers.clickhouse),
+    "clickhouse": ("ClickHouse (chdb), 60 s cache", servers.clickhouse),
 }
 
 
@@ -341,7 +341,8 @@ def publish(options: argparse.Namespace) -> Iterator[Measurement]:
             server.publish()
             runs.append(pools.run(requests, patience=10))
             latencies["after"] += runs[-1].latencies()
-        wrong += count_wrong(Run(0, [one for run in runs for one in run.requests]), source)
+        requests = [request for run in runs for request in run.requests]
+        wrong += count_wrong(Run(0, requests, server.dialect), source)
     after, rest = p99(latencies["after"]), p99(latencies["rest"])
     note(f"{len(latencies['after'])} dashboards after publishes, {len(latencies['rest'])} at rest")
     label = f"p99 after a publish: {1000 * after:.0f} ms / {1000 * rest:.0f} ms at rest"

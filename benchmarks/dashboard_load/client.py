@@ -17,6 +17,7 @@ from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
+from datetime import date
 from decimal import Decimal
 from functools import cache, partial
 from typing import Any, Final
@@ -128,6 +129,7 @@ class Run:
 
     started_at: float
     requests: list[Request]
+    dialect: Dialect
 
     def errors(self) -> Counter[str]:
         responses = Counter(request.response for request in self.requests)
@@ -182,7 +184,7 @@ class Pools:
                 for connections in self._idle.values():
                     for connection in connections:
                         selector.register(connection, selectors.EVENT_READ)
-                run = Run(time.time(), requests)
+                run = Run(time.time(), requests, self._dialect)
                 self._send_all(run, selector, patience)
                 return run
         finally:
@@ -232,6 +234,12 @@ def _readings(request: Request) -> Iterator[Query]:
         yield replace(query, period=Period(start, now))
 
 
+def _raw(value: Any) -> Any:
+    if isinstance(value, Decimal):
+        return value.scaleb(-int(value.as_tuple().exponent))
+    return (value - date(1970, 1, 1)).days if isinstance(value, date) else value
+
+
 def wrong_results(run: Run, source: Source) -> list[Request]:
     """Return the requests whose result differs from DuckDB's. Errors are not results.
 
@@ -240,7 +248,8 @@ def wrong_results(run: Run, source: Source) -> list[Request]:
     """
 
     def expected(sql: str) -> list[Any]:
-        return source.plain.execute(sql).fetchall()
+        rows = source.plain.execute(sql).fetchall()
+        return [list(map(_raw, row)) for row in rows] if run.dialect.sends_raw_values else rows
 
     def matches(rows: Any, query: Query, response: bytes) -> bool:
         return is_equal(response, rows(query.sql()))

@@ -21,6 +21,7 @@ from gateway_actions import GatewayActions
 from query_results import publish_all
 from waiting import wait_until
 
+from accel_dask.demo.without_reuse import WITHOUT_REUSE
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
@@ -83,13 +84,12 @@ class Accel(Server):
 @contextmanager
 def accel(source: Source, tenants: Sequence[str], *, reuse: bool = True) -> Iterator[Accel]:
     """Start a cluster without declared rollups. Only the memory and login quotas are raised."""
-    switches = ("ACCEL_GATEWAY_RESULT_CACHE", "ACCEL_MASTER_AUTOMATIC_ROLLUPS")
     quota = Quota(
         memory_bytes_per_host=Quota().memory_bytes_per_host + 60 * source.rows,
         logins_per_second=1000,
     )
     with (
-        mock.patch.dict(os.environ, dict.fromkeys(switches, str(reuse).lower())),
+        mock.patch.dict(os.environ, dict.fromkeys(WITHOUT_REUSE, str(reuse).lower())),
         LocalAccelCluster(LocalOptions(postgres=True)) as cluster,
     ):
         tokens = {tenant: cluster.create_tenant(tenant, quota) for tenant in tenants}
@@ -150,7 +150,7 @@ def roapi(source: Source) -> Iterator[Server]:
 
 @contextmanager
 def clickhouse(source: Source) -> Iterator[Server]:
-    """Start chdb with MergeTree tables and its query cache. All tenants share both."""
+    """Start chdb with MergeTree tables and a result cache. All tenants share both."""
     if find_spec("chdb") is None:
         raise NotInstalled("chdb is not installed. Install the `bench` extra.")
     argv = [*_SMALL_SERVERS, "clickhouse", port := free_port(), source.directory]

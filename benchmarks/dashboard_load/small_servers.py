@@ -5,6 +5,10 @@
 
 The first responds to every query with the bytes in FILE. The second runs queries in chdb, which is
 ClickHouse as a library, on the tables in DIRECTORY.
+
+ClickHouse's query cache cannot be enabled in chdb, so the second server has a cache with the same
+rules: results expire after 60 s, comments are ignored, statements with `now()` are not cached, and
+concurrent equal misses all run. A hit costs less than in ClickHouse, which parses the statement.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ import queue
 import socketserver
 import struct
 import sys
+import time
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +26,7 @@ from dashboard_load.client import READY, message
 
 _WELCOME: Final = message(b"R", bytes(4)) + message(b"S", b"server_version\x0015.0\0") + READY
 _CLICKHOUSE_SESSIONS: Final = 8
+_CLICKHOUSE_CACHE_SECONDS: Final = 60
 
 
 async def serve_fixed(port: int, response: bytes) -> None:
@@ -47,12 +53,27 @@ def serve_clickhouse(port: int, directory: Path) -> None:
 
     sessions: queue.SimpleQueue[Any] = queue.SimpleQueue()
     for _ in range(_CLICKHOUSE_SESSIONS):
-        session = chdb.connect(str(directory / "clickhouse"))
-        session.query(
-            "SET aggregate_functions_null_for_empty = 1, use_query_cache = 1, "
-            "query_cache_nondeterministic_function_handling = 'ignore'"
-        )
-        sessions.put(session)
+        sessions.put(chdb.connect(str(directory / "clickhouse")))
+    results: dict[str, tuple[float, bytes]] = {}
+
+    def execute(sql: str) -> bytes:
+        session = sessions.get()
+        try:
+            return b"".join(map(_data_row, session.query(sql, "TSV").bytes().splitlines()))
+        finally:
+            sessions.put(session)
+
+    def respond(sql: str) -> bytes:
+        key = sql.rpartition("*/ ")[2]
+        expires_at, response = results.get(key, (0, b""))
+        if time.monotonic() > expires_at:
+            try:
+                response = execute(sql)
+            except RuntimeError as error:
+                return message(b"E", f"M{error}\0\0".encode())
+            if "now()" not in sql:
+                results[key] = time.monotonic() + _CLICKHOUSE_CACHE_SECONDS, response
+        return response
 
     class Handler(socketserver.StreamRequestHandler):
         disable_nagle_algorithm = True
@@ -61,19 +82,10 @@ def serve_clickhouse(port: int, directory: Path) -> None:
             self.read_body()
             self.wfile.write(_WELCOME)
             while self.rfile.read(1) == b"Q":
-                self.wfile.write(self.respond(self.read_body()[:-1].decode()) + READY)
+                self.wfile.write(respond(self.read_body()[:-1].decode()) + READY)
 
         def read_body(self) -> bytes:
             return self.rfile.read(int.from_bytes(self.rfile.read(4)) - 4)
-
-        def respond(self, sql: str) -> bytes:
-            session = sessions.get()
-            try:
-                return b"".join(map(_data_row, session.query(sql, "TSV").bytes().splitlines()))
-            except RuntimeError as error:
-                return message(b"E", f"M{error}\0\0".encode())
-            finally:
-                sessions.put(session)
 
     socketserver.ThreadingTCPServer(("127.0.0.1", port), Handler).serve_forever()
 

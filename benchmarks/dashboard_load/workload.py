@@ -79,13 +79,15 @@ NEED_ROWS: Final = frozenset({"distinct customers", "latest orders"})
 
 @dataclass(frozen=True, slots=True)
 class Dialect:
-    """The expressions that differ between the servers, as format strings."""
+    """The differences between the servers. Expressions are format strings."""
 
     day: str = "CAST(date_trunc('day', ts AT TIME ZONE '{zone}') AS DATE)"
     month: str = "CAST(date_trunc('month', ts AT TIME ZONE '{zone}') AS DATE)"
     interval: str = "floor(extract(epoch FROM ts) / {seconds}) * {seconds}"
     instant: str = "'{utc}Z'"
     ago: str = "now() - INTERVAL '{days} days'"
+    sends_raw_values: bool = False
+    """Whether decimals arrive without their point and dates as numbers of days, as from RoAPI."""
 
 
 POSTGRES: Final = Dialect()
@@ -93,6 +95,7 @@ POSTGRES: Final = Dialect()
 DATAFUSION: Final = Dialect(
     day="CAST(to_local_time(ts AT TIME ZONE '{zone}') AS DATE)",
     month="CAST(date_trunc('month', to_local_time(ts AT TIME ZONE '{zone}')) AS DATE)",
+    sends_raw_values=True,
 )
 CLICKHOUSE: Final = Dialect(
     day="toDate(ts, '{zone}')",
