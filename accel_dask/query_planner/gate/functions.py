@@ -127,7 +127,9 @@ CLOCK_WORDS: Final = frozenset(
     ["current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"]
 )
 """The words that read the clock without parentheses, unless a column has the same name."""
-UNREPEATABLE: Final = CLOCK_WORDS.union(_names(_CLOCK, _UUIDS, "random"))
+CLOCK_FUNCTIONS: Final = frozenset(_names(_CLOCK))
+"""The functions that can read the clock."""
+UNREPEATABLE: Final = CLOCK_WORDS.union(CLOCK_FUNCTIONS, _names(_UUIDS, "random"))
 """Volatile functions, whose results may differ between executors or between calls."""
 
 TYPES_WITH_ARGUMENTS: Final = frozenset(

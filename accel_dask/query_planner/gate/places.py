@@ -187,10 +187,10 @@ def _single_spaced(items: str) -> str:
 def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
     """Return the substitutable literals of all conditions, by their offset in the statement."""
     literals = parsed.tree.find_all(exp.Literal)
-    return {n.meta["start"]: n for n in literals if "start" in n.meta and _is_value(n)}
+    return {n.meta["start"]: n for n in literals if "start" in n.meta and is_value(n)}
 
 
-def _is_value(literal: exp.Literal) -> bool:
+def is_value(literal: exp.Expr) -> bool:
     """Return whether `literal` can be replaced with another value without parsing again.
 
     It must be an operand in a condition, and must not be inside a function call or another

@@ -8,7 +8,7 @@ from __future__ import annotations
 import calendar
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import date
 from decimal import Decimal
 from typing import Final, NamedTuple
@@ -24,6 +24,9 @@ _EPOCH_DAY: Final = date(1970, 1, 1).toordinal()
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
 _TIMESTAMP: Final = re.compile(
     r"(\d{4}-\d\d-\d\d)[ T]([01]\d|2[0-3]):([0-5]\d)(?::([0-5]\d)(?:\.(\d{1,6}))?)?", re.ASCII
+)
+_OFFSET: Final = re.compile(
+    r"(.*:\d\d:\d\d(?:\.\d+)?)(?:Z|([+-])(0\d|1[0-4])(?::([0-5]\d))?)", re.ASCII
 )
 _INTEGER: Final = re.compile(r"\d+", re.ASCII)
 _SIGNED_NUMBER: Final = re.compile(r"-?\d+(?:\.(\d+))?", re.ASCII)
@@ -73,6 +76,19 @@ def instant(text: str) -> int | None:
         return None
     seconds = (int(match[2]) * 60 + int(match[3])) * 60 + int(match[4] or 0)
     return start + seconds * 1_000_000 + int((match[5] or "").ljust(6, "0"))
+
+
+def _zoned_instant(text: str) -> int | None:
+    """Convert the text of a TIMESTAMP WITH TIME ZONE to microseconds since 1970, or return None.
+
+    A text without an offset is in UTC, which is the time zone of all executors.
+    """
+    match = _OFFSET.fullmatch(text)
+    at = instant(match[1] if match else text)
+    if at is None or match is None or not match[2]:
+        return at
+    offset = (int(match[3]) * 60 + int(match[4] or 0)) * 60_000_000
+    return at - offset if match[2] == "+" else at + offset
 
 
 def calendar_day(microseconds: int) -> date:
@@ -159,6 +175,7 @@ _INTEGER_TYPES: Final = frozenset(
 )
 DATE_TYPES: Final = frozenset([exp.DType.DATE])
 TIMESTAMP_TYPES: Final = frozenset([exp.DType.TIMESTAMP, exp.DType.TIMESTAMPNTZ])
+_ZONED_TYPE: Final = frozenset([exp.DType.TIMESTAMPTZ])
 _DOUBLE_TYPE: Final = frozenset([exp.DType.DOUBLE])
 _TEXT_TYPES: Final = frozenset([exp.DType.VARCHAR, exp.DType.TEXT])
 
@@ -177,7 +194,9 @@ def cast_constant(inner: Constant, to: exp.DataType) -> Constant | None:
     if is_plain_type(to, DATE_TYPES):
         return _cast_to_date(inner)
     if is_plain_type(to, TIMESTAMP_TYPES):
-        return _cast_to_timestamp(inner)
+        return _cast_to_timestamp(inner, instant)
+    if is_plain_type(to, _ZONED_TYPE):  # In UTC, it compares and shifts like a TIMESTAMP.
+        return _cast_to_timestamp(inner, _zoned_instant)
     if is_plain_type(to, _TEXT_TYPES) and inner.kind in {"string", "text"}:
         return Constant("text", inner.value)
     if is_plain_type(to, _INTEGER_TYPES) and inner.kind == "integer":
@@ -195,9 +214,9 @@ def _cast_to_date(inner: Constant) -> Constant | None:
     return Constant("date", microseconds_of(calendar_day(int(inner.value))))
 
 
-def _cast_to_timestamp(inner: Constant) -> Constant | None:
+def _cast_to_timestamp(inner: Constant, parse: Callable[[str], int | None]) -> Constant | None:
     if isinstance(inner.value, str):
-        at = instant(inner.value)
+        at = parse(inner.value)
         return None if at is None else Constant("timestamp", at)
     if inner.kind not in {"date", "timestamp"}:
         return None
@@ -385,6 +404,7 @@ def _instants(kind: str, constants: Sequence[Constant]) -> list[Range] | None:
         if constant.kind == "string":
             text = str(constant.value)
             at = day_start(text) if kind in {"date", "truncated"} else instant(text)
+            at = _zoned_instant(text) if kind == "timestamptz" else at
         elif constant.kind in {"date", "timestamp"}:
             at = int(constant.value)
         if at is None:

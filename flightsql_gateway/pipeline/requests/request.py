@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
@@ -40,6 +41,8 @@ class TranslationContext(NamedTuple):
     """A function that raises the planner's error if the named dataset cannot be queried."""
     translators: Translators
     turn: Turn
+    now: Callable[[], dt.datetime]
+    """Returns the current time in UTC, without a time zone."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -114,7 +114,7 @@ class Tables:
     def now(self) -> dt.datetime:
         """Return the time of the statement in UTC. Every call returns the same value."""
         if self._now is None:
-            self._now = dt.datetime.now(dt.UTC).replace(tzinfo=None)
+            self._now = self._context.now()
         return self._now
 
     @cached_property

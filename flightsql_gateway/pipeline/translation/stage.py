@@ -15,6 +15,7 @@ from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request, TranslationContext, Translators
 from flightsql_gateway.pipeline.requests.turns import Turns
+from flightsql_gateway.pipeline.translation.clock import ClockConstants, utc_now
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import Pins, check_names, seen_by, split_as_of
 from flightsql_gateway.routing.transactions import Transaction
@@ -35,6 +36,9 @@ class TranslationStage:
         budget: CacheBudget,
     ) -> None:
         self._translators = TenantLocal(tenants, lambda _: Translators(budget))
+        self._clock = ClockConstants(planner, tenants, budget.split(8))
+        self.now = utc_now
+        """The clock that statements read."""
         self._routing = routing
         self._planner = planner
         self._turns = turns
@@ -72,7 +76,7 @@ class TranslationStage:
             dialect=request.dialect.name,
             translate_ms=(time.monotonic() - started) * 1000,
         )
-        return query, translation.description
+        return self._clock.replace(query, context, is_cancelled), translation.description
 
     def context(
         self,
@@ -94,5 +98,5 @@ class TranslationStage:
 
         turn = self._turns.of(tenant, is_cancelled, length)
         return TranslationContext(
-            principal, routing, check_dataset, self._translators[tenant], turn
+            principal, routing, check_dataset, self._translators[tenant], turn, self.now
         )

@@ -237,6 +237,8 @@ def _shifted(sign: str, context: Context, value: Value, span: Value) -> Value:
     if context.zone == "UTC":
         return in_zone(composed(template, types.TIMESTAMP, in_zone(value, "UTC"), span), "UTC")
     # Months and days follow the local calendar, while hours are elapsed time.
+    if _has_one_unit(span) and (span.text or "").endswith(" seconds"):
+        return composed(template, value.type, value, span)
     days = composed("date_trunc('day', {0})", span.type, span)
     moved = in_zone(composed(template, types.TIMESTAMP, _local(context, value), days), context.zone)
     return composed(

@@ -1,0 +1,87 @@
+"""Gives each statement one reading of the clock, and writes it into the statement's SQL."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Callable
+from dataclasses import replace
+
+from accel_dask.errors import QueryCancelled, QueryError
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.names import folded
+from accel_dask.model.routing import RoutingTable
+from accel_dask.query_planner.clock import ClockTemplate, clock_template, may_read_clock
+from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from flightsql_gateway.pipeline.local import explained
+from flightsql_gateway.pipeline.planning import Planner
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.requests.request import TranslationContext
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
+
+
+def utc_now() -> dt.datetime:
+    """Return the current time in UTC, without a time zone."""
+    return dt.datetime.now(dt.UTC).replace(tzinfo=None)
+
+
+class ClockConstants:
+    """Replaces `now()` and its relatives with constants, with a cache per tenant. Thread-safe."""
+
+    def __init__(self, planner: Planner, tenants: TenantStates, budget: CacheBudget) -> None:
+        self._planner = planner
+        self._templates = TenantLocal(
+            tenants, lambda _: BoundedCache[str, tuple[ClockTemplate | None]](budget)
+        )
+
+    def replace(
+        self, query: Query, context: TranslationContext, is_cancelled: Callable[[], bool]
+    ) -> Query:
+        """Return `query` with constants in place of its uses of the clock, where that is possible.
+
+        Otherwise return `query` itself. The executor then reads the clock, and the result is not
+        cached.
+        """
+        if query.constants is not None or query.catalog or not may_read_clock(query.sql):
+            return query
+        try:
+            statement = explained(query.sql) or query.sql
+            template = self._template(query, statement, is_cancelled)
+        except QueryCancelled:
+            raise
+        except QueryError:
+            return query  # A later stage reports the error, or runs the statement on a catalog.
+        tenant = query.principal.tenant
+        if template is None or (template.words and _is_column(template, tenant, context.routing())):
+            return query
+        try:
+            sql = query.sql.removesuffix(statement) + template.fill(context.now())
+        except (ValueError, OverflowError):
+            return query  # DuckDB supports more years than Python does.
+        return replace(query, sql=sql, reads_clock=True)
+
+    def _template(
+        self, query: Query, statement: str, is_cancelled: Callable[[], bool]
+    ) -> ClockTemplate | None:
+        templates = self._templates[query.principal.tenant]
+        entry = templates.get(statement)
+        if entry is None:
+            parsed = self._planner.statement(replace(query, sql=statement), is_cancelled)
+            entry = (clock_template(parsed),)
+            templates.put(statement, entry, 1024 + 4 * len(statement))
+        return entry[0]
+
+
+def _is_column(template: ClockTemplate, tenant: TenantId, table: RoutingTable) -> bool:
+    """Return whether a word such as `current_date` may be a column of the statement's datasets."""
+    for name in template.tables:
+        key: DatasetId | None = DatasetId(tenant, name)
+        if key not in table.declared:
+            key = next((k for k in table.declared.of(tenant) if folded(k.name) == name), None)
+        route = key and (table.datasets.get(key) or table.fallbacks.get(key))
+        if not route or any(
+            word in folded(f"{column.name} {column.type}")
+            for column in route.columns
+            for word in template.words
+        ):
+            return True
+    return False

@@ -1,0 +1,173 @@
+"""Constants in place of `now()` and its relatives have the values and types that DuckDB gives."""
+
+from __future__ import annotations
+
+import datetime as dt
+import random
+import re
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
+
+import duckdb
+import pytest
+from cut_site import Site, cut_site
+
+from accel_dask.query_planner.cache.plans import PlanCache
+from accel_dask.query_planner.clock import clock_template, may_read_clock
+
+EVENTS = """
+SELECT i AS k, DATE '2026-01-01' + i::INT AS d, TIMESTAMP '2026-01-01' + to_days(i::INT) AS ts,
+    TIMESTAMPTZ '2026-01-01' + to_days(i::INT) AS tz
+FROM range(200) r(i)
+"""
+NOW = dt.datetime.fromisoformat("2026-07-15 23:59:58.123456")
+CALLS = {
+    "now()": "TIMESTAMPTZ",
+    "CURRENT_TIMESTAMP": "TIMESTAMPTZ",
+    "transaction_timestamp ( )": "TIMESTAMPTZ",
+    "get_current_timestamp()": "TIMESTAMPTZ",
+    "current_date": "DATE",
+    "current_date()": "DATE",
+    "today()": "DATE",
+    "localtimestamp": "TIMESTAMP",
+    "current_localtimestamp()": "TIMESTAMP",
+}
+UNITS = ["second", "minute", "hour", "day", "week", "month", "quarter", "year", "decade"]
+WRAPPERS = [
+    "({x})", "{x} - {n}", "{x} + CAST({n} AS INTEGER)", "{x}-{n}", "{x} - {n} * 2", "{n} + {x}",
+    "{x} - INTERVAL {n} {unit}", "{x} + INTERVAL '{n}' {unit}S", "{x} + INTERVAL '-{n} {unit}s'",
+    "{x} - INTERVAL '{n} {unit}' * 2", "{x} - INTERVAL '1 month {n} hours'", "{x} - -{n}",
+    "{x} - INTERVAL '1.5 days'", "{x} - INTERVAL ({n}) {unit}", "INTERVAL {n} DAY + {x}",
+    "{x} - '{n} days'::INTERVAL", "{x}::date", "({x})::TIMESTAMP", "CAST({x} AS DATE)",
+    "({x})::timestamp with time zone", "({x})::TIMESTAMP_S", "({x})::timestamp(3)", "date({x})",
+    "TRY_CAST({x} AS TIMESTAMP)", "CAST({x} AS TIMESTAMPTZ)", "date_trunc('{unit}', {x})",
+    "DATETRUNC('{unit}', {x})", "timezone('Asia/Kathmandu', {x})", "coalesce({x})",
+    "({x}) AT TIME ZONE 'America/Vancouver'", "CAST(timezone('Asia/Kathmandu', {x}) AS DATE)",
+    "date_trunc('{unit}', {x} AT TIME ZONE 'Australia/Eucla')",
+]  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    with cut_site(EVENTS, rows=200) as site:
+        yield site
+
+
+def as_of(site: Site, sql: str, now: dt.datetime = NOW) -> str | None:
+    assert may_read_clock(sql)
+    template = clock_template(PlanCache().statement(sql, site.context))
+    return template and template.fill(now)
+
+
+def value_of(site: Site, expression: str) -> object:
+    return site.oracle.sql(
+        f"SELECT x::VARCHAR, typeof(x) FROM (SELECT {expression} AS x)"
+    ).fetchall()
+
+
+def test_calls_have_the_assumed_types(site: Site) -> None:
+    for call, kind in CALLS.items():
+        sql = f"SELECT typeof({call}) = typeof(NULL::{kind}), {call} = now()::{kind}"
+        assert site.oracle.sql(sql).fetchall() == [(True, True)]
+
+
+def test_random_expressions_keep_value_and_type(site: Site) -> None:
+    rng, replaced = random.Random(1), 0
+    for _ in range(500):
+        expression = "@"
+        for wrapper in rng.choices(WRAPPERS, k=rng.randint(0, 4)):
+            expression = wrapper.format(x=expression, n=rng.randint(0, 40), unit=rng.choice(UNITS))
+        call = rng.choice(list(CALLS))
+        day = rng.choice(["2026-01-31", "2028-02-29", "2026-03-08", "2026-11-01", "2026-12-31"])
+        now = dt.datetime.fromisoformat(day) + dt.timedelta(days=rng.choice([0, rng.random()]))
+        try:
+            constant = f"CAST(TIMESTAMPTZ '{now}' AS {CALLS[call]})"
+            expected = value_of(site, expression.replace("@", constant))
+        except duckdb.Error:
+            continue
+        sql = as_of(site, f"FROM events WHERE ts > {expression.replace('@', call)}", now)
+        if sql is not None:
+            replaced += 1
+            assert value_of(site, sql.partition(" > ")[2]) == expected, (expression, call, now)
+    assert replaced > 200
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT now(), current_date",
+        # The name of a result column would change.
+        "SELECT current_date FROM events",
+        "SELECT (SELECT max(k) FROM events WHERE d < current_date)",
+        "SELECT struct_pack(current_date) AS s FROM events",
+        # The word may be a name.
+        "SELECT current_date AS x FROM (SELECT d AS current_date FROM events)",
+        'SELECT "current_date" AS x FROM events',
+        "SELECT e.current_date AS x FROM events e",
+        "SELECT {current_date: 1} AS x FROM events",
+        "FROM events WHERE k::VARCHAR = 'now()'",
+        # Another call would see a different time.
+        "SELECT age(ts) AS x FROM events WHERE ts < now()",
+        "SELECT current_time AS x FROM events WHERE d < current_date",
+        # Every run would have to be parsed.
+        "SELECT now() - ts AS x FROM events WHERE ts < now()",
+    ],
+)
+def test_left_unchanged(site: Site, sql: str) -> None:
+    assert as_of(site, sql) is None
+
+
+@pytest.mark.parametrize(
+    "item",
+    [
+        "current_date - d",
+        "CAST(now() - INTERVAL '7 days' AS DATE)",
+        "date_trunc('hour', now())",
+        "CAST(timezone('Europe/Berlin', now()) AS DATE)",
+        "age(CAST(now() AS DATE), d)",
+    ],
+)
+def test_coarse_values_repeat(site: Site, item: str) -> None:
+    sql = f"SELECT {item} AS x, count(*) FROM events GROUP BY {item}"
+    first = as_of(site, sql)
+    assert first is not None
+    assert site.plan(first).not_repeatable == ""
+    assert site.differs(first) == ""
+    assert as_of(site, sql, NOW + dt.timedelta(seconds=1)) == first
+    assert as_of(site, sql, NOW + dt.timedelta(seconds=2)) != first
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "d >= current_date - 30",
+        "ts >= localtimestamp - INTERVAL 7 DAY",
+        "ts > now() - INTERVAL 7 DAY",
+        "tz BETWEEN now() - INTERVAL '7 days' AND now()",
+    ],
+)
+def test_constants_prune_without_parsing(site: Site, condition: str) -> None:
+    cache, turns = PlanCache(), []
+
+    def turn() -> AbstractContextManager[None]:
+        turns.append(1)
+        return nullcontext()
+
+    for tick in range(10):
+        now = NOW + dt.timedelta(seconds=tick / 7)
+        sql = as_of(site, f"SELECT count(*) FROM events WHERE {condition}", now)
+        assert sql is not None
+        assert not re.search("now|current|local", sql)
+        (used,) = cache.plan(sql, site.context, turn).datasets
+        assert 0 < used.shards < used.total_shards
+    assert len(turns) <= 2
+
+
+@pytest.mark.parametrize("column", ["d", "ts", "tz"])
+@pytest.mark.parametrize("offset", ["", "Z", "+00", "+14", "-09:30", "+05:45"])
+def test_zoned_constants_prune_exactly(site: Site, column: str, offset: str) -> None:
+    for day in ("02-19", "02-20"):  # The second shard starts on February 20.
+        for time in ("00:00:00", "05:45:00", "14:30:00", "14:29:59.999999"):
+            sql = f"SELECT k FROM events WHERE {column} <= TIMESTAMPTZ '2026-{day}T{time}{offset}'"
+            assert site.plan(sql).datasets[0].shards <= 2
+            assert site.differs(sql) == ""
