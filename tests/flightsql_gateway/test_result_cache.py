@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
+from queue import Queue
 from typing import Any
 
 import gateway_world
@@ -14,7 +16,9 @@ import psycopg
 import pyarrow as pa
 import pymysql
 import pytest
+from certificates import Certificates
 from gateway_world import FakeExecutor, World
+from postgres_wire import RawClient
 from postgres_world import connect
 from waiting import wait_until
 
@@ -31,6 +35,8 @@ from accel_dask.model.tenant import MIB, Quota, User
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.protocols.postgres.messages import message
+from flightsql_gateway.protocols.tcp.link import Link
 
 ACME = TenantId("acme")
 QUOTA = Quota(logins_per_second=1000, concurrency=1, queue_length=1)
@@ -51,9 +57,11 @@ def with_bounds(shard: ShardSummary, table: pa.Table) -> ShardSummary:
 class Site:
     """A gateway with a result cache. As in a cluster, a shard's ID is a hash of its rows."""
 
-    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+    def __init__(self, patch: pytest.MonkeyPatch, **settings: Any) -> None:
         self.world = World(
-            settings=GatewaySettings(mysql=True), protocol=WireProtocol.POSTGRES, result_cache=True
+            settings=GatewaySettings(mysql=True, **settings),
+            protocol=WireProtocol.POSTGRES,
+            result_cache=True,
         )
         self.pipeline = self.world.app.pipeline
         self._patch = patch
@@ -340,7 +348,7 @@ class TestShortcuts:
     @staticmethod
     def repeated(connection: psycopg.Connection, sql: str) -> Any:
         """Run `sql` often enough to use a shortcut, and return the one value of all results."""
-        (value,) = {connection.execute(sql, prepare=False).fetchall()[0][0] for _ in range(4)}
+        (value,) = {connection.execute(sql, prepare=False).fetchall()[0][0] for _ in range(8)}
         return value
 
     def test_repeats_skip_the_pipeline_and_are_counted(
@@ -354,7 +362,7 @@ class TestShortcuts:
             monkeypatch.delattr(type(site.pipeline), "translate")
             assert self.repeated(second, TOTAL) == 3
         receipts = site.world.app._receipts.last(ACME, 100)
-        assert sum(one.repeats for one in receipts if one.reuse == "hit") == 7
+        assert sum(one.repeats for one in receipts if one.reuse == "hit") == 15
         assert {one.sql for one in receipts} == {TOTAL}
 
     def test_publish_settings_and_revocation_take_effect_at_once(self, site: Site) -> None:
@@ -404,7 +412,7 @@ class TestShortcuts:
             cursor = connection.cursor()
 
             def counts() -> set[int]:
-                return {cursor.execute("SELECT x FROM t") for _ in range(4)}
+                return {cursor.execute("SELECT x FROM t") for _ in range(8)}
 
             with monkeypatch.context() as patch:
                 table = site.world.app.routing.current()
@@ -425,3 +433,50 @@ class TestShortcuts:
             assert counts() == {3}
             connection.commit()
             assert counts() == {1}
+
+    def test_listener_sends_stored_responses_over_tls(
+        self, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    ) -> None:
+        Certificates(tmp_path)
+        files = {"tls_cert_file": "server.pem", "tls_key_file": "server.key"}
+        site = Site(monkeypatch, **{name: str(tmp_path / file) for name, file in files.items()})
+        outcomes, respond_now = [], Link.respond_now
+
+        def record(link: Link, stored: Any) -> bool:
+            outcomes.append(respond_now(link, stored))
+            return outcomes[-1]
+
+        monkeypatch.setattr(Link, "respond_now", record)
+        with closing(site.world), connect(site.world, sslmode="require") as connection:
+            site.publish(t=[rows(1, 2)])
+            wait_until(lambda: self.repeated(connection, TOTAL) == 3 and any(outcomes))
+            assert self.repeated(connection, f"{TOTAL} WHERE '{'x' * 40_000}' <> ''") == 3
+
+    def test_client_that_stops_reading_loses_no_response_and_blocks_no_other(
+        self, site: Site, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        site.publish(t=[rows(*range(3000))])
+        table = site.world.app.routing.current()
+        monkeypatch.setattr(site.world.app.routing, "current", lambda: table)
+        request, outcomes, respond_now = (
+            message(b"Q", "SELECT x FROM t"),
+            Queue[bool](),
+            Link.respond_now,
+        )
+
+        def record(link: Link, stored: Any) -> bool:
+            outcomes.put(is_sent := respond_now(link, stored))
+            return is_sent
+
+        with closing(RawClient(site.world.port, "secret-of-acme")) as client:
+            monkeypatch.setattr(Link, "respond_now", record)
+            for _ in range(5):  # A miss, a hit, and three stored responses.
+                expected = client.ask(request)
+            unread, is_sent = 0, True
+            while is_sent:  # Fill the socket's buffers.
+                client.socket.sendall(request)
+                unread, is_sent = unread + 1, outcomes.get(timeout=30)
+            with connect(site.world) as other:
+                assert self.repeated(other, TOTAL) == sum(range(3000))
+            assert all(client.ask() == expected for _ in range(unread))
+            assert client.ask(request) == expected

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import hmac
 import time
-from collections.abc import Generator
 from contextlib import closing
 from typing import Final, NamedTuple
 
@@ -28,7 +27,7 @@ from flightsql_gateway.protocols.mysql.statements import Statements
 from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.protocols.tcp.connection_limiter import ConnectionLimiter
 from flightsql_gateway.protocols.tcp.link import Link
-from flightsql_gateway.protocols.tcp.listener import Endpoint
+from flightsql_gateway.protocols.tcp.listener import Endpoint, Steps
 
 MAX_LOGIN_BYTES: Final = 8192
 _PLUGIN: Final = "mysql_native_password"
@@ -74,7 +73,7 @@ class _Server:
         self._parts = parts
         self._processes = Processes()
 
-    def converse(self, link: Link, connections: ConnectionLimiter) -> Generator[None]:
+    def converse(self, link: Link, connections: ConnectionLimiter) -> Steps:
         channel = Channel(link)
         try:
             with self._processes.open(link) as process:
@@ -85,7 +84,7 @@ class _Server:
 
     def _run_session(
         self, process: Process, channel: Channel, connections: ConnectionLimiter
-    ) -> Generator[None]:
+    ) -> Steps:
         link = process.link
         response = _greet(process, channel)
         login = connections.log_in(link, ChallengeResponse(response.user, response.matches))
@@ -99,12 +98,25 @@ class _Server:
                 process,
                 allows_multi_statements=response.allows_multi_statements,
             )
+
+            def renew_deadline() -> None:
+                link.read_deadline = time.monotonic() + statements.variables.number("wait_timeout")
+
+            def stored_response(data: bytes) -> bytes | None:
+                # The header holds the packet's length, and its sequence number 0 in the last byte.
+                if int.from_bytes(data[:4], "little") != len(data) - 4 or not statements.state:
+                    return None
+                self._parts.authenticator.check(login)
+                renew_deadline()
+                table = self._parts.routing.current()
+                return statements.shortcuts.find(data[4:], statements.state, table)
+
             channel.send_ok(statements.status)
             while True:
                 channel.flush()
-                link.read_deadline = time.monotonic() + statements.variables.number("wait_timeout")
+                renew_deadline()
                 link.begin_idle()
-                yield
+                yield stored_response if statements.shortcuts.is_repeating else None
                 packet = channel.receive(MAX_TEXT_BYTES)
                 link.end_idle()
                 if packet == _QUIT:

@@ -48,7 +48,7 @@ class Backend:
         self._awaits_sync = False
         self._sql = ""
         """The SQL text that the current message refers to."""
-        self._shortcuts = Shortcuts(runner.session, "postgres")
+        self.shortcuts: Final = Shortcuts(runner.session, "postgres")
         self._is_at_rest = True
         """Whether the last message ended a query cycle outside a transaction."""
         self._is_repeatable = False
@@ -58,7 +58,7 @@ class Backend:
         """Return the stored response if `received` repeats a cached query, and otherwise None."""
         if not self._is_simple_query(received):
             return None
-        response = self._shortcuts.find(received[0][1], self._transaction.settings, table)
+        response = self.shortcuts.find(received[0][1], self._transaction.settings, table)
         if response is not None:
             self._runner.statements.discard("")
         return response
@@ -102,7 +102,7 @@ class Backend:
         output, self._output = self._output, bytearray()
         record, self._runner.last_query = self._runner.last_query, None
         if self._is_repeatable and record is not None:
-            self._shortcuts.add(received[0][1], self._transaction.settings, table, record, output)
+            self.shortcuts.add(received[0][1], self._transaction.settings, table, record, output)
         return output
 
     def ready(self) -> bytes:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hmac
 import re
 import struct
-from collections.abc import Generator
 from contextlib import closing
 from typing import Final
 
@@ -25,7 +24,7 @@ from flightsql_gateway.protocols.postgres.runner import Runner
 from flightsql_gateway.protocols.postgres.scram import MECHANISM, Exchange
 from flightsql_gateway.protocols.tcp.connection_limiter import ConnectionLimiter
 from flightsql_gateway.protocols.tcp.link import Link
-from flightsql_gateway.protocols.tcp.listener import Endpoint
+from flightsql_gateway.protocols.tcp.listener import Endpoint, Steps
 
 _CANCEL, _TLS, _GSS = 80877102, 80877103, 80877104
 _OK, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 10, 11, 12
@@ -48,7 +47,7 @@ class _Server:
         self._parts = parts
         self._keys: dict[int, BackendKey] = {}
 
-    def converse(self, link: Link, connections: ConnectionLimiter) -> Generator[None]:
+    def converse(self, link: Link, connections: ConnectionLimiter) -> Steps:
         try:
             code, body = _first_packet(link)
             if code == _CANCEL:
@@ -62,17 +61,24 @@ class _Server:
         except AccelError as error:
             link.write(messages.error_response(error, "FATAL"))
 
-    def _run_session(self, link: Link, login: Login, settings: Settings) -> Generator[None]:
+    def _run_session(self, link: Link, login: Login, settings: Settings) -> Steps:
         tenant = login.principal.tenant
         with closing(BackendKey(self._keys, link, login.principal)) as key:
             runner = Runner(self._parts, login.principal, settings, key)
             backend = Backend(runner, key)
+
+            def stored_response(data: bytes) -> bytes | None:
+                if int.from_bytes(data[1:5]) != len(data) - 1:
+                    return None
+                self._parts.authenticator.check(login)
+                return backend.repeat([(data[:1], data[5:])], self._parts.routing.current())
+
             try:
                 key_data = messages.message(b"K", key.process_id.to_bytes(4), key.secret)
                 link.write(messages.authentication(_OK) + key_data + backend.ready())
                 while True:
                     link.begin_idle()
-                    yield
+                    yield stored_response if backend.shortcuts.is_repeating else None
                     if not (received := _next_messages(link)):
                         return
                     link.end_idle()

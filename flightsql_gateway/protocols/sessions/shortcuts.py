@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import time
+from typing import Final
 
 from accel_dask.model.routing import RoutingTable
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.protocols.sessions.session import Session
+
+_STREAK: Final = 3
 
 
 class Shortcuts:
@@ -23,6 +26,12 @@ class Shortcuts:
         self._protocol = protocol
         self._state: object = None
         self._digest = b""
+        self._streak = 0
+
+    @property
+    def is_repeating(self) -> bool:
+        """Whether all recent requests had a stored response, so that the next one may have too."""
+        return self._streak >= _STREAK
 
     def find(self, request: bytes, state: object, table: RoutingTable) -> bytes | None:
         """Return the response to `request` and count it as a query, or None if none is stored."""
@@ -32,7 +41,9 @@ class Shortcuts:
         key = self._digest_of(state), request
         shortcut = self._results.shortcut(self._principal.tenant, key, table)
         if shortcut is None:
+            self._streak = 0
             return None
+        self._streak += 1
         shortcut.record_hit(time.monotonic() - started)
         return shortcut.response
 

@@ -20,6 +20,10 @@ from flightsql_gateway.pipeline.requests.cancellation import ClientLimit
 
 T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
+StoredResponses = Callable[[bytes], bytes | None]
+"""Returns the stored response if the given bytes are exactly one request that has one. It returns
+None otherwise, and never blocks.
+"""
 
 _READ_BYTES: Final = 64 * 1024
 _WRITE_BYTES: Final = 256 * 1024
@@ -78,6 +82,12 @@ class Link:
         """The number of bytes that can be read without waiting."""
         return len(self._unread)
 
+    @property
+    def has_buffered_input(self) -> bool:
+        """Whether bytes have been received but not yet read. Polling does not report these."""
+        tls = self._tls
+        return bool(self._unread or (tls is not None and (tls.pending() or self._incoming.pending)))
+
     def start_tls(self) -> None:
         """Perform the TLS handshake.
 
@@ -92,9 +102,7 @@ class Link:
 
     def wait_readable(self, seconds: float) -> bool:
         """Wait up to `seconds` for data or a disconnect, and return whether either occurred."""
-        if self._unread or (
-            self._tls is not None and (self._tls.pending() or self._incoming.pending)
-        ):
+        if self.has_buffered_input:
             return True
         remaining = self.read_deadline - time.monotonic()
         timeout = max(min(seconds, remaining), 0)
@@ -115,16 +123,22 @@ class Link:
 
     def write(self, data: Buffer) -> None:
         """Send all of `data`. If the client stalls, keep waiting for up to an hour."""
-        if self._tls is None and not self._backlog:  # The common case needs one system call.
-            try:
-                sent = self._socket.send(data)
-            except BlockingIOError:
-                sent = 0
-            if sent == len(data):
-                return
-            data = memoryview(data)[sent:]
-        self._enqueue(data)
-        self._finish_backlog()
+        if not self._write_now(data):
+            self.finish_backlog()
+
+    def respond_now(self, stored: StoredResponses) -> bool:
+        """Read a request and send its stored response, without blocking.
+
+        Return False if that is not possible. No data is lost in that case: the request remains
+        unread, or the rest of the response is left for `finish_backlog`.
+
+        Raises:
+            OSError: If the connection has failed.
+        """
+        if not self._receive_now() or (response := stored(bytes(self._unread))) is None:
+            return False
+        self._unread.clear()
+        return self._write_now(response)
 
     def write_rows(self, data: Buffer) -> None:
         """Send some of the rows of a result.
@@ -137,7 +151,7 @@ class Link:
                 client resumes, it still receives the rest of `data`, so an error message can
                 follow.
         """
-        self._finish_backlog()
+        self.finish_backlog()
         self._enqueue(data)
         if not self._send_backlog(self.write_limit.seconds):
             self._stall()
@@ -177,6 +191,33 @@ class Link:
         if self._is_idle or self._is_stalled:
             self.hang_up()
 
+    def _receive_now(self) -> bool:
+        """Append the available data to the unread bytes, and return whether that was all of it."""
+        try:
+            data = self._socket.recv(_TLS_RECORD_BYTES)
+        except BlockingIOError:
+            return False
+        if (tls := self._tls) is None:
+            self._unread += data
+            return bool(data)
+        self._incoming.write(data)
+        with suppress(ssl.SSLWantReadError):
+            self._unread += tls.read(_TLS_RECORD_BYTES)
+        return bool(data) and not (tls.pending() or self._incoming.pending)
+
+    def _write_now(self, data: Buffer) -> bool:
+        """Send what fits without blocking, queue the rest, and return whether all was sent."""
+        if self._tls is None and not self._backlog:
+            try:
+                sent = self._socket.send(data)
+            except BlockingIOError:
+                sent = 0
+            if sent == len(data):
+                return True
+            data = memoryview(data)[sent:]
+        self._enqueue(data)
+        return self._send_backlog(0)
+
     def _read_some(self) -> bytes:
         tls = self._tls
         if tls is None:
@@ -195,7 +236,7 @@ class Link:
             finally:
                 if self._outgoing.pending:
                     self._backlog.append(memoryview(self._outgoing.read()))
-                    self._finish_backlog()
+                    self.finish_backlog()
             self._incoming.write(self._receive(_TLS_RECORD_BYTES))
 
     def _receive(self, limit: int) -> bytes:
@@ -222,7 +263,8 @@ class Link:
                 piece = memoryview(self._outgoing.read())
             self._backlog.append(piece)
 
-    def _finish_backlog(self) -> None:
+    def finish_backlog(self) -> None:
+        """Send the data that earlier writes have left unsent, waiting as `write` does."""
         while not self._send_backlog(self.write_limit.seconds):
             self._stall()
             if not self._send_piece(_STALL_SECONDS):

@@ -3,6 +3,9 @@
 That thread reads a statement, runs it through the pipeline and writes the result, so a query is
 never handed from one thread to another. After `LINGER_SECONDS` without a command the thread exits,
 and the listener watches the connection until the next command arrives.
+
+The listener also takes over a connection that keeps repeating cached queries, and sends the stored
+responses itself. Many threads would spend more time on passing the GIL than on such responses.
 """
 
 from __future__ import annotations
@@ -21,19 +24,20 @@ from dataclasses import dataclass
 from typing import Final
 
 from accel_dask.config import GatewaySettings
-from accel_dask.errors import ConfigError
+from accel_dask.errors import AccelError, ConfigError
 from accel_dask.model.member import WireProtocol
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.tcp.connection_limiter import MAX_PENDING, ConnectionLimiter
-from flightsql_gateway.protocols.tcp.link import Link
+from flightsql_gateway.protocols.tcp.link import Link, StoredResponses
 
 log = logging.getLogger(__name__)
 
-Conversation = Callable[[Link, ConnectionLimiter], Generator[None]]
-"""A generator function that serves one connection.
+Steps = Generator[StoredResponses | None]
+Conversation = Callable[[Link, ConnectionLimiter], Steps]
+"""A generator function that serves one connection and yields before it reads each command.
 
-The generator yields before it reads each command. The listener never cancels it. To end the
-connection, the listener shuts down the socket, so that reads and writes fail.
+If the next command is likely to have a stored response, it yields the function that finds it. The
+listener never cancels the generator. To end the connection, it makes reads and writes fail.
 """
 
 LINGER_SECONDS: Final = 2.0
@@ -81,7 +85,7 @@ class Listener:
         self._selector = selectors.DefaultSelector()
         self._wakeup, self._waker = socket.socketpair()
         self._waker.setblocking(False)
-        self._to_park: deque[tuple[Link, Generator[None]]] = deque()
+        self._to_park: deque[tuple[Link, Steps, StoredResponses | None]] = deque()
         self._open: set[Link] = set()
         self._lingering: set[Link] = set()
         self._is_stopping = False
@@ -122,8 +126,7 @@ class Listener:
                 elif isinstance(key.fileobj, socket.socket):
                     self._accept(key.fileobj)
                 else:
-                    self._selector.unregister(key.fileobj)
-                    self._start_thread(*key.data)
+                    self._resume(*key.data)
             while self._to_park:
                 self._park(*self._to_park.popleft())
             if time.monotonic() >= sweep_at:
@@ -133,10 +136,24 @@ class Listener:
                     log.exception("Failed to check for revoked and idle connections.")
                 sweep_at = time.monotonic() + _SWEEP_SECONDS
 
-    def _park(self, link: Link, conversation: Generator[None]) -> None:
+    def _resume(self, link: Link, conversation: Steps, stored: StoredResponses | None) -> None:
+        """Send the stored response to a command that has arrived, or else start a thread for it."""
+        try:
+            if stored is not None and link.respond_now(stored):
+                return
+        except AccelError:
+            pass  # The connection's thread meets the same error, and reports it to the client.
+        except Exception as error:  # All connections and both protocols depend on this thread.
+            if not isinstance(error, OSError):
+                log.exception("A connection failed unexpectedly.")
+            link.hang_up()
+        self._selector.unregister(link)
+        self._start_thread(link, conversation)
+
+    def _park(self, link: Link, conversation: Steps, stored: StoredResponses | None) -> None:
         """Watch an idle connection until its next command arrives."""
         try:
-            self._selector.register(link, selectors.EVENT_READ, (link, conversation))
+            self._selector.register(link, selectors.EVENT_READ, (link, conversation, stored))
         except OSError as error:  # The system is out of memory or epoll watches.
             log.warning("Closing an idle connection, because it cannot be watched: %s", error)
             link.hang_up()
@@ -168,7 +185,7 @@ class Listener:
         self._connections.add(link)
         self._start_thread(link, self._listening[listening](link, self._connections))
 
-    def _start_thread(self, link: Link, conversation: Generator[None]) -> None:
+    def _start_thread(self, link: Link, conversation: Steps) -> None:
         thread = threading.Thread(
             target=self._serve, args=(link, conversation), name="connection", daemon=True
         )
@@ -179,15 +196,17 @@ class Listener:
             conversation.close()
             self._close(link)
 
-    def _serve(self, link: Link, conversation: Generator[None]) -> None:
+    def _serve(self, link: Link, conversation: Steps) -> None:
         try:
-            for _ in conversation:
-                if not self._linger(link):
-                    self._to_park.append((link, conversation))
+            link.finish_backlog()  # The listener may have sent only a part of a stored response.
+            for stored in conversation:
+                if not (link.has_buffered_input if stored else self._linger(link)):
+                    self._to_park.append((link, conversation, stored))
                     self._wake()
                     return
         except OSError as error:
             log.debug("A connection ended: %s", error)
+            conversation.close()
         except Exception:
             log.exception("A connection failed unexpectedly.")
         self._close(link)
