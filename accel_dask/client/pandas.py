@@ -248,8 +248,8 @@ def crosstab(
 ) -> DataFrame:  # fmt: skip
     """Count how often each combination of values occurs in two series.
 
-    The series must have the same rows. `margins` adds totals, and `normalize` converts the counts
-    to proportions.
+    Both series must come from the same frame. `margins` adds totals, and `normalize` converts the
+    counts to proportions.
 
     Examples:
         >>> pd.crosstab(orders.city, orders.placed.dt.month).compute()

@@ -36,7 +36,7 @@ def put_blob(store: StateStore, data: bytes, token: FencingToken | None = None) 
     """Store `data` and return its SHA-256 in hex, which identifies it.
 
     Raises:
-        CommitConflict: If `token` is given and its master is no longer the leader.
+        CommitConflict: If the master that holds `token` has lost the leadership.
     """
     digest = hashlib.sha256(data).hexdigest()
     if store.get(blob_key(digest, 0)) is not None:
@@ -85,7 +85,7 @@ def delete_blob(store: StateStore, digest: str, token: FencingToken | None = Non
     """Remove a blob atomically, if it exists.
 
     Raises:
-        CommitConflict: If `token` is given and its master is no longer the leader.
+        CommitConflict: If the master that holds `token` has lost the leadership.
     """
     _write(store, DeleteOp(blob_prefix(digest), prefix=True), token)
 

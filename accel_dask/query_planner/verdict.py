@@ -178,7 +178,7 @@ class _Rows:
             rows = rows * other + (0 if is_inner else rows + other)
             if rows > _MAX_ROWS:
                 raise _Unbounded(
-                    "the join can produce too many rows to estimate",
+                    "no useful upper bound on the rows of the join is known",
                     f"JOIN {join.alias_or_name or 'a subquery'}",
                 )
         return rows

@@ -35,7 +35,7 @@ class HistoryCheck:
         self._revision_at = 0.0
 
     def commit(self, round_: Round) -> Commit | None:
-        """Return a commit that raises or clears the warning that etcd does not compact its history.
+        """Return a commit that sets or clears the warning about uncompacted etcd history.
 
         The warning is stored as a `LongHistory` record. Return None if nothing has changed.
 

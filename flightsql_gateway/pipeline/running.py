@@ -25,8 +25,8 @@ class RunningQuery:
     """The state that the pipeline's stages share while they run one query.
 
     Use this class as a context manager. If a stage raises an error, leaving the block releases the
-    query's resources and writes the receipt. Otherwise the `QueryResult` does this when it is
-    closed.
+    query's resources and writes the receipt. If the stages succeed, closing the `QueryResult`
+    performs these two steps.
     """
 
     def __init__(

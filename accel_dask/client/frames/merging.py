@@ -314,8 +314,8 @@ def _joined(
 def _left_value(item: Item, keys: Sequence[Item]) -> Expr:
     """Return the expression for `item`, a column of the left frame in a merge.
 
-    If the column is categorical and is joined as a string key, it is converted to strings, as in
-    pandas.
+    As in pandas, a categorical key column is converted to strings if the merge compares that key
+    as strings.
     """
     is_decoded = any(key.label == item.label and key.expr.dtype.kind is Kind.STRING for key in keys)
     return operations.decoded(item.expr) if is_decoded else item.expr
@@ -457,7 +457,7 @@ def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
 def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataFrame:
     """Implement `concat(axis=1)`, which places the columns of `frames` side by side.
 
-    The frames must have the same rows, or else have indexes by which their rows are matched. If
+    The frames must be derived from the same rows of one frame, or else have indexes to match on. If
     `is_numbered` is true, the columns are labeled 0, 1 and so on.
 
     Raises:

@@ -946,7 +946,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return quantiles(self, [float(one) for one in q])
 
     def corr(self, other: Series) -> Any:
-        """Return the Pearson correlation with the series `other`, which must have the same rows.
+        """Return the Pearson correlation with `other`, which must come from the same frame.
 
         Examples:
             >>> orders.amount.corr(orders.id).round(2)
@@ -955,7 +955,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._paired("corr", other)
 
     def cov(self, other: Series) -> Any:
-        """Return the sample covariance with the series `other`, which must have the same rows.
+        """Return the sample covariance with `other`, which must come from the same frame.
 
         Examples:
             >>> orders.amount.cov(orders.id).round(2)

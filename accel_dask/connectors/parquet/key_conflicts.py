@@ -47,8 +47,8 @@ def first_conflict(
 ) -> KeyConflict | None:
     """Find the first file in which a partition column disagrees with the directory name.
 
-    Only the columns in `keys` are checked. A column is read only if the footer's statistics do not
-    already prove that it agrees. Return None if all files agree.
+    Only the columns in `keys` are checked. A column's values are not read if the statistics in
+    the file's footer already match the directory name. Return None if there is no such file.
 
     Raises:
         NotAcceleratable: If a column cannot be read.

@@ -41,7 +41,7 @@ _INPUT_NAME = re.compile(r"input_[0-9]{1,6}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EpochToken:
-    """The shards of one epoch that a ticket's SQL reads."""
+    """An epoch of a dataset, and the subset of its shards that a ticket's SQL reads."""
 
     dataset: str
     epoch: EpochNumber

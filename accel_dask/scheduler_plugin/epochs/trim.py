@@ -42,11 +42,12 @@ class _Overlapping:
 def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
     """Return a task that copies `shard` and deletes the rows of its removed or changed files.
 
-    `unchanged` contains the paths of the files that have not changed. Rows are deleted by value
-    range, so an unchanged file is dropped too if its range overlaps that of a removed file.
+    `unchanged` contains the paths of the files that have not changed. Rows are deleted by their
+    values in one column. If an unchanged file's values overlap those of a removed file, the rows of
+    the unchanged file are therefore deleted too.
 
-    Return None if no column separates the files or if too little data would remain. Also return
-    None if the shard's row count is unknown, because the result could then not be verified.
+    Return None if the files' values overlap in every column, or if too little data would remain.
+    Also return None if the shard's row count is unknown, because the copy could not be verified.
     """
     if shard.rows is None:
         return None

@@ -17,8 +17,8 @@ def refuse_update(sql: str) -> NoReturn:
     """
     if re.match(r"\s*(SELECT|WITH|FROM)\b", sql, re.IGNORECASE):
         raise UnsupportedQuery(
-            "A query was sent as an update, possibly by executemany. Execute the query once "
-            "for each row of parameters."
+            "A query was sent as an update, possibly by executemany. Call execute in a loop "
+            "instead, once for each row of parameters."
         )
     raise ReadOnly("Updates are not allowed, because accel-dask is read-only.")
 
