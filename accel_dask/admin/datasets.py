@@ -265,7 +265,7 @@ def change_fallback(store: StateStore, dataset: DatasetId, spec: FallbackSpec | 
 def change_rollups(
     store: StateStore, dataset: DatasetId, add: Sequence[Rollup], drop: Sequence[str] = ()
 ) -> Dataset:
-    """Add and drop rollups. The next publish builds the added rollups.
+    """Add and drop rollups. Hosts build the added rollups in the background.
 
     An added rollup replaces an existing rollup of the same name.
 

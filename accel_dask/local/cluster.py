@@ -44,6 +44,7 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Gateway, WireProtocol, Worker
+from accel_dask.model.rollup_files import are_rollups_settled
 from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.tenant import Quota
@@ -305,6 +306,18 @@ class LocalAccelCluster:
             lambda view: all(g.applied_revision >= revision for g in view.records(Gateway)),
             timeout_seconds,
         )
+
+    def wait_for_rollups(self, tenant: str, name: str, timeout_seconds: float = 60.0) -> None:
+        """Wait until a change of the dataset's rollups has taken effect at every gateway.
+
+        Each rollup is then either in use or left out. See `ClusterView.rollups` for the outcome.
+        """
+        key, revision = DatasetId(TenantId(tenant), name), self.store.read("gateway/").revision
+        self.mirror.wait_for(
+            lambda view: view.revision >= revision and are_rollups_settled(view, key),
+            timeout_seconds,
+        )
+        self.wait_routed(timeout_seconds)
 
     def wait_served(self, timeout_seconds: float = 30.0) -> bool:
         """Wait until the datasets that were served before a restart can be queried again.

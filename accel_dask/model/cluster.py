@@ -45,11 +45,13 @@ from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPl
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
+from accel_dask.model.serving.rollups import EpochRollups, rollups_path
 from accel_dask.model.tenant import Tenant, User, tenant_path
 from accel_dask.model.views.indexes import (
     MERGES_BY_HOST,
     PLACEMENTS_BY_HOST,
     REPLICAS_BY_SHARD,
+    ROLLUPS_BY_HOST,
     bucket_of,
 )
 from accel_dask.model.views.mappings import Lookup
@@ -61,6 +63,7 @@ Record = (
     ClusterMeta
     | Dataset
     | Epoch
+    | EpochRollups
     | Executor
     | ExecutorPlan
     | Gateway
@@ -124,6 +127,9 @@ class ClusterView(View):
 
     def placement(self, dataset: DatasetId, number: EpochNumber) -> Placement | None:
         return self.find(Placement, placement_path(dataset, number))
+
+    def rollups(self, dataset: DatasetId, number: EpochNumber) -> EpochRollups | None:
+        return self.find(EpochRollups, rollups_path(dataset, number))
 
     @cached_property
     def polls(self) -> Mapping[DatasetId, Poll]:
@@ -208,18 +214,21 @@ class ClusterView(View):
     def wanted_shards(self) -> Mapping[WorkerId, frozenset[ShardId]]:
         """The shards that each host must store.
 
-        These are the shards that are placed on the host, and the merged shards that it is building.
+        These are the shards and rollup files that are placed on the host, and the merged shards
+        that it is building.
         """
+        indexes = (PLACEMENTS_BY_HOST, MERGES_BY_HOST, ROLLUPS_BY_HOST)
         return Lookup(
             lambda w: self._placed_on(w) or None,
-            lambda: sorted({*self.names(PLACEMENTS_BY_HOST), *self.names(MERGES_BY_HOST)}),
+            lambda: sorted({worker for index in indexes for worker in self.names(index)}),
         )
 
     @derived(Worker)
     def _placed_on(self, worker: WorkerId, /) -> frozenset[ShardId]:
         placements = self.indexed(PLACEMENTS_BY_HOST, worker)
         merged = frozenset(merge.shard_id for merge in self.indexed(MERGES_BY_HOST, worker))
-        return merged.union(*(placement.by_host[worker] for placement in placements))
+        rollups = self.indexed(ROLLUPS_BY_HOST, worker)
+        return merged.union(*rollups, *(placement.by_host[worker] for placement in placements))
 
     def plans_on(
         self, worker: WorkerId, tenant: TenantId, kind: ExecutorKind = ExecutorKind.HOT

@@ -25,7 +25,7 @@ from accel_dask.model.serving.executor import ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.tenant import MIB, Quota, Tenant
-from accel_dask.model.views.indexes import MERGES_BY_HOST, PLACEMENTS_BY_HOST
+from accel_dask.model.views.indexes import MERGES_BY_HOST, PLACEMENTS_BY_HOST, ROLLUPS_BY_HOST
 from accel_dask.model.views.view import derived
 
 _OFFLINE: Final = (
@@ -173,7 +173,8 @@ def promises_of(view: ClusterView, worker: WorkerId, /) -> HostPromises:
     for plan in view.records(ExecutorPlan, worker):
         key = (plan.tenant, plan.kind)
         executors[key] = max(_size(plan.quota, plan.kind), executors.get(key, 0))
-    for tenant in map(TenantId, view.names(PLACEMENTS_BY_HOST, worker)):
+    placed = (*view.names(PLACEMENTS_BY_HOST, worker), *view.names(ROLLUPS_BY_HOST, worker))
+    for tenant in map(TenantId, placed):
         if view.tenant(tenant) is not None:
             executors.setdefault((tenant, ExecutorKind.HOT), 0)
     cpu = {}
@@ -189,6 +190,8 @@ def _files_on(view: ClusterView, worker: WorkerId) -> dict[ShardId, int]:
     files = {r.shard_id: r.file_bytes for r in view.records(Replica, worker) if r.file_bytes > 0}
     for merge in view.indexed(MERGES_BY_HOST, worker):
         files.pop(merge.shard_id, None)  # a merge reserves no memory
+    for shard_id in set[ShardId]().union(*view.indexed(ROLLUPS_BY_HOST, worker)):
+        files.pop(shard_id, None)  # see `model.rollup_files`
     for placement in view.indexed(PLACEMENTS_BY_HOST, worker):
         pending = set(placement.by_host[worker]).difference(files)
         epoch = view.epoch(placement.dataset_id, placement.epoch) if pending else None

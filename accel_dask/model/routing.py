@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from accel_dask.model.cluster import ClusterView
@@ -28,6 +28,7 @@ from accel_dask.model.serving.executor import (
     executor_plan_path,
 )
 from accel_dask.model.serving.placement import Serving
+from accel_dask.model.serving.rollups import StoredRollup
 from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.model.tenant import Quota, Tenant, User
 from accel_dask.model.views.incremental import Incremental
@@ -67,8 +68,9 @@ class DatasetRoute:
     sort_by: tuple[str, ...] = ()
     """The dataset's declared sort order."""
     rollups: tuple[Rollup, ...] = ()
-    rollup_rows: tuple[tuple[int, ...], ...] = ()
-    """For each shard, the row count of each rollup."""
+    """The rollups that have a file for at least one shard."""
+    rollup_rows: tuple[tuple[int | None, ...], ...] = ()
+    """For each shard, the row count of each rollup, or None if the shard lacks that rollup."""
     table: str = DATA_TABLE
     """The name of the table to read in each shard file. `columns` and the row counts describe this
     table.
@@ -90,6 +92,10 @@ class DatasetRoute:
     served_from: int = 0
     served_until: int = 0
     """For a RETAINED epoch, the revision at which it stopped serving. Otherwise 0."""
+    rollup_routes: dict[int, DatasetRoute] = field(
+        default_factory=dict, init=False, repr=False, compare=False
+    )
+    """The planner's cache of the route of each rollup, by position in `rollups`."""
 
     def has_rows_of(self, epoch: int) -> bool:
         """Return whether this route has exactly the same rows as `epoch`."""
@@ -332,6 +338,8 @@ class Router:
     def _route(self, view: ClusterView, dataset: Dataset | None, epoch: Epoch) -> DatasetRoute:
         placement = view.placement(epoch.dataset_id, epoch.number)
         key = (epoch.dataset, epoch.number)
+        record = view.rollups(epoch.dataset_id, epoch.number)
+        rollups = [s for s in record.rollups if any(f.ready for f in s.files)] if record else []
         holders = _executors_by_epoch(view, epoch.tenant).get(key, [])
         newest = _newest(holders)
         missing = why_missing(view, epoch, _attached(newest))
@@ -349,8 +357,8 @@ class Router:
             shards=epoch.shards,
             executors=tuple(executor for executor, _ in newest),
             sort_by=_sort_by(dataset, epoch),
-            rollups=epoch.rollups,
-            rollup_rows=epoch.rollup_rows,
+            rollups=tuple(stored.rollup for stored in rollups),
+            rollup_rows=tuple(zip(*map(_row_counts, rollups), strict=True)),
             cold=epoch.cold,
             cold_shards=placement.cold_shards if placement else frozenset(),
             cold_because=placement.cold_because if placement else "",
@@ -361,6 +369,10 @@ class Router:
             served_from=epoch.served_from,
             served_until=epoch.served_until if epoch.state is EpochState.RETAINED else 0,
         )
+
+
+def _row_counts(stored: StoredRollup) -> tuple[int | None, ...]:
+    return tuple(file.rows if file.ready else None for file in stored.files)
 
 
 def build_routing(view: ClusterView, lost: tuple[Executor, ...] = ()) -> RoutingTable:

@@ -173,7 +173,7 @@ def _used(draft: QueryDraft, context: PlanContext) -> tuple[UsedDataset, ...]:
             rollups.setdefault(scan.route.dataset_id, set()).add(rollup_name(scan.route.table))
         read.setdefault(scan.route.dataset_id, set()).update(scan.shards)
     routes = {scan.route.dataset_id: scan.route for scan in scans}
-    reads = shard_reads(scans, draft.cold, context)
+    reads = shard_reads(scans, draft.cold)
     return tuple(
         UsedDataset(
             dataset_id=dataset,

@@ -51,7 +51,7 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     try:
         _check_cold(placement, missing, context)
     except ScanLimit as error:
-        error.reads = tuple(shard_reads(draft.scans, missing, context).values())
+        error.reads = tuple(shard_reads(draft.scans, missing).values())
         raise
     reasons = (*draft.reasons, *_cold_reasons(placement, missing))
     if missing == placement.required and (capable := placement.capable(placement.cold)):
@@ -69,18 +69,17 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     return replace(draft, spread=spread, cold=missing, reasons=(*reasons, reason))
 
 
-def shard_reads(
-    scans: Iterable[Scan], cold: _Shards, context: PlanContext
-) -> dict[DatasetId, ShardReads]:
+def shard_reads(scans: Iterable[Scan], cold: _Shards) -> dict[DatasetId, ShardReads]:
     """Return the shards that `scans` read from each dataset that allows cold reads."""
     sizes: dict[DatasetId, dict[Attachment, int]] = {}
     for scan in scans:
         if scan.route.cold is ColdPolicy.ALLOW:
-            # Use the dataset's own route, because a rollup scan has the rollup's sizes.
-            rows = replace(scan, route=context.routing.datasets[scan.route.dataset_id])
-            sizes.setdefault(scan.route.dataset_id, {}).update(
-                (attached, shard.source_bytes) for attached, shard in rows.attachments.items()
-            )
+            # Reading a rollup file is no reason to keep its base shard in memory.
+            rollups = () if scan.route.table == DATA_TABLE else scan.route.shards
+            files = {shard.shard_id for shard in rollups}
+            for attached, shard in scan.attachments.items():
+                if attached.shard_id not in files:
+                    sizes.setdefault(scan.route.dataset_id, {})[attached] = shard.source_bytes
     return {
         dataset: ShardReads(
             dataset_id=dataset,

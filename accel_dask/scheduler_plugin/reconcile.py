@@ -37,9 +37,10 @@ from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState, execu
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
+from accel_dask.model.serving.rollups import EpochRollups
 from accel_dask.model.tenant import tenant_path
 from accel_dask.model.views.incremental import Incremental
-from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, PLANS_BY_TENANT
+from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, PLANS_BY_TENANT, ROLLUPS_BY_HOST
 from accel_dask.scheduler_plugin.ages import BUSY_HOSTS
 from accel_dask.scheduler_plugin.benefit.moves import end_warming
 from accel_dask.scheduler_plugin.epochs.batching import waits_for_batch
@@ -61,12 +62,13 @@ from accel_dask.scheduler_plugin.epochs.sets import (
 from accel_dask.scheduler_plugin.epochs.switch import (
     switch_commit,
     why_too_large,
-    with_rollup_rows,
 )
 from accel_dask.scheduler_plugin.merges.steps import end_merge, why_merged_epoch_fails
 from accel_dask.scheduler_plugin.placement.budget import COLD_EPOCHS
 from accel_dask.scheduler_plugin.placement.executor_plans import executor_commit, first_cold_commits
 from accel_dask.scheduler_plugin.placement.hosts import Hosts
+from accel_dask.scheduler_plugin.rollup_files.commits import rollup_commits
+from accel_dask.scheduler_plugin.rollup_files.waits import waits_for_executors, waits_for_files
 from accel_dask.scheduler_plugin.round import (
     Round,
     attachments_of,
@@ -112,9 +114,11 @@ class Reconciler:
 
     def __init__(self) -> None:
         self._datasets = Incremental[_Commits](
-            (Dataset, Epoch, Serving, PublishRequest, SetSwitch, Merge), depth=2
+            (Dataset, Epoch, Serving, PublishRequest, SetSwitch, Merge, EpochRollups), depth=2
         )
-        self._executors = Incremental[Commit]((ExecutorPlan, PLACEMENTS_BY_HOST), depth=2)
+        self._executors = Incremental[Commit](
+            (ExecutorPlan, PLACEMENTS_BY_HOST, ROLLUPS_BY_HOST), depth=2
+        )
         self._first_cold = Incremental[_Commits]((COLD_EPOCHS,), depth=1)
         self._all = (self._datasets, self._executors, self._first_cold)
         self._busy_hosts: frozenset[WorkerId] = frozenset()
@@ -248,6 +252,7 @@ def _dataset_commits(round_: Round, dataset: DatasetId, planned: _Planned) -> It
     yield from _delete_old_failures(round_, dataset)
     yield from set_commits(round_, dataset)
     yield from end_merge(round_, dataset)
+    yield from rollup_commits(round_, dataset)
 
 
 def _advance(round_: Round, epoch: Epoch, planned: _Planned) -> Iterator[Commit]:
@@ -267,7 +272,7 @@ def _advance(round_: Round, epoch: Epoch, planned: _Planned) -> Iterator[Commit]
         yield from _validate(round_, epoch, placement, planned)
     else:
         if placement.record.warming:
-            yield from end_warming(round_, with_rollup_rows(round_.view, epoch), placement)
+            yield from end_warming(round_, epoch, placement)
         yield from _keep_replicated(round_, epoch, placement.record, planned)
 
 
@@ -321,7 +326,8 @@ def _load(
 def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
     """Yield the commit that moves a fully loaded epoch to VALIDATING.
 
-    Yield nothing while the epoch waits for other datasets that will begin serving together with it.
+    Yield nothing while the epoch waits for its rollups, or for other datasets that will begin
+    serving together with it.
     """
     view = round_.view
     differing = _differing_replicas(view, record)
@@ -329,6 +335,8 @@ def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
         yield fail_epoch(
             round_, epoch, differing, tuple(replicas_unchanged(view, live_pairs(view, record)))
         )
+        return
+    if waits_for_files(round_, epoch, record):
         return
     if set_waits_for(view, epoch) or waits_for_batch(round_, epoch):
         return
@@ -461,7 +469,8 @@ def _validate(
         yield fail_epoch(round_, epoch, because, (record.path, plan.path, executor))
         return
     if executors_of(view, epoch) is not None:
-        yield from _serve(round_, epoch)
+        if not waits_for_executors(round_, epoch):
+            yield from _serve(round_, epoch)
     elif round_.ages.exceeds(epoch.path, round_.settings.validate_seconds):
         waited = f"its executors were not READY within {round_.settings.validate_seconds:g} s"
         yield fail_epoch(round_, epoch, f"{waited}: {waiting_for(view, epoch)}", (record.path,))

@@ -169,6 +169,12 @@ def is_ready_on(view: ClusterView, worker: WorkerId, shard_id: ShardId) -> bool:
     return replica is not None and view.is_ready(replica)
 
 
+def is_intact(view: ClusterView, worker: WorkerId, shard_id: ShardId) -> bool:
+    """Return whether a host last reported its replica as READY, even if it has restarted since."""
+    replica = view.find(Replica, replica_path(worker, shard_id))
+    return replica is not None and replica.state is ReplicaState.READY
+
+
 def live_pairs(view: ClusterView, placement: Placement) -> Iterator[tuple[WorkerId, ShardId]]:
     """Yield the placement's (host, shard) pairs whose host is alive."""
     lost = lost_hosts(view, placement)

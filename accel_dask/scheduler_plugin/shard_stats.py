@@ -45,8 +45,6 @@ shards. These statistics are not known until the shards have been loaded.
 """
 _SHARD_BYTES: Final = 200
 """The bytes that one shard adds to the epoch and placement records, excluding its statistics."""
-ROLLUP_BYTES: Final = 12
-"""The bytes that an epoch's record needs to store the row count of one rollup in one shard."""
 MAX_BOUND_CHARACTERS: Final = 48
 _FIXED_BYTES: Final = 75
 """The size of one column's statistics for one shard, excluding its name and bounds."""
@@ -162,8 +160,7 @@ def _fitting(
 
 def fixed_bytes(tasks: Sequence[LoadTask]) -> int:
     """Return the bytes that these shards add to the epoch's records, excluding statistics."""
-    rollups = len(tasks[0].rollups) if tasks else 0
-    return (_SHARD_BYTES + ROLLUP_BYTES * rollups) * len(tasks)
+    return _SHARD_BYTES * len(tasks)
 
 
 def _is_informative(stats: ColumnStats) -> bool:

@@ -13,6 +13,7 @@ from accel_dask.model.serving.executor import Attachment, ExecutorKind, Executor
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.model.views.indexes import MERGES_BY_HOST
+from accel_dask.worker_plugin.rollup_builds import BuildRollups, next_builds
 
 
 class ShardFileState(StrEnum):
@@ -127,6 +128,7 @@ Instruction = (
     | FailReplica
     | RemoveReplica
     | BuildMerge
+    | BuildRollups
 )
 
 
@@ -139,6 +141,7 @@ def decide(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> tuple[Inst
         instructions += _drain(view, worker, facts)
         instructions += _replicas(view, worker, facts)
         instructions += _removals(view, worker, facts)
+        instructions += _rollups(view, worker, facts)
         instructions += _merges(view, worker, facts)
     return tuple(instructions)
 
@@ -235,6 +238,11 @@ def _removals(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterato
     for shard_id, state in facts.files:
         if state is not ShardFileState.CHECKING and shard_id not in wanted:
             yield RemoveShard(shard_id)
+
+
+def _rollups(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
+    verified = {shard for shard, state in facts.files if state is ShardFileState.VERIFIED}
+    return next_builds(view, worker, verified, facts.loads.union(dict(facts.files)))
 
 
 def _merges(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:

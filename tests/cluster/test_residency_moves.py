@@ -122,7 +122,8 @@ def test_frequently_read_shards_are_loaded_under_queries(
     assert set(first_day.results) == {shop.expected(first)}
     name = shop.dataset.dataset_id
     assert [epoch.number for epoch in cluster.view.epochs_of(name)] == [1]
-    wait_until(lambda: cluster.view.epochs_of(name)[0].rollup_rows[0] == (1,), TIMEOUT_SECONDS)
+    cluster.wait_for_rollups(*name)
+    assert build_routing(cluster.view).datasets[name].rollup_rows == ((1,),) * DAYS
     wait_until(lambda: "admitted at benefit" in shop.report("moves"), TIMEOUT_SECONDS)
     assert "'is_measured': True" in shop.report("residency")
     assert "evicted" in shop.run("residency", "reads.sales")

@@ -25,8 +25,10 @@ from accel_dask import admin
 from accel_dask.cli.main import app
 from accel_dask.errors import ConfigError, LoadError
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.routing import build_routing
 from accel_dask.model.tenant import MIB, Quota
 
 pytestmark = pytest.mark.cluster
@@ -66,7 +68,10 @@ class Shop:
 
     def publish(self) -> None:
         self.cluster.publish("acme", "sales")
-        self.cluster.wait_routed()
+        self.settle()
+
+    def settle(self) -> None:
+        self.cluster.wait_for_rollups("acme", "sales")
 
 
 @pytest.fixture(scope="module")
@@ -89,21 +94,21 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
             yield Shop(cluster, plain, client, session, token)
 
 
-def test_rollup_is_added_and_dropped_by_publishes(shop: Shop) -> None:
+def test_rollup_is_added_and_dropped_without_publishes(shop: Shop) -> None:
     _, receipt = shop.check(QUERY)
     assert receipt["datasets"][0]["rollup"] == ""
     before = receipt["datasets"][0]["epoch"]
 
     admin.change_rollups(shop.cluster.store, SALES, [DAILY])
-    shop.publish()
+    shop.settle()
     _, receipt = shop.check(QUERY)
     assert receipt["datasets"][0]["rollup"] == "daily"
-    assert receipt["datasets"][0]["epoch"] > before
+    assert receipt["datasets"][0]["epoch"] == before
     assert "rollup daily of acme.sales (" in receipt["reason"]
     assert receipt["executors"] == 3
-    epoch = shop.cluster.view.serving_epoch(SALES)
-    assert epoch is not None
-    assert sum(rows for (rows,) in epoch.rollup_rows) == 5 * 21  # 21 days.
+    record = shop.cluster.view.rollups(SALES, before)
+    assert record is not None
+    assert [stored.rows for stored in record.rollups] == [5 * 21]  # 21 days.
     explained = shop.session.explain(QUERY)
     assert "rollup: daily of acme.sales (105 rows)" in explained
     assert '"main"."rollup_daily"' in explained
@@ -113,21 +118,21 @@ def test_rollup_is_added_and_dropped_by_publishes(shop: Shop) -> None:
 
     other = parse_rollup("daily: date_trunc('week', ts), store; count(*)")
     admin.change_rollups(shop.cluster.store, SALES, [other])
-    shop.publish()
+    shop.settle()
     _, receipt = shop.check(QUERY)
     assert receipt["datasets"][0]["rollup"] == ""
     _, receipt = shop.check("SELECT store, count(*) FROM sales GROUP BY store")
     assert receipt["datasets"][0]["rollup"] == "daily"
 
     admin.change_rollups(shop.cluster.store, SALES, [], ["daily"])
-    shop.publish()
+    shop.settle()
     _, receipt = shop.check("SELECT store, count(*) FROM sales GROUP BY store")
     assert receipt["datasets"][0]["rollup"] == ""
 
 
 def test_parameters_reach_a_rollup(shop: Shop) -> None:
     admin.change_rollups(shop.cluster.store, SALES, [DAILY])
-    shop.publish()
+    shop.settle()
     sql = (
         "SELECT store + ? AS k, count(*) FILTER (WHERE store > ?) AS n, "
         "max(tag) FILTER (WHERE store > ?) AS t FROM sales WHERE store <> ? GROUP BY ALL ORDER BY 1"
@@ -139,7 +144,7 @@ def test_parameters_reach_a_rollup(shop: Shop) -> None:
     assert receipt is not None
     assert receipt["datasets"][0]["rollup"] == "daily"
     admin.change_rollups(shop.cluster.store, SALES, [], ["daily"])
-    shop.publish()
+    shop.settle()
 
 
 def test_invalid_rollup_fails_publish_with_reason(shop: Shop) -> None:
@@ -182,3 +187,38 @@ def test_suggested_rollup_serves_past_queries(shop: Shop, tmp_path: Path) -> Non
     assert receipt["datasets"][0]["rollup"].startswith("by_")
     outcome = CliRunner().invoke(app, ["suggest", "acme", *arguments])
     assert "No suggestions" in outcome.output
+
+
+def test_rollups_follow_publishes_and_serve_cold_history(shop: Shop, tmp_path: Path) -> None:
+    cluster, key = shop.cluster, DatasetId(SALES.tenant, "history")
+    sql = "SELECT store, count(*), sum(n) FROM history GROUP BY store ORDER BY store"
+
+    def publish(*days: int) -> dict[str, Any]:
+        for day in days:
+            rows = f"SELECT {day} AS day, i % 3 AS store, i * {day} AS n FROM range(1000) t(i)"
+            shop.plain.execute(f"COPY ({rows}) TO '{tmp_path}/{day}.parquet'")
+        shop.plain.execute(f"CREATE OR REPLACE TABLE history AS FROM '{tmp_path}/*.parquet'")
+        cluster.publish(*key)
+        cluster.wait_routed()
+        return dict(shop.check(sql)[1]["datasets"][0])
+
+    cluster.create_dataset(
+        Dataset(
+            tenant=key.tenant,
+            name=key.name,
+            source=SourceSpec(connector="parquet", options=(("path", str(tmp_path)),)),
+            sort_by=("day",),
+            shard_target_bytes=1,
+            cold=ColdPolicy.ALLOW,
+            hot_shards=1,
+            rollups=(parse_rollup("stores: store; sum(n)"),),
+        )
+    )
+    publish(1, 2)
+    cluster.wait_for_rollups(*key)  # Day 1 has never been in memory.
+    read = publish(3)  # Day 2 becomes cold, and day 3 has its rollup at the switch.
+    assert (read["rollup"], read["shards"], read["cold_shards"]) == ("stores", 3, 0)
+    assert len(build_routing(cluster.view).datasets[key].cold_shards) == 2
+    for file in tmp_path.glob("*.parquet"):
+        file.unlink()
+    assert shop.check(sql + " DESC")[1]["datasets"][0]["rollup"] == "stores"

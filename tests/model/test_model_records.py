@@ -142,6 +142,7 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         "user",
         "last_epoch",
         "merge",
+        "rollups",
         "polls",
         "set_switch",
         "long_history",

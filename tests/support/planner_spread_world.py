@@ -25,6 +25,7 @@ from accel_dask.model.datasets.rollup import (
     RollupTable,
     parse_rollup,
     resolve_rollups,
+    rollup_key,
     rollup_table,
 )
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
@@ -32,6 +33,7 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, RoutingTable
 from accel_dask.model.serving.executor import Attachment, ExecutorKind
+from accel_dask.model.serving.rollups import rollup_shard_id
 from accel_dask.model.serving.ticket import EpochToken
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import plan_query
@@ -89,9 +91,10 @@ class SpreadWorld:
     def names(self, sql: str) -> list[str]:
         """Return the result's column names for a plan in which one executor has all shards."""
         whole = executor_route(
-            Attachment(route.dataset_id.name, EPOCH, shard.shard_id)
+            attachment
             for route in self.context.routing.datasets_of(ACME)
-            for shard in route.shards
+            for executor in route.executors
+            for attachment in executor.attachments
         )
         datasets = {
             key: replace(route, executors=(whole,))
@@ -260,7 +263,8 @@ def world_of(
             )
             copies = min(hosts, rng.choice([1, 1, 1, 2]))
             for host in range(hosts) if name in whole else rng.sample(range(hosts), copies):
-                attached[host].add(Attachment(name, EPOCH, shard))
+                files = (shard, *(rollup_shard_id(shard, rollup_key(table)) for table in built))
+                attached[host].update(Attachment(name, EPOCH, file) for file in files)
         datasets[dataset] = DatasetRoute(
             dataset_id=dataset,
             epoch=EPOCH,
@@ -282,7 +286,10 @@ def world_of(
 
 
 def cooled(world: SpreadWorld, seed: int) -> SpreadWorld:
-    """Return `world` with some shards removed from the hot executors and served by cold ones."""
+    """Return `world` with some shards removed from the hot executors and served by cold ones.
+
+    The rollup files of those shards stay where they are.
+    """
     rng = random.Random(f"cold {seed}")
     routing = world.context.routing
     allowed = [key for key in routing.datasets if rng.random() < 0.7]
@@ -310,12 +317,6 @@ def cooled(world: SpreadWorld, seed: int) -> SpreadWorld:
             executors=(*hot, *cold),
             cold=ColdPolicy.ALLOW if key in allowed else ColdPolicy.REFUSE,
             cold_shards=frozenset(s.shard_id for s in route.shards if s.shard_id in lasting),
-            rollup_rows=tuple(
-                () if shard.shard_id in lasting else rows
-                for shard, rows in zip(route.shards, route.rollup_rows, strict=True)
-            )
-            if route.rollup_rows
-            else (),
         )
         for key, route in routing.datasets.items()
     }
@@ -365,14 +366,15 @@ def _build(
     connection: duckdb.DuckDBPyConnection, shard: ShardId, tables: list[RollupTable]
 ) -> tuple[int, ...]:
     """Build the rollups as the loader does and return their row counts."""
-    if not tables:
-        return ()
-    connection.execute(f"USE s_{shard}")
+    counts = []
     for table in tables:
+        database = f"s_{rollup_shard_id(shard, rollup_key(table))}"
+        connection.execute(f"ATTACH ':memory:' AS {database}; USE {database}")
+        connection.execute(f"CREATE VIEW main.data AS FROM s_{shard}.main.data")
         build_rollup(connection, table)
-    counts = tuple(check_rollup(connection, shard, table) for table in tables)
-    connection.execute("USE memory")
-    return counts
+        counts.append(check_rollup(connection, shard, table))
+        connection.execute("DROP VIEW main.data; USE memory")
+    return tuple(counts)
 
 
 def _attach(

@@ -13,7 +13,7 @@ from invariants import check_invariants
 
 from accel_dask.config import MasterSettings
 from accel_dask.connectors.registry import capabilities_of
-from accel_dask.errors import AdmissionError, CommitConflict, LoadError
+from accel_dask.errors import AdmissionError, CommitConflict, LoadError, QuotaExceeded
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Delete, Put, apply_commit, fencing_token
 from accel_dask.model.datasets.dataset import Dataset, PublishRequest, SourceSpec, Spread
@@ -39,6 +39,7 @@ from accel_dask.model.member import (
     Worker,
     worker_path,
 )
+from accel_dask.model.rollup_files import rollup_room
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan, ExecutorState
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
@@ -55,6 +56,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
 )
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad
 from accel_dask.scheduler_plugin.round import Round, missing_pairs
+from accel_dask.worker_plugin.rollup_builds import BuildRollups, next_builds
 
 SECOND = 1_000_000_000
 COLUMNS = (Column(name="day", type="DATE"), Column(name="delay", type="BIGINT"))
@@ -114,6 +116,11 @@ class World:
     followers: Followers = field(default_factory=Followers)
     busy_hosts: frozenset[WorkerId] = frozenset()
     """The hosts whose Dask workers have no free thread for a load."""
+    builds_rollups: bool = True
+    rollup_bytes: int = MIB // 16
+    rollup_rows: int = 2
+    """The row count of every rollup file. `rollup_bytes` is its size."""
+    rollup_builds: list[BuildRollups] = field(default_factory=list)
 
     def write(self, *records: Record, delete: Iterable[Path] = ()) -> None:
         changes = (*(Put(record) for record in records), *(Delete(path) for path in delete))
@@ -340,9 +347,28 @@ class World:
             and replica.worker_incarnation == self.view.workers[worker].create_revision
         )
 
+    def build_rollups(self, worker: WorkerId) -> list[BuildRollups]:
+        """Carry out and return the host's next rollup builds."""
+        files = self.files.setdefault(worker, set())
+        builds = list(next_builds(self.view, worker, files, files))
+        for build in builds:
+            self.rollup_builds.append(build)
+            for shard_id in (order.shard_id for order in build.rollups):
+                if build.is_cold and build.base in self.lost_sources:
+                    self.fail_load(worker, shard_id, retryable=False, code="SNAPSHOT_GONE")
+                elif self.rollup_bytes > rollup_room(self.view, build.epoch.tenant).get(worker, 0):
+                    self.fail_load(worker, shard_id, retryable=False, code=QuotaExceeded.code)
+                else:
+                    files.add(shard_id)
+                    sizes = {"file_bytes": self.rollup_bytes, "rows": self.rollup_rows}
+                    self._put_replica(worker, shard_id, ReplicaState.READY, **sizes)
+        return builds
+
     def host_acts(self, worker: WorkerId) -> None:
         """Run one step of a healthy host agent: load, start and stop executors, remove files."""
         self.load_missing(worker)
+        while self.builds_rollups and self.build_rollups(worker):
+            pass
         self.start_executors(worker)
         self.end_executors(worker)
         self.remove_files(worker)

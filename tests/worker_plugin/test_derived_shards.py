@@ -13,7 +13,7 @@ from source_loads import dataset, plan
 
 from accel_dask.errors import QuotaExceeded, SnapshotGone
 from accel_dask.model.codec import encode
-from accel_dask.model.datasets.dataset import Dataset, Rollup
+from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.load_plan import LoadTask, ShardManifest, ValueRange
 from accel_dask.scheduler_plugin.epochs.sharding import cut_shards, with_files
 from accel_dask.scheduler_plugin.epochs.trim import trim
@@ -50,7 +50,7 @@ class Host:
             tables = [f'FROM "{name}"' for (name,) in shard.sql("SHOW TABLES").fetchall()]
             answers = [shard.sql(sql).fetchall() for sql in (*QUERIES, *tables)]
         self.shards.remove(task.shard_id)
-        return [made.row_checksum, made.stats, made.fields, made.rollup_rows, *answers]
+        return [made.row_checksum, made.stats, made.fields, *answers]
 
     def from_source(self, task: LoadTask) -> list[object]:
         return self.content(replace(task, made_of=(), without=()))
@@ -77,8 +77,7 @@ def host(tmp_path: Path) -> Host:
         f"kind, {{'a': i, 'b': [i::TEXT]}} AS nested FROM range({50 * DAYS}) r(i)) "
         f"TO '{tmp_path}/lake' (FORMAT parquet, PARTITION_BY day)"
     )
-    rollup = Rollup(name="kinds", dimensions=("kind",), measures=("count(*)", "sum(id)"))
-    declared = replace(dataset(f"{tmp_path}/lake"), sort_by=("day", "id"), rollups=(rollup,))
+    declared = replace(dataset(f"{tmp_path}/lake"), sort_by=("day", "id"))
     (whole,) = cut_shards(declared, plan(declared))
     return Host(tmp_path, declared, whole)
 

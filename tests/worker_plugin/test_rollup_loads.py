@@ -13,9 +13,15 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from accel_dask.errors import ConfigError, QuotaExceeded, SchemaUnsupported, ValidationFailed
+from accel_dask.errors import (
+    ConfigError,
+    QuotaExceeded,
+    SchemaUnsupported,
+    ValidationFailed,
+    error_class,
+)
 from accel_dask.model.datasets.dataset import Rollup
-from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask
+from accel_dask.model.datasets.load_plan import LoadOrder, LoadTask, RollupOrder
 from accel_dask.model.datasets.rollup import (
     check_rollups,
     parse_rollup,
@@ -26,6 +32,7 @@ from accel_dask.model.datasets.snapshot import Column, DataFile
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.worker_plugin.loader import build_rollups
 from accel_dask.worker_plugin.loader.main import load_shard
+from accel_dask.worker_plugin.loader.rollup_files import load_rollups
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
 
 TRIPS = DatasetId(TenantId("acme"), "trips")
@@ -70,7 +77,6 @@ def order_for(tmp_path: Path, *rollups: Rollup, rows: bool = True) -> LoadOrder:
         columns=columns,
         files=(file,),
         source_bytes=file.size_bytes,
-        rollups=resolve_rollups(TRIPS, rollups, columns),
     )
     return LoadOrder(
         tenant=TRIPS.tenant,
@@ -82,11 +88,24 @@ def order_for(tmp_path: Path, *rollups: Rollup, rows: bool = True) -> LoadOrder:
         memory_bytes=256 * 1024 * 1024,
         threads=2,
         max_file_bytes=64 * 1024 * 1024,
+        rollups=tuple(
+            RollupOrder(shard_id=ShardId(f"{number:032x}"), rollup=rollup)
+            for number, rollup in enumerate(resolve_rollups(TRIPS, rollups, columns))
+        ),
     )
 
 
+def built(order: LoadOrder) -> tuple[int, ...]:
+    """Build the rollup files and return their row counts, or raise the first error."""
+    outcomes = load_rollups(order)
+    for error in filter(None, (outcome.error for outcome in outcomes)):
+        raise error_class(error.code)(error.message)
+    return tuple(outcome.ok.rows for outcome in outcomes if outcome.ok)
+
+
 def loaded(order: LoadOrder, query: str) -> list[tuple[Any, ...]]:
-    file = ShardDir(Path(order.shard_dir)).shard_file(order.task.shard_id)
+    wanted = next(one for one in order.rollups if f"rollup_{one.rollup.name}" in query)
+    file = ShardDir(Path(order.shard_dir)).shard_file(wanted.shard_id)
     with duckdb.connect(file, read_only=True) as engine:
         return engine.execute(query).fetchall()
 
@@ -97,8 +116,7 @@ def test_a_rollup_is_built_beside_the_rows_and_counted(tmp_path: Path) -> None:
         parse_rollup("daily: date_trunc('day', AT), S; avg(n), sum(m), max(x), count(*), sum(x)"),
         parse_rollup("by_s: s; min(at)"),
     )
-    manifest = load_shard(order)
-    assert manifest.rollup_rows == (3, 3)
+    assert built(order) == (3, 3)
     day = at(2024, 1, 1)
     assert loaded(order, "FROM rollup_daily") == [
         (day, "b", 2, 2**62 + 1, 2, Decimal("1.50"), 1.5, 1.5),
@@ -121,9 +139,31 @@ def test_a_rollup_is_built_beside_the_rows_and_counted(tmp_path: Path) -> None:
     ]  # fmt: skip
 
 
+def test_rollup_of_resident_shard_needs_no_source(tmp_path: Path) -> None:
+    order = order_for(tmp_path, parse_rollup("by_s: s; count(*)"))
+    load_shard(order)
+    Path(order.task.files[0].path).unlink()
+    assert built(replace(order, task=replace(order.task, files=()), is_resident=True)) == (3,)
+    shards = ShardDir(Path(order.shard_dir))
+    shards.remove(order.task.shard_id)
+    assert shards.verify(order.rollups[0].shard_id).file_bytes < 128 * 1024
+    assert loaded(order, "FROM rollup_by_s") == [("a", 1), ("b", 2), (None, 1)]
+
+
+def test_rollups_of_one_order_share_its_budget(tmp_path: Path) -> None:
+    order = order_for(tmp_path, *(parse_rollup(f"{name}: s; count(*)") for name in "ab"))
+    (size, _) = (outcome.ok.file_bytes for outcome in load_rollups(order) if outcome.ok)
+    other = replace(order, max_file_bytes=size + 1, shard_dir=str(tmp_path / "other"))
+    first, second = load_rollups(other)
+    assert first.ok is not None
+    assert second.error is not None
+    assert second.error.code == QuotaExceeded.code
+    assert ShardDir(Path(other.shard_dir)).list_ids() == (first.ok.shard_id,)
+
+
 def test_grains_of_dates_keep_the_type(tmp_path: Path) -> None:
     order = order_for(tmp_path, parse_rollup("weekly: date_trunc('week', day); count(*)"))
-    assert load_shard(order).rollup_rows == (3,)
+    assert built(order) == (3,)
     assert loaded(order, "FROM rollup_weekly") == [
         (date(2024, 1, 1), 2), (date(2024, 1, 8), 1), (None, 1)
     ]  # fmt: skip
@@ -131,16 +171,16 @@ def test_grains_of_dates_keep_the_type(tmp_path: Path) -> None:
 
 def test_a_rollup_of_no_rows_is_empty(tmp_path: Path) -> None:
     order = order_for(tmp_path, parse_rollup("by_s: s; count(*), sum(n), max(m)"), rows=False)
-    assert load_shard(order).rollup_rows == (0,)
+    assert built(order) == (0,)
 
 
-def test_a_rollup_counts_in_the_shard_s_budget(tmp_path: Path) -> None:
+def test_a_rollup_counts_in_the_budget(tmp_path: Path) -> None:
     order = order_for(tmp_path, parse_rollup("by_s: s; count(*)"))
     with pytest.raises(QuotaExceeded):
-        load_shard(replace(order, max_file_bytes=1000))
+        built(replace(order, max_file_bytes=1000))
 
 
-def test_a_rollup_that_does_not_add_up_fails_the_load(
+def test_a_rollup_that_does_not_add_up_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     order = order_for(tmp_path, parse_rollup("by_s: s; count(*), sum(n)"))
@@ -150,7 +190,7 @@ def test_a_rollup_that_does_not_add_up_fails_the_load(
     )
     monkeypatch.setattr(build_rollups, "_reaggregate", lambda _m, c: f'sum("{c.name}")')
     with pytest.raises(ValidationFailed, match=r"by_s.*, sum"):
-        load_shard(order)
+        built(order)
     assert list(Path(order.shard_dir).iterdir()) == []
 
 

@@ -37,9 +37,11 @@ def rollup(
 ) -> None:
     """Add, replace or drop a dataset's rollups.
 
-    A rollup is a precomputed aggregate that matching queries use automatically. The next publish
-    builds it. A dimension is a column or an expression such as date_trunc('day', column). A measure
-    is count(*), or the count, sum, min, max or avg of a column.
+    A rollup is a precomputed aggregate that matching queries use automatically. It is built in
+    the background, without reloading the dataset.
+
+    A dimension is a column or an expression such as date_trunc('day', column).
+    A measure is count(*), or the count, sum, min, max or avg of a column.
     """
     dataset_id = parse_dataset_id(dataset)
     add = [
@@ -57,4 +59,4 @@ def rollup(
         changed = admin.change_rollups(store, dataset_id, add, drop or [])
     for one in changed.rollups:
         console.print(describe_rollup(one))
-    console.print(f"To apply the change, run: accel-dask publish {dataset_id}")
+    console.print("The change takes effect in the background. No publish is needed.")

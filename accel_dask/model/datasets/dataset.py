@@ -61,7 +61,7 @@ EVERY_HOST: Final = 1_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rollup:
-    """A pre-aggregated table that is built with each shard. See `model.datasets.rollup`."""
+    """A pre-aggregated table that is stored beside each shard. See `model.datasets.rollup`."""
 
     name: str
     dimensions: tuple[str, ...]

@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import ClassVar, Final
 
 from accel_dask.errors import IllegalTransition
-from accel_dask.model.datasets.dataset import ColdPolicy, Rollup
+from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.measurements import Contradiction, Watermark
 from accel_dask.model.datasets.snapshot import Column, ColumnStats, IdleDeletes, SnapshotId
 from accel_dask.model.ids import (
@@ -104,10 +104,6 @@ class Epoch:
     replicas: int
     columns: tuple[Column, ...] = ()
     shards: tuple[ShardSummary, ...] = ()
-    rollups: tuple[Rollup, ...] = ()
-    """The rollups that every shard contains."""
-    rollup_rows: tuple[tuple[int, ...], ...] = ()
-    """For each shard, the row count of each rollup. Empty until the epoch is READY."""
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()
     """The columns that were renamed or added after the snapshot. See `SourceSnapshot`."""
     declaration: str = ""

@@ -34,7 +34,6 @@ class LoadTask:
     files: tuple[DataFile, ...]
     row_filter: str | None = None
     sort_by: tuple[str, ...] = ()
-    rollups: tuple[Rollup, ...] = ()
     rows: int | None = None
     """The expected row count. None if it is unknown because of a row filter or deleted rows."""
     source_bytes: int = 0
@@ -80,6 +79,16 @@ class LoadPlan:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RollupOrder:
+    """One rollup file that a loader must build."""
+
+    shard_id: ShardId
+    """The ID of the rollup file, not that of its base shard."""
+    rollup: Rollup
+    is_automatic: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LoadOrder:
     """A loader's complete input: the shard to build and its resource limits."""
 
@@ -99,6 +108,12 @@ class LoadOrder:
     is_merge: bool = False
     """Whether the shard is being built for a background merge. If so, no epoch is waiting for it.
     """
+    rollups: tuple[RollupOrder, ...] = ()
+    """If not empty, the loader builds these rollups of the shard instead of the shard itself.
+    `max_file_bytes` then limits their total size.
+    """
+    is_resident: bool = False
+    """Whether `rollups` are built from the host's shard file instead of the source's files."""
 
     # The host fills in the remaining fields.
     shard_dir: str = ""
@@ -135,5 +150,11 @@ class ShardManifest:
     """The columns in which the rows contradict the source's statistics."""
     load_ms: int
     peak_memory_bytes: int
-    rollup_rows: tuple[int, ...] = ()
-    """The row count of each rollup, in the order of `LoadTask.rollups`."""
+
+
+def no_room_for_rollup(order: LoadOrder) -> str:
+    """Return the error message for a rollup file that is larger than `order` allows."""
+    return (
+        f"The rollup of {order} needs more than the {max(0, order.max_file_bytes):,} bytes that "
+        "are free. Raise memory_bytes_per_host, or use fewer or coarser dimensions."
+    )

@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from accel_dask.errors import ConfigError, SchemaUnsupported
+from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
@@ -24,8 +25,8 @@ from accel_dask.model.type_names import FLOATS, INTEGERS, enum_labels
 
 GRAINS: Final = ("minute", "hour", "day", "week", "month", "quarter", "year")
 MAX_ROLLUPS: Final = 8
-"""The maximum number of rollups per dataset. There is a limit because each rollup adds a few bytes
-per shard to the epoch record.
+"""The maximum number of rollups per dataset. There is a limit because each rollup adds one file
+per shard, which every new executor must attach.
 """
 _MAX_PARTS: Final = 32
 _NAME: Final = r'(?:"(?:[^"]|"")+"|[^\W\d]\w*)'
@@ -133,6 +134,11 @@ def _key_sql(dimension: Dimension, column: Column) -> str:
 def _value_sql(measure: Measure, column: Column) -> str:
     name = "*" if measure.column is None else quoted(measure.column)
     return f"CAST({measure.function}({name}) AS {column.type})"
+
+
+def rollup_key(table: RollupTable) -> str:
+    """Return a hash of a rollup's contents. With a shard's ID, it identifies a rollup file."""
+    return digest((table.table, table.select("data"), table.columns))[:32]
 
 
 def rollup_name(table: str) -> str:
@@ -275,7 +281,7 @@ def resolve_rollups(
 ) -> tuple[Rollup, ...]:
     """Return `rollups` with their dimensions and measures in a canonical spelling.
 
-    Rollups are part of the hash that forms a shard's ID, so equivalent rollups must be spelled
+    The spelling determines the names of a rollup's files, so equivalent rollups must be spelled
     alike.
 
     Raises:

@@ -59,8 +59,6 @@ class Replica:
     rows: int = 0
     file_bytes: int = 0
     row_checksum: str = ""
-    rollup_rows: tuple[int, ...] = ()
-    """The row count of each rollup, copied from the `ShardManifest`."""
     stats: tuple[ColumnStats, ...] = ()
     """The exact statistics of the shard's columns, copied from the `ShardManifest`."""
     contradictions: tuple[Contradiction, ...] = ()

@@ -10,6 +10,7 @@ from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPl
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
+from accel_dask.model.serving.rollups import EpochRollups
 from accel_dask.model.views.view import Index
 
 _BUCKETS: Final = tuple(map(str, range(512)))
@@ -37,6 +38,11 @@ PLACEMENTS_BY_HOST: Final = Index(
 )
 """Placements by host, then by tenant."""
 MERGES_BY_HOST: Final = Index(Merge, lambda m: {(w, m.tenant, m.dataset): m for w in m.workers})
+ROLLUPS_BY_HOST: Final = Index(
+    EpochRollups,
+    lambda r: {(w, r.tenant, r.dataset, str(r.epoch)): files for w, files in r.by_host.items()},
+)
+"""The IDs of the rollup files that a host must store, by host, tenant, dataset and epoch."""
 PLANS_BY_TENANT: Final = Index(ExecutorPlan, lambda plan: {_by_tenant(plan): plan})
 """Executor plans by tenant, host and generation. The executor indexes below use the same keys."""
 COLD_PLANS_BY_TENANT: Final = Index(

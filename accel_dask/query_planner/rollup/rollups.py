@@ -45,8 +45,8 @@ class _Chosen:
 def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """Replace each table with the smallest of its rollups that gives the same query result.
 
-    A rollup is used only if all shards that the query reads are in memory, because the source files
-    contain no rollups.
+    A rollup is used only if its files are in memory for all shards that the query reads. The shards
+    themselves may be cold.
     """
     if not context.use_rollups or not any(scan.route.rollups for scan in draft.scans):
         return draft
@@ -98,11 +98,9 @@ def _best(
 
     The first element is None if no rollup can be used.
     """
-    if not is_resident(scan, context):
-        return None, "not all of its shards are in memory"
     try:
         match = RollupMatch(select, scan, text, Names(draft))
-        return _smallest(match, scan)
+        return _smallest(match, scan, context)
     except (NoMatch, RecursionError) as reason:
         return None, str(reason)
     except Exception as error:
@@ -116,7 +114,7 @@ def _best(
         return None, "matching failed because of an error; see the gateway's log"
 
 
-def _smallest(match: RollupMatch, scan: Scan) -> tuple[_Chosen | None, str]:
+def _smallest(match: RollupMatch, scan: Scan, context: PlanContext) -> tuple[_Chosen | None, str]:
     rollups: list[_Chosen] = []
     why_not: list[str] = []
     for number, declared in enumerate(scan.route.rollups):
@@ -126,6 +124,8 @@ def _smallest(match: RollupMatch, scan: Scan) -> tuple[_Chosen | None, str]:
         try:
             if route is None:
                 raise NoMatch("the rollup is missing from a shard or is not smaller than the table")
+            if not is_resident(replace(scan, route=route), context):
+                raise NoMatch("not all of its shards are in memory")
             edits = tuple(match.edits(table))
         except NoMatch as reason:
             why_not.append(f"{declared.name}: {reason}")

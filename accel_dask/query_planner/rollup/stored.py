@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from accel_dask.model.datasets.rollup import RollupTable
+from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.datasets.rollup import RollupTable, rollup_key
 from accel_dask.model.routing import DatasetRoute
-from accel_dask.model.serving.executor import Attachment
+from accel_dask.model.serving.rollups import rollup_shard_id
 from accel_dask.query_planner.plan import PlanContext, Scan
 
 _MAX_VALUE_BYTES = 16
@@ -15,42 +16,49 @@ _MAX_VALUE_BYTES = 16
 def is_resident(scan: Scan, context: PlanContext) -> bool:
     """Return whether every shard of the scan is in memory on some executor.
 
-    Executors in `context.avoid` do not count.
+    For a scan of a rollup, these are the rollup's files. Their base shards may be cold. Executors
+    in `context.avoid` do not count.
     """
-    attached = frozenset[Attachment]().union(
-        *(
-            executor.attachments
-            for executor in scan.route.executors
-            if not executor.is_cold and executor.address not in context.avoid
-        )
-    )
-    return scan.attachments.keys() <= attached
+    return _is_attached(scan, context.avoid)
+
+
+def _is_attached(scan: Scan, avoid: frozenset[str]) -> bool:
+    missing = set(scan.attachments)
+    for executor in scan.route.executors:
+        if not executor.is_cold and executor.address not in avoid:
+            missing = missing - executor.attachments
+    return not missing
 
 
 def rollup_route(scan: Scan, table: RollupTable, number: int) -> DatasetRoute | None:
-    """Return a copy of the dataset's route that has the columns and row counts of the rollup.
+    """Return a route whose shards are the files of a rollup, in the order of their base shards.
 
-    Return None if a required shard lacks the rollup, or if the rollup is not smaller than the
-    table.
+    `number` is the rollup's position in `scan.route.rollups`. Return None if a required file is not
+    on any executor, or if the rollup is not smaller than the table.
     """
-    route = scan.route
-    counts = route.rollup_rows
-    if len(counts) != len(route.shards) or any(
-        len(counts[index]) != len(route.rollups) for index in scan.shards
-    ):
+    base = scan.route
+    if len(base.rollup_rows) != len(base.shards):
         return None
-    known = [route.shards[index].rows for index in scan.shards]
-    rows = sum(counts[index][number] for index in scan.shards)
-    if None not in known and rows >= sum(count or 0 for count in known):
+    route = base.rollup_routes.get(number)
+    if route is None:
+        route = base.rollup_routes[number] = _route(base, table, number)
+    counts = [route.shards[index].rows for index in scan.shards]
+    known = [base.shards[index].rows for index in scan.shards]
+    if None in counts or not _is_attached(replace(scan, route=route), frozenset()):
         return None
-    width = _MAX_VALUE_BYTES * len(table.columns)
+    is_smaller = None in known or sum(filter(None, counts)) < sum(filter(None, known))
+    return route if is_smaller else None
+
+
+def _route(base: DatasetRoute, table: RollupTable, number: int) -> DatasetRoute:
+    key, width = rollup_key(table), _MAX_VALUE_BYTES * len(table.columns)
+    counts = (rows[number] if rows else None for rows in base.rollup_rows)
     shards = tuple(
-        replace(
-            shard,
-            rows=count[number] if count else None,
-            source_bytes=min(shard.source_bytes, width * count[number]) if count else 0,
-            stats=(),
+        ShardSummary(
+            shard_id=rollup_shard_id(shard.shard_id, key),
+            rows=rows,
+            source_bytes=min(shard.source_bytes, width * (rows or 0)),
         )
-        for shard, count in zip(route.shards, counts, strict=True)
+        for shard, rows in zip(base.shards, counts, strict=True)
     )
-    return replace(route, columns=table.columns, shards=shards, table=table.table)
+    return replace(base, columns=table.columns, shards=shards, table=table.table)

@@ -134,15 +134,17 @@ class Account:
         Return None if the shards already fit, or would not fit even after evictions.
         """
         needed_ids = {shard.shard_id for shard in needed}
-        room = survey.room_of(view, self.tenant)
         shards = [
             shard._replace(is_pinned=True) if shard.shard_id in needed_ids else shard
             for shard in survey.shards_of(view, self.tenant, self.ledgers.values())
         ]
-        for incoming in survey.incoming_shards(view, dataset, needed):
-            move = policy.make_room(shards, room, self._guarantees(), incoming)
-            if move is not None:
-                return move if move.evicted else None
+        # A dataset that cannot leave shards cold may take the memory of rollups as a last resort.
+        for keeps_rollups in (True,) if dataset.cold is ColdPolicy.ALLOW else (True, False):
+            room = survey.room_of(view, self.tenant, keeps_rollups=keeps_rollups)
+            for incoming in survey.incoming_shards(view, dataset, needed):
+                move = policy.make_room(shards, room, self._guarantees(), incoming)
+                if move is not None:
+                    return move if move.evicted else None
         return None
 
     def checked(self, round_: Round, failures: Mapping[DatasetId, str]) -> None:

@@ -63,7 +63,8 @@ def admit(round_: Round, current: Served, shards: Sequence[Shard]) -> Commit | N
     Return None if none of them can be loaded now.
     """
     view, cold = round_.view, current.placement.cold_shards
-    budget, eligible = Ledger(view, current.epoch.tenant), frozenset(eligible_hosts(view, current))
+    budget = Ledger(view, current.epoch.tenant, keeps_rollups=True)
+    eligible = frozenset(eligible_hosts(view, current))
     incoming: dict[ShardId, tuple[WorkerId, ...]] = {}
     excess: dict[WorkerId, list[int]] = {}
     for shard in shards:
@@ -89,16 +90,11 @@ def admit(round_: Round, current: Served, shards: Sequence[Shard]) -> Commit | N
     return _commit(round_, current, moved, action, quotas_unchanged(view), *hosts)
 
 
-def end_warming(
-    round_: Round, complete: Epoch, placement: Versioned[Placement]
-) -> Iterator[Commit]:
+def end_warming(round_: Round, epoch: Epoch, placement: Versioned[Placement]) -> Iterator[Commit]:
     """Yield a commit that records whether cold shards were successfully loaded into memory.
 
     Yield nothing while the shards are still loading. Loading has succeeded when executors have
     attached the shards. A shard that cannot be loaded becomes cold again.
-
-    Args:
-        complete: The serving epoch, with the row counts that its replicas have reported.
     """
     view, record = round_.view, placement.record
     warming = frozenset(record.warming)
@@ -106,7 +102,7 @@ def end_warming(
     failed = replica_failure(
         view, replace(placement, record=incoming), round_.settings.load_attempts
     )
-    requirements = (complete.path, record.path)
+    requirements = (epoch.path, record.path)
     if failed is not None:
         failure = FailedAdmission(
             shard_id=failed.shard_id,
@@ -115,22 +111,22 @@ def end_warming(
             is_too_large=failed.error_code == QuotaExceeded.code,
         )
         moved = replace(_with_hosts(record, {failed.shard_id: ()}), failed_admission=failure)
-        because = f"{complete} leaves shard {failed.shard_id} cold: {failure.reason}"
+        because = f"{epoch} leaves shard {failed.shard_id} cold: {failure.reason}"
         yield round_.commit(because, (*requirements, failed.path), Put(moved))
     elif orphaned := [
         s for s, hosts in incoming.hosts if not any(h in view.workers for h in hosts)
     ]:
-        because = f"{complete} leaves {counted(len(orphaned), 'shard')} cold: their host was lost"
+        because = f"{epoch} leaves {counted(len(orphaned), 'shard')} cold: their host was lost"
         yield round_.commit(
             because, requirements, Put(_with_hosts(record, dict.fromkeys(orphaned, ())))
         )
-    elif serving_plans(view, complete, incoming) is not None:
-        measured = with_measurements(view, complete, record)
+    elif serving_plans(view, epoch, incoming) is not None:
+        measured = with_measurements(view, epoch, record)
         yield round_.commit(
-            f"{complete} serves {counted(len(warming), 'more shard')} from memory",
+            f"{epoch} serves {counted(len(warming), 'more shard')} from memory",
             requirements,
             Put(replace(record, warming=())),
-            *([Put(measured)] if complete.rollups or measured != complete else []),
+            *([Put(measured)] if measured != epoch else []),
         )
 
 

@@ -17,6 +17,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.heat import DatasetLedger
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
 from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.rollups import EpochRollups, MissingCause, RollupState
 from accel_dask.scheduler_plugin.benefit.ledgers import Served, served
 from accel_dask.scheduler_plugin.benefit.policy import Room, Shard
 from accel_dask.scheduler_plugin.benefit.worth import Worth, worths
@@ -29,6 +30,8 @@ PAUSE_SECONDS: Final = 600.0
 _PROBE: Final = ShardSummary(shard_id=ShardId("probe"), rows=0, source_bytes=0)
 _FILE_OVERHEAD_BYTES: Final = 512 * 1024
 _SAFETY: Final = 1.25
+_ROLLUP_SHARE: Final = 0.05
+_MAX_ROLLUP_SHARE: Final = 0.25
 
 
 def pause_reason(view: ClusterView, current: Served, now_ns: int) -> str:
@@ -59,9 +62,32 @@ def is_changing(view: ClusterView, tenant: TenantId) -> bool:
     )
 
 
-def room_of(view: ClusterView, tenant: TenantId) -> Room:
-    budget = Ledger(view, tenant)
-    return Room({host: budget.room(host) for host in budget.hosts}, budget.room_in_all)
+def room_of(view: ClusterView, tenant: TenantId, *, keeps_rollups: bool = True) -> Room:
+    """Return the memory that the tenant has left for shards. See `Ledger` for `keeps_rollups`."""
+    budget = Ledger(view, tenant, keeps_rollups=keeps_rollups)
+    share = _rollup_share(view, tenant) if keeps_rollups else 0.0
+    on_host = round(share * budget.quota.shard_bytes_per_host)
+    in_all = min(round(share * budget.quota.memory_bytes_on_all_hosts), on_host * len(budget.hosts))
+    return Room(
+        {host: budget.room(host) - on_host for host in budget.hosts}, budget.room_in_all - in_all
+    )
+
+
+def _rollup_share(view: ClusterView, tenant: TenantId) -> float:
+    """Return the fraction of the tenant's quota to keep free for rollups that lacked memory.
+
+    Shards that may be cold would otherwise fill the whole quota, although a rollup speeds up far
+    more rows per byte. The fraction grows with each failed attempt.
+    """
+    failures = (
+        stored.failure.count
+        for record in view.records(EpochRollups, tenant)
+        for stored in record.rollups
+        if stored.failure is not None
+        and stored.failure.cause is MissingCause.MEMORY
+        and stored.state is not RollupState.READY
+    )
+    return min(_MAX_ROLLUP_SHARE, _ROLLUP_SHARE * max(failures, default=0))
 
 
 def shards_of(view: ClusterView, tenant: TenantId, ledgers: Iterable[DatasetLedger]) -> list[Shard]:

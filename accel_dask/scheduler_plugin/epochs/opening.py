@@ -61,7 +61,6 @@ from accel_dask.scheduler_plugin.epochs.watermarks import lacks_watermark
 from accel_dask.scheduler_plugin.round import Round, is_declared
 from accel_dask.scheduler_plugin.shard_stats import (
     MAX_EPOCH_BYTES,
-    ROLLUP_BYTES,
     summary_stats,
 )
 
@@ -173,6 +172,7 @@ def _digest(dataset: Dataset) -> str:
     The hash must stay the same when a new version of accel-dask adds a setting. A changed hash
     makes a held dataset reload its snapshot, which the source may no longer have.
     """
+    dataset = replace(dataset, rollups=())  # Rollups change without a new epoch.
     return digest(
         _Declaration(*(getattr(dataset, name) for name in _HASHED_FIELDS), 0.0, None, None)
     )
@@ -387,7 +387,6 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         columns=tuple(replace(column, parts=()) for column in planned.plan.columns),
         names_in_snapshot=snapshot.names_in_snapshot,
         shards=shard_summaries(tasks),
-        rollups=tasks[0].rollups,
         cold=planned.dataset.cold,
         hot_shards=planned.dataset.hot_shards,
         declaration=_digest(planned.dataset),
@@ -466,7 +465,6 @@ def shard_summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
 def _check_size(epoch: Epoch, *others: Placement) -> None:
     """Raise `NotAcceleratable` if the records exceed the metastore's size limit."""
     size = sum(len(encode(record)) for record in (epoch, *others))
-    size += ROLLUP_BYTES * len(epoch.rollups) * len(epoch.shards)
     if size > MAX_EPOCH_BYTES:
         raise NotAcceleratable(
             f"{epoch.dataset_id} has too many shards or columns ({len(epoch.shards):,} shards, "

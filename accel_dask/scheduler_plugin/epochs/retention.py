@@ -8,7 +8,7 @@ The functions in this module have no side effects.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -16,7 +16,7 @@ from accel_dask.errors import QuotaExceeded
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put, apply_commit
 from accel_dask.model.datasets.epoch import Epoch, EpochState, advance
-from accel_dask.model.ids import Path, TenantId, WorkerId
+from accel_dask.model.ids import Path, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.round import (
@@ -27,7 +27,7 @@ from accel_dask.scheduler_plugin.round import (
     retained_behind,
 )
 
-_MAX_PLAN_BYTES: Final = 1_000_000
+MAX_PLAN_BYTES: Final = 1_000_000
 """The maximum encoded size of the shard list in one executor plan. The plan is a single record,
 which must fit in a transaction of 1,500,000 bytes.
 """
@@ -117,19 +117,24 @@ def shrink_generation(round_: Round, tenant: TenantId) -> Commit | None:
     sizes = Counter[WorkerId]()
     for epoch in view.records(Epoch, tenant):
         if epoch.state is not EpochState.RETIRING:
-            sizes.update(_attachment_bytes(view, epoch))
+            sizes.update(_bytes_by_host(view, epoch))
     for epoch in retained:
-        if any(sizes[host] > _MAX_PLAN_BYTES for host in _attachment_bytes(view, epoch)):
+        if any(sizes[host] > MAX_PLAN_BYTES for host in _bytes_by_host(view, epoch)):
             return retire_retained(
                 round_, epoch, "its tenant's epochs have too many shards on one host"
             )
     return None
 
 
-def _attachment_bytes(view: ClusterView, epoch: Epoch) -> dict[WorkerId, int]:
+def attachment_bytes(dataset: str, shards: Collection[ShardId]) -> int:
+    """Return the encoded size of the entries for `shards` in an executor plan."""
+    return len(shards) * (_ATTACHMENT_BYTES + len(dataset) + len(next(iter(shards), "")))
+
+
+def _bytes_by_host(view: ClusterView, epoch: Epoch) -> dict[WorkerId, int]:
     placement = view.placement(epoch.dataset_id, epoch.number)
     return {
-        host: len(shards) * (_ATTACHMENT_BYTES + len(epoch.dataset) + len(shards[0]))
+        host: attachment_bytes(epoch.dataset, shards)
         for host, shards in (placement.by_host.items() if placement else ())
     }
 

@@ -19,7 +19,7 @@ from itertools import groupby
 from accel_dask.errors import QueryError, SchemaUnsupported
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.bounds import bound_key, merge_stats
-from accel_dask.model.datasets.dataset import Dataset, Rollup
+from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.file_stats import file_stats
 from accel_dask.model.datasets.load_plan import SHARD_FORMAT, LoadTask
 from accel_dask.model.datasets.rollup import resolve_rollups
@@ -88,13 +88,13 @@ def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ..
         SchemaUnsupported: If a sort or rollup column is missing or has an unsuitable type.
     """
     sort_by = effective_sort(dataset, snapshot.columns, snapshot.sort_by)
+    resolve_rollups(dataset.dataset_id, dataset.rollups, snapshot.columns)  # only for its errors
     like = LoadTask(
         shard_id=ShardId(""),
         columns=snapshot.columns,
         files=(),
         row_filter=_row_filter(dataset, snapshot),
         sort_by=sort_by,
-        rollups=resolve_rollups(dataset.dataset_id, dataset.rollups, snapshot.columns),
     )
     pieces = _pieces(snapshot, sort_by, max(1, dataset.shard_target_bytes)) or [()]
     return tuple(with_files(like, files) for files in pieces)
@@ -127,7 +127,6 @@ def shard_id_of(
     columns: tuple[Column, ...],
     row_filter: str | None,
     sort_by: tuple[str, ...],
-    rollups: tuple[Rollup, ...],
 ) -> ShardId:
     """Return a shard's ID, which is a hash of everything that determines its rows and their order.
 
@@ -158,7 +157,7 @@ def shard_id_of(
         loaded,
         row_filter,
         sort_by,
-        rollups,
+        (),  # unused, but removing it would change the IDs of existing shards
         *filter(None, [defaults, parts, padded]),
     )
     return ShardId(digest(content)[:32])
@@ -192,13 +191,11 @@ def with_files(like: LoadTask, files: Iterable[DataFile]) -> LoadTask:
             columns=like.columns,
             row_filter=like.row_filter,
             sort_by=like.sort_by,
-            rollups=like.rollups,
         ),
         columns=like.columns,
         files=included,
         row_filter=like.row_filter,
         sort_by=like.sort_by,
-        rollups=like.rollups,
         rows=sum(file.record_count for file in included) if is_exact else None,
         source_bytes=sum(file.size_bytes for file in included),
         stats=_merge(like.columns, included),

@@ -9,7 +9,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import encode
 from accel_dask.model.commit import Commit, Put, Requirement
 from accel_dask.model.counted import counted
@@ -74,7 +73,7 @@ def _changes(round_: Round, epoch: Epoch, placement: Placement, because: str) ->
     since = old.served_from if old and epoch.same_rows_as is not None else view.revision
     dataset = view.dataset(epoch.dataset_id)
     watermark = watermark_of(view, epoch, dataset.watermark) if dataset else None
-    complete = with_measurements(view, with_rollup_rows(view, epoch), placement)
+    complete = with_measurements(view, epoch, placement)
     complete = replace(complete, served_from=since, watermark=watermark)
     because = "; ".join((because, *contradiction_notices(complete.contradictions)))
     yield Put(advance(complete, EpochState.READY, because=because, at_ns=now_ns))
@@ -99,15 +98,3 @@ def why_too_large(commit: Commit) -> str:
         f"transaction allows {_MAX_BYTES:,} and {_MAX_REQUIREMENTS}; raise shard_target_bytes, "
         "or remove a dataset from the set"
     )
-
-
-def with_rollup_rows(view: ClusterView, epoch: Epoch) -> Epoch:
-    """Return `epoch` with the row counts of its shards' rollups, as reported by its replicas."""
-    if not epoch.rollups:
-        return epoch
-    rows = {
-        replica.shard_id: replica.rollup_rows
-        for shard in epoch.shards
-        for replica in view.ready_replicas(shard.shard_id)
-    }
-    return replace(epoch, rollup_rows=tuple(rows.get(shard.shard_id, ()) for shard in epoch.shards))

@@ -172,7 +172,7 @@ def _has_room(view: ClusterView, merge: Merge, more_bytes: int = 0) -> bool:
         for worker in other.workers
         if worker in view.workers
     }
-    ledger = Ledger(view, merge.tenant, tuple(spare.values()))
+    ledger = Ledger(view, merge.tenant, tuple(spare.values()), keeps_rollups=True)
     for worker, room in spare.items():
         merges = {merge, *view.indexed(MERGES_BY_HOST, worker)}
         if ledger.host_free_bytes(worker) < needed(worker, merges):
@@ -216,7 +216,6 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
         number=step.number,
         state=EpochState.LOADING,
         shards=shard_summaries(plan.tasks),
-        rollup_rows=(),
         plan_digest=digest,
         publish_nonce="",
         noticed_ns=0,

@@ -26,8 +26,10 @@ from accel_dask.model.guarantees import (
 )
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker
+from accel_dask.model.rollup_files import rollup_bytes_on
 from accel_dask.model.serving.executor import ExecutorKind
 from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.rollups import EpochRollups
 from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.model.views.indexes import COLD_PLANS_BY_TENANT
 from accel_dask.model.views.view import Index, derived
@@ -99,12 +101,15 @@ class Ledger:
         shards: Iterable[ShardSummary] = (),
         *,
         wants_cold: bool = False,
+        keeps_rollups: bool = False,
     ) -> None:
         """Start from the memory use in `view`.
 
         Args:
             shards: The shards of a new epoch that is about to be placed.
             wants_cold: Whether that epoch needs cold executors, for which memory is then reserved.
+            keeps_rollups: Whether the memory of rollup files counts as used. Otherwise it counts as
+                free, and rollups are dropped if it is taken.
         """
         found = view.tenant(tenant)
         self.tenant = tenant
@@ -120,13 +125,18 @@ class Ledger:
         """
         self.of_tenant = {worker: set(shards) for worker, shards in used.shards.items()}
         self._tenant_bytes = Counter(used.bytes_on)
+        if keeps_rollups:
+            for worker in {w for r in view.records(EpochRollups, tenant) for w in r.by_host}:
+                self._tenant_bytes[worker] += rollup_bytes_on(view, worker)[tenant]
         self._total_bytes = self._tenant_bytes.total()
+        self._keeps_rollups = False  # Cold executors take precedence over rollups.
         self._promises: dict[WorkerId, HostPromises] = {}
         self.cold_hosts: tuple[WorkerId, ...] = ()
         """The hosts that run, or will run, the tenant's cold executors."""
         is_cold = wants_cold or (found is not None and view.indexed(COLD_EPOCHS, tenant))
         for one in sorted(_short_of_cold_hosts(view) | ({tenant} if is_cold else set())):
             self._reserve_cold(view, one)
+        self._keeps_rollups = keeps_rollups
 
     def _host(self, host: WorkerId) -> Worker:
         return self._view.workers[host].record
@@ -186,7 +196,8 @@ class Ledger:
 
     def host_free_bytes(self, host: WorkerId) -> int:
         """Return the memory on `host` that is not reserved for any tenant."""
-        return self._host(host).memory_bytes - self._promised(host).memory_bytes
+        rollups = sum(rollup_bytes_on(self._view, host).values()) if self._keeps_rollups else 0
+        return self._host(host).memory_bytes - self._promised(host).memory_bytes - rollups
 
     def room(self, host: WorkerId) -> int:
         """Return how many more bytes of shards the tenant may place on `host`.

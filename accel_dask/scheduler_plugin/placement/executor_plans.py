@@ -29,7 +29,8 @@ from accel_dask.model.serving.executor import (
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.model.tenant import Quota
-from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
+from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, ROLLUPS_BY_HOST
+from accel_dask.scheduler_plugin.epochs.retention import MAX_PLAN_BYTES, attachment_bytes
 from accel_dask.scheduler_plugin.placement.cold_plans import (
     cold_attachments,
     cold_hosts,
@@ -41,6 +42,7 @@ from accel_dask.scheduler_plugin.round import (
     attachments_of,
     executor_of,
     host_is_same,
+    is_intact,
     is_ready_on,
     is_up,
     replicas_unchanged,
@@ -99,10 +101,12 @@ def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -
     attached once all of its shards on this host are READY. Until then, the shards that a running
     generation already attached stay attached, except for damaged ones. After a host restart, each
     dataset returns completely or not at all, so a dataset whose files are lost does not block the
-    others.
+    others. Rollup files are added as long as the plan stays within its size limit.
     """
     desired: ShardsByEpoch = {}
     placed = {placement.dataset for placement in view.indexed(PLACEMENTS_BY_HOST, worker, tenant)}
+    placed.update(view.names(ROLLUPS_BY_HOST, worker, tenant))
+    rollups: ShardsByEpoch = {}
     for epoch in target_epochs(view, tenant, placed):
         placement = view.placement(epoch.dataset_id, epoch.number)
         if placement is None:
@@ -112,7 +116,21 @@ def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -
             here = frozenset(a.shard_id for a in _attached_before(view, worker, epoch, here))
         if here:
             desired[epoch.dataset, epoch.number] = here
+        if files := _rollup_files(view, worker, epoch):
+            rollups[epoch.dataset, epoch.number] = files
+    room = MAX_PLAN_BYTES - sum(attachment_bytes(name, ids) for (name, _), ids in desired.items())
+    for key, files in sorted(rollups.items(), key=lambda item: (-item[0][1], item[0][0])):
+        room -= attachment_bytes(key[0], files)
+        if room >= 0:
+            desired[key] = files.union(desired.get(key, ()))
     return desired
+
+
+def _rollup_files(view: ClusterView, worker: WorkerId, epoch: Epoch) -> frozenset[ShardId]:
+    """Return the rollup files of `epoch` that the executor on `worker` should attach."""
+    record = view.rollups(epoch.dataset_id, epoch.number)
+    ready = record.ready_by_host.get(worker, ()) if record else ()
+    return frozenset(shard_id for shard_id in ready if is_intact(view, worker, shard_id))
 
 
 def _attached_before(
@@ -308,6 +326,9 @@ def _is_spare(
         return True
     if plan.worker in placement.workers_of(attachment.shard_id):
         return plan.worker in view.workers and _is_damaged(view, plan.worker, attachment.shard_id)
+    rollups = view.rollups(dataset, attachment.epoch)
+    if rollups and attachment.shard_id in rollups.ready_by_host.get(plan.worker, ()):
+        return not is_up(view, plan)
     return serving_plans(view, epoch, placement) is not None
 
 

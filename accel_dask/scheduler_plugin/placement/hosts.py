@@ -46,7 +46,14 @@ def place(
         QuotaExceeded: If no host is alive, or the shards do not fit in the tenant's or the hosts'
             memory.
     """
-    ledger = Ledger(view, dataset.tenant, shards, wants_cold=dataset.cold is ColdPolicy.ALLOW)
+    may_be_cold = dataset.cold is ColdPolicy.ALLOW
+    ledger = Ledger(
+        view,
+        dataset.tenant,
+        shards,
+        wants_cold=may_be_cold,
+        keeps_rollups=may_be_cold and current is None,
+    )
     if not ledger.hosts:
         raise QuotaExceeded(
             f"Cannot load {dataset.dataset_id} because no host is alive. Start a worker host."

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from itertools import chain
 
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.placement import Placement
@@ -100,7 +101,7 @@ def _loads_of(view: ClusterView, epoch: Epoch, placement: Placement) -> Iterator
     missing = missing_pairs(view, placement)
     if not missing:
         return
-    ledger = Ledger(view, epoch.tenant)
+    ledger = Ledger(view, epoch.tenant, keeps_rollups=epoch.cold is ColdPolicy.ALLOW)
     index = {shard.shard_id: number for number, shard in enumerate(epoch.shards)}
     loading: dict[WorkerId, int] = {}
     for worker, _ in missing:

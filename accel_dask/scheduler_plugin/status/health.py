@@ -169,6 +169,19 @@ def _check_cluster(view: ClusterView) -> Iterator[Problem]:
         )
 
 
+def _check_rollups(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
+    record = view.rollups(route.dataset_id, route.epoch)
+    for stored in record.rollups if record else ():
+        if stored.missing_because and not stored.is_automatic:
+            name = stored.rollup.name
+            yield _warning(
+                route.dataset_id,
+                f"lacks its rollup {name}: {stored.missing_because}",
+                "fix the cause, or drop the rollup: accel-dask dataset rollup "
+                f"{route.dataset_id} --drop {name}",
+            )
+
+
 def _check_dataset(
     view: ClusterView, dataset: Dataset, route: DatasetRoute | None, now_ns: int
 ) -> Iterator[Problem]:
@@ -197,6 +210,7 @@ def _check_dataset(
             )
         yield from _check_serving(view, route)
         yield from _check_staleness(view, dataset, now_ns)
+        yield from _check_rollups(view, route)
         epoch = view.serving_epoch(key)
         if epoch is not None and epoch.incomplete:
             yield _warning(

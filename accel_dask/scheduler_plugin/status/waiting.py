@@ -10,10 +10,12 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import ColdPolicy, PublishRequest
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.polls import POLLS_PATH, Polls
 from accel_dask.model.ids import DatasetId, ShardId
+from accel_dask.model.rollup_files import awaited_shards
 from accel_dask.model.serving.executor import ExecutorState
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
@@ -100,7 +102,13 @@ def describe_publish(view: ClusterView, dataset: DatasetId) -> str:
 def _for_loads(view: ClusterView, epoch: Epoch, placement: Placement) -> str:
     missing = frozenset(missing_pairs(view, placement))
     if not missing:
-        return ""
+        record, awaited = (
+            view.rollups(epoch.dataset_id, epoch.number),
+            awaited_shards(view, epoch, placement),
+        )
+        files = (file for stored in (record.rollups if record else ()) for file in stored.files)
+        count = sum(1 for file in files if file.base in awaited and file.hosts and not file.ready)
+        return f"building {counted(count, 'rollup file')}" if count else ""
     pairs = [(worker, shard) for shard, workers in placement.hosts for worker in workers]
     counts = Counter(worker for worker, _ in missing)
     hosts = ", ".join(f"{count} on {worker}" for worker, count in sorted(counts.items()))

@@ -40,6 +40,7 @@ from accel_dask.worker_plugin.agent.loads import HostLoads
 from accel_dask.worker_plugin.agent.merges import HostMerges
 from accel_dask.worker_plugin.agent.registration import HostRegistration
 from accel_dask.worker_plugin.agent.replicas import ReplicaRecords
+from accel_dask.worker_plugin.agent.rollups import HostRollups
 from accel_dask.worker_plugin.desired import (
     BuildMerge,
     DrainExecutor,
@@ -60,6 +61,7 @@ from accel_dask.worker_plugin.executors.pool import ExecutorHost, new_incarnatio
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 from accel_dask.worker_plugin.known_files import ShardFiles
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
+from accel_dask.worker_plugin.rollup_builds import BuildRollups
 
 logger = logging.getLogger(__name__)
 
@@ -112,6 +114,7 @@ class HostAgent:
             enforcer,
         )
         self._merges = HostMerges(store, self.loads)
+        self._rollups = HostRollups(store, self.worker, self.loads, self._file_changed)
         self._confined = ConfinedExecutors(
             executors, enforcer, self.worker, lambda: self._mirror.view, self._files
         )
@@ -316,7 +319,7 @@ class HostAgent:
             executors=executors,
         )
 
-    def _execute(self, instruction: Instruction, view: ClusterView) -> None:
+    def _execute(self, instruction: Instruction, view: ClusterView) -> None:  # noqa: C901
         match instruction:
             case StartExecutor(plan):
                 self._start_executor(plan)
@@ -341,6 +344,8 @@ class HostAgent:
                 self._files.forget(shard_id)
             case BuildMerge(merge):
                 self._merges.start(merge, view)
+            case BuildRollups():
+                self._rollups.start(instruction, view)
             case _:
                 assert_never(instruction)
 

@@ -13,18 +13,27 @@ import os
 import re
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from accel_dask.config import HostSettings
-from accel_dask.errors import AccelError, ConfigError, LoaderCrashed, LoadError, StoreError
+from accel_dask.errors import (
+    AccelError,
+    ConfigError,
+    LoaderCrashed,
+    LoadError,
+    QuotaExceeded,
+    StoreError,
+    error_class,
+)
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import get_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Unchanged
-from accel_dask.model.datasets.load_plan import LoadOrder, ShardManifest
+from accel_dask.model.datasets.load_plan import LoadOrder, ShardManifest, no_room_for_rollup
 from accel_dask.model.freshness import urgency
 from accel_dask.model.ids import DatasetId, ShardId, WorkerId
 from accel_dask.model.memory_limits import loader_limit_bytes
@@ -37,7 +46,7 @@ from accel_dask.worker_plugin.enforcement.enforcer import Enforcer
 from accel_dask.worker_plugin.enforcement.kernel_files import cpu_seconds, is_runnable
 from accel_dask.worker_plugin.known_files import ShardFiles
 from accel_dask.worker_plugin.loader.result import LoaderProgress
-from accel_dask.worker_plugin.loader.run import clean_spill, run_loader
+from accel_dask.worker_plugin.loader.run import clean_spill, loader_result, run_loader
 
 logger = logging.getLogger(__name__)
 
@@ -48,6 +57,15 @@ the threads of an idle loader still wake occasionally.
 _END_SECONDS: Final = 10.0
 _REPORT_SECONDS: Final = 5.0
 """The minimum interval between progress reports to the metastore."""
+_URGENT_SECONDS: Final = 2.0
+"""A rollup build that an epoch waits for reaches the highest urgency after this time, because the
+epoch waits only briefly.
+"""
+
+_T = TypeVar("_T")
+_Runner = Callable[
+    [LoadOrder, Sequence[str], Callable[[int], str], Callable[[LoaderProgress], None]], _T
+]
 
 
 class HostLoads:
@@ -113,7 +131,17 @@ class HostLoads:
             placement = self._merge_of(order) if order.is_merge else self._placement_of(order)
             self._replicas.load_started(shard_id, placement, f"loading {order} on {self._worker}")
             try:
-                manifest = self._run(order, placement)
+                manifest = self._run(
+                    run_loader,
+                    order,
+                    shard_id,
+                    lambda: self._is_wanted(order, placement),
+                    lambda seconds: (
+                        None
+                        if order.is_merge
+                        else urgency(self._view(), order, time.time_ns(), seconds)
+                    ),
+                )
             except AccelError as error:
                 logger.warning("Worker %s failed to load %s: %s", self._worker, order, error)
                 self._files.load_failed(shard_id, error)
@@ -124,7 +152,66 @@ class HostLoads:
             self._files.end_load(shard_id)
             self._on_change()
 
-    def _run(self, order: LoadOrder, placement: Unchanged) -> ShardManifest:
+    def load_rollups(self, order: LoadOrder, *, is_awaited: bool) -> None:
+        """Run a loader to build the files in `order.rollups`, and record the outcome of each.
+
+        Args:
+            is_awaited: Whether an epoch waits for the files. Otherwise the loader runs at
+                background priority.
+
+        Raises:
+            AccelError: If the loader as a whole failed.
+        """
+        ids = sorted(wanted.shard_id for wanted in order.rollups)  # a fixed order of locking
+        with ExitStack() as loading:
+            for shard_id in ids:
+                self._files.begin_load(shard_id)
+                loading.callback(self._files.end_load, shard_id)
+            missing = tuple(one for one in order.rollups if not self._files.manifest(one.shard_id))
+            for wanted in missing:
+                because = f"building rollup {wanted.rollup.name} of {order} on {self._worker}"
+                self._replicas.load_started(wanted.shard_id, None, because)
+            try:
+                if missing:
+                    self._run_rollups(replace(order, rollups=missing), is_awaited=is_awaited)
+            except AccelError as error:
+                for wanted in missing:
+                    self._files.load_failed(wanted.shard_id, error)
+                raise
+
+    def _run_rollups(self, order: LoadOrder, *, is_awaited: bool) -> None:
+        if order.max_file_bytes <= 0:
+            raise QuotaExceeded(no_room_for_rollup(order))
+        ids = [wanted.shard_id for wanted in order.rollups]
+        result = self._run(
+            loader_result,
+            order,
+            ids[0],
+            lambda: not self._view().wanted_shards.get(self._worker, frozenset()).isdisjoint(ids),
+            lambda seconds: min(1.0, seconds / _URGENT_SECONDS) if is_awaited else None,
+        )
+        for shard_id, outcome in zip(ids, result.rollups, strict=True):
+            if outcome.ok is not None:
+                self._files.loaded(outcome.ok)
+            elif outcome.error is not None:
+                error = error_class(outcome.error.code)(outcome.error.message)
+                self._files.load_failed(shard_id, error)
+
+    def _run(
+        self,
+        run: _Runner[_T],
+        order: LoadOrder,
+        reported: ShardId,
+        is_wanted: Callable[[], bool],
+        urgency_after: Callable[[float], float | None],
+    ) -> _T:
+        """Run a loader process within its resource limits, and return the result of `run`.
+
+        Args:
+            reported: The replica in whose record the progress is reported.
+            is_wanted: Polled to find out whether the load should continue.
+            urgency_after: Returns the load's urgency, given the seconds for which it has run.
+        """
         shard_id = order.task.shard_id
         order = replace(
             order,
@@ -141,20 +228,19 @@ class HostLoads:
                 f"{order}: could not apply the loader's resource limits ({error})."
             ) from error
         progress = StallDetector(self._settings.load_stall_seconds)
-        reporter, started = ProgressReporter(self._replicas, shard_id), time.monotonic()
+        reporter, started = ProgressReporter(self._replicas, reported), time.monotonic()
 
         def abort_reason(pid: int) -> str:
             if self._is_closing:
                 return "the load was aborted because its host is shutting down."
-            if not self._is_wanted(order, placement):
+            if not is_wanted():
                 return "the load was aborted because the shard is no longer needed."
-            urgent = urgency(self._view(), order, time.time_ns(), time.monotonic() - started)
-            self._enforcer.pace_load(confinement, pid, None if order.is_merge else urgent)
+            self._enforcer.pace_load(confinement, pid, urgency_after(time.monotonic() - started))
             reporter.note_cpu(is_short=confinement.pace.is_far_behind and is_runnable(pid))
             return progress.abort_reason(pid, self._files.shard_dir.temporary_file(shard_id, pid))
 
         try:
-            return run_loader(order, confinement.join_files, abort_reason, reporter)
+            return run(order, confinement.join_files, abort_reason, reporter)
         finally:
             self._enforcer.release(confinement)
 

@@ -32,6 +32,7 @@ from accel_dask.model.member import worker_path
 from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, move, replica_path
+from accel_dask.model.serving.rollups import EpochRollups
 
 logger = logging.getLogger(__name__)
 
@@ -84,7 +85,6 @@ def ready(new: Replica) -> Change:
             "rows": new.rows,
             "file_bytes": new.file_bytes,
             "row_checksum": new.row_checksum,
-            "rollup_rows": new.rollup_rows,
             "stats": new.stats,
             "contradictions": new.contradictions,
             "fields": new.fields,
@@ -138,7 +138,6 @@ def with_manifest(replica: Replica, manifest: ShardManifest) -> Replica:
         rows=manifest.rows,
         file_bytes=manifest.file_bytes,
         row_checksum=manifest.row_checksum,
-        rollup_rows=manifest.rollup_rows,
         stats=_fitting(manifest.stats),
         contradictions=manifest.contradictions,
         fields=manifest.fields,
@@ -166,13 +165,14 @@ class ReplicaRecords:
         self._worker = worker
         self._incarnation = incarnation
 
-    def load_started(self, shard_id: ShardId, placement: Unchanged, because: str) -> None:
+    def load_started(self, shard_id: ShardId, placement: Unchanged | None, because: str) -> None:
         """Record the start of a load attempt.
 
         Raises:
             CommitConflict: If the placement that requested the load has changed.
         """
-        self._change(shard_id, loading(self._blank(shard_id)), because, (placement,))
+        requirements = (placement,) if placement else ()
+        self._change(shard_id, loading(self._blank(shard_id)), because, requirements)
 
     def register(self, manifest: ShardManifest, because: str) -> None:
         new = with_manifest(self._blank(manifest.shard_id), manifest)
@@ -204,6 +204,7 @@ class ReplicaRecords:
             requirements=(
                 self._registered(),
                 UnchangedUnder((Placement.KIND,), view.revision),
+                UnchangedUnder((EpochRollups.KIND,), view.revision),
                 UnchangedUnder((ExecutorPlan.KIND, self._worker), view.revision),
             ),
             changes=(Delete(replica_path(self._worker, shard_id)),),

@@ -35,9 +35,7 @@ from accel_dask.model.datasets.measurements import (
     one_per_column,
 )
 from accel_dask.model.datasets.parquet_types import CONVERSION_ERROR_MARKER
-from accel_dask.model.datasets.rollup import RollupTable, rollup_table
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import quoted
 from accel_dask.model.type_names import VALUE_BYTES, parts_of
 from accel_dask.readers.source_files import (
@@ -47,7 +45,6 @@ from accel_dask.readers.source_files import (
     filtered,
 )
 from accel_dask.readers.source_rows import open_rows
-from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_rollup
 from accel_dask.worker_plugin.loader.derive import check_merged, delete_ranges, rows_of_parts
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
 from accel_dask.worker_plugin.loader.source_statistics import check_each_file
@@ -211,20 +208,12 @@ def _build(order: LoadOrder, attempt: _Attempt, file: Path, spill: Path, fill: _
     refusal = row_filter.refusal(str(order), task.row_filter)
     if refusal is not None:
         raise NotAcceleratable(refusal)
-    with (
-        _translated(order),
-        _open_database(order, attempt, file, spill) as connection,
-        _size_watch(order, file, connection),
-    ):
+    with new_database(replace(order, memory_bytes=attempt.memory_bytes), file, spill) as connection:
         filled = fill(connection, attempt.slices)
-        tables = _rollup_tables(order)
-        for table in tables:
-            build_rollup(connection, table)
         connection.execute("CHECKPOINT")
         loaded = validate(connection, task, filled.rows)
-        counts = tuple(check_rollup(connection, task.shard_id, table) for table in tables)
         contradictions = one_per_column((*loaded.contradictions, *filled.contradictions))
-        return replace(loaded, rollup_rows=counts, contradictions=contradictions)
+        return replace(loaded, contradictions=contradictions)
 
 
 def _from_source(
@@ -278,14 +267,23 @@ def _insert_sorted(
         connection.execute(f"INSERT INTO main.data {slice_of_rows}{_order_by(task)}")
 
 
-def _open_database(
-    order: LoadOrder, attempt: _Attempt, file: Path, spill: Path
-) -> duckdb.DuckDBPyConnection:
+@contextmanager
+def new_database(order: LoadOrder, file: Path, spill: Path) -> Iterator[duckdb.DuckDBPyConnection]:
+    """Open `file` for writing within the limits of `order`, and convert errors to load errors."""
+    with (
+        _translated(order),
+        _open_database(order, file, spill) as connection,
+        _size_watch(order, file, connection),
+    ):
+        yield connection
+
+
+def _open_database(order: LoadOrder, file: Path, spill: Path) -> duckdb.DuckDBPyConnection:
     is_small = order.task.source_bytes < _SMALL_SOURCE_BYTES
     connection = duckdb.connect(
         file,
         config={
-            "memory_limit": f"{attempt.memory_bytes}B",
+            "memory_limit": f"{order.memory_bytes}B",
             "threads": order.threads,
             "temp_directory": str(spill),
             "default_block_size": 16 * 1024 if is_small else 256 * 1024,
@@ -339,11 +337,6 @@ def _slices(
             least = f"({least} OR {key} IS NULL)"
         yield f"SELECT * FROM ({rows}) WHERE {least} AND {below}"
     connection.execute("DROP TABLE temp.bounds")
-
-
-def _rollup_tables(order: LoadOrder) -> tuple[RollupTable, ...]:
-    dataset = DatasetId(order.tenant, order.dataset)
-    return tuple(rollup_table(dataset, rollup, order.task.columns) for rollup in order.task.rollups)
 
 
 def check_size(order: LoadOrder, file_bytes: int) -> None:

@@ -1,4 +1,4 @@
-"""Entry point of the loader, a short-lived process that builds one shard file.
+"""Entry point of the loader, a short-lived process that builds one shard or its rollups.
 
 `run.py` starts it and writes a `LoadOrder` to its standard input. The loader writes progress and
 its result as JSON lines. It imports few modules, because it is started often.
@@ -28,6 +28,7 @@ from accel_dask.worker_plugin.loader.build_shard import (
 )
 from accel_dask.worker_plugin.loader.fetch import fetch
 from accel_dask.worker_plugin.loader.result import LoaderError, LoaderProgress, LoaderResult
+from accel_dask.worker_plugin.loader.rollup_files import load_rollups
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_sha256
 
 _PROGRESS_SECONDS: Final = 0.5
@@ -73,7 +74,6 @@ def load_shard(order: LoadOrder, on_progress: ProgressCallback | None = None) ->
             fields=loaded.fields,
             distinct_values=loaded.distinct_values,
             contradictions=loaded.contradictions,
-            rollup_rows=loaded.rollup_rows,
             load_ms=round((time.monotonic() - started) * 1000),
             peak_memory_bytes=_peak_memory_bytes(),
         )
@@ -118,7 +118,10 @@ def main() -> int:
     os.dup2(2, 1)  # Keep output from libraries out of the result stream.
     order = decode(sys.stdin.buffer.read(), LoadOrder)
     try:
-        result = LoaderResult(ok=load_shard(order, _ProgressWriter(result_fd)))
+        if order.rollups:
+            result = LoaderResult(rollups=load_rollups(order, _ProgressWriter(result_fd)))
+        else:
+            result = LoaderResult(ok=load_shard(order, _ProgressWriter(result_fd)))
     except AccelError as error:
         result = LoaderResult(error=LoaderError(code=error.code, message=str(error)))
     with os.fdopen(result_fd, "wb") as stdout:

@@ -26,12 +26,21 @@ class LoaderProgress:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RollupOutcome:
+    """The result of building one rollup file. Exactly one field is set."""
+
+    ok: ShardManifest | None = None
+    error: LoaderError | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LoaderResult:
     """One line of a loader's output. Exactly one field is set.
 
-    The last line has `ok` or `error`, and earlier lines have `progress`.
+    The last line has `ok`, `rollups` or `error`, and earlier lines have `progress`.
     """
 
     ok: ShardManifest | None = None
     error: LoaderError | None = None
     progress: LoaderProgress | None = None
+    rollups: tuple[RollupOutcome, ...] = ()

@@ -45,6 +45,19 @@ def run_loader(
         QuotaExceeded: If the loader reported that it exceeded a budget.
         LoaderCrashed: If the loader could not start, exited without a result, or was aborted.
     """
+    manifest = loader_result(order, join_files, abort_reason, on_progress).ok
+    if manifest is None:
+        raise LoaderCrashed(f"{order}: the loader reported neither a shard nor an error.")
+    return manifest
+
+
+def loader_result(
+    order: LoadOrder,
+    join_files: Sequence[str],
+    abort_reason: Callable[[int], str],
+    on_progress: Callable[[LoaderProgress], None],
+) -> LoaderResult:
+    """Run a loader process and return its result. See `run_loader` for arguments and errors."""
     try:
         job = Job(_COMMAND)
     except OSError as error:
@@ -79,7 +92,7 @@ def _confine(order: LoadOrder, pid: int, join_files: Sequence[str]) -> None:
             ) from error
 
 
-def _result(order: LoadOrder, output: JobOutput) -> ShardManifest:
+def _result(order: LoadOrder, output: JobOutput) -> LoaderResult:
     try:
         result = decode(output.last_line, LoaderResult)
     except InvariantViolated as error:
@@ -88,10 +101,8 @@ def _result(order: LoadOrder, output: JobOutput) -> ShardManifest:
             f"{order}: the loader {_describe_exit(output.returncode)} without a result"
             + (f": {message}" if message else "")
         ) from error
-    if result.ok is not None:
-        return result.ok
     if result.error is None:
-        raise LoaderCrashed(f"{order}: the loader reported neither a shard nor an error.")
+        return result
     raise error_class(result.error.code)(result.error.message)
 
 

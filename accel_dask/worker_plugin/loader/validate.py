@@ -37,7 +37,6 @@ class Loaded:
     distinct_values: tuple[int, ...] = ()
     """See `Replica.distinct_values`."""
     contradictions: tuple[Contradiction, ...] = ()
-    rollup_rows: tuple[int, ...] = ()
 
 
 def validate(

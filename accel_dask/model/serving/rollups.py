@@ -1,0 +1,180 @@
+"""The rollup files of each epoch: their hosts, their sizes, and why any of them is missing.
+
+A rollup has one file for each shard, which is called the file's base shard. Hosts and executors
+treat the file like a shard file: it has a shard ID, replicas and attachments.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import cached_property
+from typing import ClassVar, Final, NamedTuple
+
+from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.ids import (
+    DatasetId,
+    EpochNumber,
+    Path,
+    ShardId,
+    TenantId,
+    WorkerId,
+    epoch_segment,
+)
+from accel_dask.model.serving.replica import Replica, ReplicaState
+
+_ATTEMPTS: Final = 3
+"""The number of times that a host tries to build a rollup file after transient errors."""
+
+
+class RollupState(StrEnum):
+    BUILDING = "BUILDING"
+    READY = "READY"
+    """Every shard has its rollup file."""
+    MISSING = "MISSING"
+    """Some or all files were not built. Queries can still use the files that exist."""
+
+
+class MissingCause(StrEnum):
+    INVALID = "INVALID"
+    """The definition does not fit the epoch's columns."""
+    FAILED = "FAILED"
+    MEMORY = "MEMORY"
+    """The files do not fit in the memory that shards leave free."""
+    NOT_SMALLER = "NOT_SMALLER"
+    """An automatic rollup has more than half as many rows as its shards."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RollupFailure:
+    """The most recent reason for leaving out files of a rollup."""
+
+    cause: MissingCause
+    reason: str
+    at_ns: int = 0
+    count: int = 1
+    """The number of recent failures. Each one doubles the delay before the next attempt."""
+    is_retried: bool = False
+    """Whether another attempt has begun since this failure."""
+
+
+class RollupFile(NamedTuple):
+    """One rollup of one shard. It is a tuple because a record can contain thousands."""
+
+    base: ShardId
+    hosts: tuple[WorkerId, ...] = ()
+    """The hosts that must store the file."""
+    ready: tuple[WorkerId, ...] = ()
+    """The hosts whose executors must attach the file."""
+    rows: int = 0
+    file_bytes: int = 0
+    is_failed: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoredRollup:
+    """One rollup of one epoch."""
+
+    rollup: Rollup
+    """The definition in its canonical spelling, unless it is invalid."""
+    declared: str = ""
+    """A hash of the definition as it is spelled in the dataset's record."""
+    key: str = ""
+    """The result of `rollup_key`, or an empty string if the definition is invalid."""
+    is_automatic: bool = False
+    files: tuple[RollupFile, ...] = ()
+    """One file for each of the epoch's shards, or none if the whole rollup is left out."""
+    failure: RollupFailure | None = None
+
+    @cached_property
+    def by_id(self) -> Mapping[ShardId, RollupFile]:
+        """The files by their own shard IDs."""
+        return {rollup_shard_id(file.base, self.key): file for file in self.files}
+
+    @property
+    def cause(self) -> MissingCause | None:
+        """The reason that files are missing, or None if all are ready or being built."""
+        return self.failure.cause if self.failure and not self.failure.is_retried else None
+
+    @property
+    def missing_because(self) -> str:
+        return self.failure.reason if self.failure and self.cause else ""
+
+    @property
+    def state(self) -> RollupState:
+        if self.cause is not None:
+            return RollupState.MISSING
+        is_ready = self.files and all(file.ready for file in self.files)
+        return RollupState.READY if is_ready else RollupState.BUILDING
+
+    @property
+    def rows(self) -> int:
+        """The total row count of the files that are ready."""
+        return sum(file.rows for file in self.files if file.ready)
+
+    @property
+    def file_bytes(self) -> int:
+        """The total size of one replica of each file that is ready."""
+        return sum(file.file_bytes for file in self.files if file.ready)
+
+
+@dataclass(frozen=True, kw_only=True)
+class EpochRollups:
+    """The rollups of one epoch. Only the master writes this record.
+
+    The record changes while the epoch is served. Rollups never change a query's result, so adding
+    or dropping one needs no new epoch. An epoch without rollups has no such record.
+    """
+
+    KIND: ClassVar[str] = "rollups"
+
+    tenant: TenantId
+    dataset: str
+    epoch: EpochNumber
+    rollups: tuple[StoredRollup, ...]
+    is_loaded: bool = False
+    """Whether the epoch's shards have been loaded. The wait for rollups is timed from then."""
+
+    @cached_property
+    def by_host(self) -> Mapping[WorkerId, frozenset[ShardId]]:
+        """The files that each host must store."""
+        by_host: dict[WorkerId, set[ShardId]] = {}
+        for stored in self.rollups:
+            for shard_id, file in stored.by_id.items():
+                for worker in file.hosts:
+                    by_host.setdefault(worker, set()).add(shard_id)
+        return {worker: frozenset(files) for worker, files in by_host.items()}
+
+    @cached_property
+    def ready_by_host(self) -> Mapping[WorkerId, frozenset[ShardId]]:
+        """The files that the executor on each host must attach."""
+        files = [pair for stored in self.rollups for pair in stored.by_id.items()]
+        return {
+            worker: frozenset(shard_id for shard_id, file in files if worker in file.ready)
+            for worker in self.by_host
+        }
+
+    @property
+    def dataset_id(self) -> DatasetId:
+        return DatasetId(self.tenant, self.dataset)
+
+    @property
+    def path(self) -> Path:
+        return rollups_path(self.dataset_id, self.epoch)
+
+
+def rollups_path(dataset: DatasetId, epoch: EpochNumber) -> Path:
+    return (EpochRollups.KIND, dataset.tenant, dataset.name, epoch_segment(epoch))
+
+
+def rollup_shard_id(base: ShardId, key: str) -> ShardId:
+    """Return the shard ID of the file that contains the rollup `key` of the shard `base`."""
+    return ShardId(hashlib.sha256(f"{base}/{key}".encode()).hexdigest()[:32])
+
+
+def is_given_up(replica: Replica) -> bool:
+    """Return whether a host has stopped trying to build its replica of a rollup file."""
+    is_last = not replica.retryable or replica.attempt >= _ATTEMPTS
+    return replica.state is ReplicaState.FAILED and is_last

@@ -1,0 +1,193 @@
+"""Computes the `EpochRollups` records of a dataset, and the commits that write them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import lru_cache
+from typing import Final
+
+from accel_dask.errors import ConfigError, SchemaUnsupported
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import digest
+from accel_dask.model.commit import Commit, Delete, Put
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.epoch import Epoch, EpochState
+from accel_dask.model.datasets.rollup import resolve_rollups, rollup_key, rollup_table
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId, WorkerId
+from accel_dask.model.names import folded
+from accel_dask.model.rollup_files import awaited_shards, rollup_room
+from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.rollups import (
+    EpochRollups,
+    MissingCause,
+    RollupFailure,
+    StoredRollup,
+)
+from accel_dask.scheduler_plugin.rollup_files.files import RollupFiles, retry_seconds
+from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded
+
+MAX_FILES: Final = 4000
+"""The maximum number of rollup files of one epoch, all of which are listed in one record."""
+_BATCH_SECONDS: Final = 30.0
+"""While files are being built for a serving epoch, those that are finished are attached at this
+interval. Attaching replaces the tenant's executors, so it is not done for each file.
+"""
+_NEEDED: Final = "its memory is needed for shards; raise memory_bytes_per_host"
+_UNFIT: Final = "it does not fit the dataset's columns"
+
+
+def rollup_commits(round_: Round, key: DatasetId) -> Iterator[Commit]:
+    """Yield the commits that update the rollup records of the dataset's epochs."""
+    view = round_.view
+    dataset = view.dataset(key) if is_declared(view, key) else None
+    records = {record.epoch: record for record in view.records(EpochRollups, *key)}
+    epochs = view.epochs_of(key) if dataset and dataset.all_rollups else ()
+    unaffordable = _unaffordable(view, key) if records else ""
+    for epoch in epochs:
+        placement = view.placement(key, epoch.number)
+        if dataset is None or placement is None:
+            continue
+        before = records.get(epoch.number)
+        record = _next_record(round_, dataset, epoch, placement, unaffordable)
+        if record.rollups:
+            records.pop(epoch.number, None)
+            if record != before:
+                states = ", ".join(map(_describe, record.rollups))
+                because = f"the rollups of {epoch} are now: {states}"
+                yield round_.commit(because, (record.path, placement.path), Put(record))
+    for record in records.values():
+        because = f"{key}@{record.epoch} no longer needs rollups"
+        yield round_.commit(because, (record.path,), Delete(record.path))
+
+
+def _describe(stored: StoredRollup) -> str:
+    return f"{stored.rollup.name} {stored.state}" + (f" ({stored.cause})" if stored.cause else "")
+
+
+def _next_record(
+    round_: Round, dataset: Dataset, epoch: Epoch, placement: Placement, unaffordable: str
+) -> EpochRollups:
+    """Return the epoch's record as it should be now. Leave out the rollup named `unaffordable`."""
+    view = round_.view
+    before = view.rollups(epoch.dataset_id, epoch.number)
+    is_replaced = epoch.state in {EpochState.RETAINED, EpochState.RETIRING}
+    # A new epoch takes over the files and failures of the epoch that it will replace.
+    serving = view.serving(epoch.dataset_id)
+    earlier = before
+    if before is None and serving is not None and not is_replaced:
+        earlier = view.rollups(epoch.dataset_id, serving.epoch)
+    known = {stored.key: stored for stored in earlier.rollups if stored.key} if earlier else {}
+    files = RollupFiles(round_, epoch, placement)
+    rollups: list[StoredRollup] = []
+    for wanted in _wanted(dataset, epoch):
+        stored = known.get(wanted.key, wanted)
+        if is_replaced and wanted.key not in known:
+            continue
+        if not wanted.key:
+            rollups.append(wanted)
+            continue
+        if (stored.declared, stored.is_automatic) != (wanted.declared, wanted.is_automatic):
+            stored = replace(wanted, files=stored.files, failure=stored.failure)
+        if stored.files and stored.rollup.name == unaffordable:
+            stored = files.left_out(stored, MissingCause.MEMORY, _NEEDED)
+        elif not is_replaced and _is_retry_due(round_, stored, before):
+            stored = files.retried(stored)
+        rollups.append(files.built_only(stored) if is_replaced else files.placed(stored))
+    has_loaded = bool(before and before.is_loaded) or is_loaded(view, epoch)
+    if before is None or _should_attach(files, before, rollups, has_loaded=has_loaded):
+        rollups = [files.attached(stored) for stored in rollups]
+    return EpochRollups(
+        tenant=epoch.tenant,
+        dataset=epoch.dataset,
+        epoch=epoch.number,
+        rollups=tuple(rollups),
+        is_loaded=has_loaded,
+    )
+
+
+def _wanted(dataset: Dataset, epoch: Epoch) -> Iterator[StoredRollup]:
+    """Yield the dataset's rollups, resolved against the epoch's columns and without files."""
+    names: set[str] = set()
+    for number, rollup in enumerate(dataset.all_rollups):
+        if folded(rollup.name) in names:
+            continue
+        names.add(folded(rollup.name))
+        stored = StoredRollup(
+            rollup=rollup, declared=digest(rollup), is_automatic=number >= len(dataset.rollups)
+        )
+        if len(names) * len(epoch.shards) <= MAX_FILES:
+            yield _resolved(epoch.dataset_id, stored, epoch.columns)
+        else:
+            yield _invalid(
+                stored,
+                f"an epoch can have {MAX_FILES:,} rollup files, and each rollup needs "
+                f"{len(epoch.shards):,}; raise shard_target_bytes",
+            )
+
+
+@lru_cache(maxsize=4096)
+def _resolved(
+    dataset: DatasetId, stored: StoredRollup, columns: tuple[Column, ...]
+) -> StoredRollup:
+    try:
+        (resolved,) = resolve_rollups(dataset, [stored.rollup], columns)
+        key = rollup_key(rollup_table(dataset, resolved, columns))
+    except (ConfigError, SchemaUnsupported) as error:
+        # The message quotes the definition, which may contain constants from users' queries.
+        return _invalid(stored, _UNFIT if stored.is_automatic else str(error))
+    return replace(stored, rollup=resolved, key=key)
+
+
+def _invalid(stored: StoredRollup, reason: str) -> StoredRollup:
+    return replace(stored, failure=RollupFailure(cause=MissingCause.INVALID, reason=reason))
+
+
+def _is_retry_due(round_: Round, stored: StoredRollup, before: EpochRollups | None) -> bool:
+    if stored.failure is None or stored.failure.is_retried:
+        return False
+    seconds = retry_seconds(stored.failure)
+    if before is None:  # Frequent publishes replace the record before it reaches that age.
+        return abs(round_.now_ns - stored.failure.at_ns) >= seconds * 1e9
+    return round_.ages.exceeds(before.path, seconds)
+
+
+def _should_attach(
+    files: RollupFiles, before: EpochRollups, rollups: Sequence[StoredRollup], *, has_loaded: bool
+) -> bool:
+    """Return whether executors should now attach the files that hosts have finished."""
+    round_, epoch, placement = files.round, files.epoch, files.placement
+    finished = {base for stored in rollups for base in files.finished(stored)}
+    pending = {base for stored in rollups for base in files.pending(stored)}
+    if not finished:
+        return False
+    if epoch.state is EpochState.LOADING:
+        return has_loaded and pending.isdisjoint(awaited_shards(round_.view, epoch, placement))
+    if epoch.state is not EpochState.READY:
+        return False
+    cold = placement.cold_shards
+    is_hot_complete = pending <= cold and not finished <= cold
+    return not pending or is_hot_complete or round_.ages.exceeds(before.path, _BATCH_SECONDS)
+
+
+def _unaffordable(view: ClusterView, dataset: DatasetId) -> str:
+    """Return the name of the dataset's rollup to drop for lack of memory, or an empty string.
+
+    A tenant drops one rollup at a time: automatic ones first, and the last in a list first.
+    """
+    short = {worker for worker, room in rollup_room(view, dataset.tenant).items() if room < 0}
+    if not short:
+        return ""
+    ranked = (
+        (stored.is_automatic, number, record.dataset, stored.rollup.name)
+        for record in view.records(EpochRollups, dataset.tenant)
+        for number, stored in enumerate(record.rollups)
+        if _uses_any(view, stored, short)
+    )
+    _, _, owner, name = max(ranked, default=(False, 0, "", ""))
+    return name if owner == dataset.name else ""
+
+
+def _uses_any(view: ClusterView, stored: StoredRollup, workers: set[WorkerId]) -> bool:
+    return any(not view.ready_shards(worker).isdisjoint(stored.by_id) for worker in workers)

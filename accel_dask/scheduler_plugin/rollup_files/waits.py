@@ -1,0 +1,62 @@
+"""Decides whether a new epoch waits for its rollups.
+
+If it did not wait, queries would scan all rows after every publish until the new shards had their
+rollups. Every wait has a time limit, after which the epoch is served without the missing files.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.rollup_files import awaited_shards
+from accel_dask.model.serving.placement import Placement
+from accel_dask.scheduler_plugin.round import Round, attachments_of, is_up
+
+_AUTOMATIC_SECONDS: Final = 10.0
+"""The longest time for which a publish waits for automatic rollups."""
+_STEP_SECONDS: Final = 5.0
+"""The longest time for which a publish waits for the rollups' record, or for their executors."""
+
+
+def waits_for_files(round_: Round, epoch: Epoch, placement: Placement) -> bool:
+    """Return whether an epoch whose shards are loaded should wait for their rollup files."""
+    view = round_.view
+    dataset = view.dataset(epoch.dataset_id)
+    if dataset is None or not dataset.all_rollups:
+        return False
+    record = view.rollups(epoch.dataset_id, epoch.number)
+    if record is None:
+        return not round_.ages.exceeds(epoch.path, _STEP_SECONDS)
+    awaited = awaited_shards(view, epoch, placement)
+    unfinished = [
+        stored
+        for stored in record.rollups
+        if any(
+            worker not in file.ready and worker in view.workers
+            for file in stored.files
+            if file.base in awaited
+            for worker in file.hosts
+        )
+    ]
+    if not unfinished:
+        return False
+    seconds = min(round_.settings.validate_seconds, dataset.max_staleness_seconds / 2)
+    if epoch.same_rows_as is None and all(stored.is_automatic for stored in unfinished):
+        seconds = min(_AUTOMATIC_SECONDS, dataset.max_staleness_seconds / 10)
+    return not (record.is_loaded and round_.ages.exceeds(record.path, seconds))
+
+
+def waits_for_executors(round_: Round, epoch: Epoch) -> bool:
+    """Return whether a VALIDATING epoch should wait for executors to attach its rollup files.
+
+    This matters for hosts that store rollups of cold shards but none of the epoch's hot shards.
+    """
+    view = round_.view
+    record = view.rollups(epoch.dataset_id, epoch.number)
+    for worker, files in record.ready_by_host.items() if record else ():
+        needed = attachments_of(epoch, files & view.ready_shards(worker))
+        plans = view.plans_on(worker, epoch.tenant)
+        if needed and not any(needed <= plan.attached and is_up(view, plan) for plan in plans):
+            return not round_.ages.exceeds(epoch.path, _STEP_SECONDS)
+    return False

@@ -1,0 +1,129 @@
+"""Build the rollup files of one shard. Each file contains one rollup table."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import duckdb
+
+from accel_dask.errors import AccelError, NotAcceleratable, QuotaExceeded, ShardDamaged
+from accel_dask.model.datasets.load_plan import (
+    SHARD_FORMAT,
+    LoadOrder,
+    RollupOrder,
+    ShardManifest,
+    no_room_for_rollup,
+)
+from accel_dask.model.datasets.rollup import rollup_table
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.names import quoted, quoted_text
+from accel_dask.object_stores.objects import ProgressCallback
+from accel_dask.system.ownership import make_own_directory
+from accel_dask.worker_plugin.loader.build_rollups import build_rollup, check_rollup
+from accel_dask.worker_plugin.loader.build_shard import build, new_database, unlink_database
+from accel_dask.worker_plugin.loader.fetch import fetch
+from accel_dask.worker_plugin.loader.result import LoaderError, RollupOutcome
+from accel_dask.worker_plugin.loader.shard_dir import ShardDir, file_sha256
+
+_UNLIMITED_BYTES: Final = 2**62
+_NO_MEMORY: Final = (
+    "Building it exceeded the loader's memory limit. Raise [host] loader_memory_bytes."
+)
+
+
+def load_rollups(
+    order: LoadOrder, on_progress: ProgressCallback | None = None
+) -> tuple[RollupOutcome, ...]:
+    """Build the files in `order.rollups`, and return the outcome for each of them.
+
+    The rows come from the base shard's file. The rows of a cold shard are first loaded from the
+    source into a temporary file in the spill directory.
+
+    Raises:
+        LoadError: If the base shard's rows cannot be read.
+    """
+    shards, task = ShardDir(Path(order.shard_dir)), order.task
+    shards.create()
+    spill = Path(order.spill_dir) / f"{task.shard_id}.{os.getpid()}.spill"
+    try:
+        make_own_directory(spill)
+        base = shards.shard_file(task.shard_id)
+        if not order.is_resident:
+            base = spill / "base.duckdb"
+            _load_base(order, base, spill, on_progress)
+        elif not base.exists():
+            raise ShardDamaged(f"The file of shard {task.shard_id} is missing.")
+        outcomes, room = [], order.max_file_bytes
+        for wanted in order.rollups:
+            outcome = _outcome(replace(order, max_file_bytes=room), wanted, base, spill)
+            room -= outcome.ok.file_bytes if outcome.ok else 0
+            outcomes.append(outcome)
+        return tuple(outcomes)
+    finally:
+        shutil.rmtree(spill, ignore_errors=True)
+
+
+def _load_base(
+    order: LoadOrder, file: Path, spill: Path, on_progress: ProgressCallback | None
+) -> None:
+    unsorted = replace(order, task=replace(order.task, sort_by=()), max_file_bytes=_UNLIMITED_BYTES)
+    try:
+        build(unsorted, file, spill, fetch(order, spill / "objects", on_progress))
+    except QuotaExceeded as error:  # It is not the tenant's quota that is exceeded.
+        raise NotAcceleratable(str(error)) from error
+
+
+def _outcome(order: LoadOrder, wanted: RollupOrder, base: Path, spill: Path) -> RollupOutcome:
+    shards = ShardDir(Path(order.shard_dir))
+    temporary = shards.temporary_file(order.task.shard_id, os.getpid())
+    try:
+        return RollupOutcome(
+            ok=shards.publish(temporary, _build(order, wanted, base, temporary, spill))
+        )
+    except duckdb.OutOfMemoryException:
+        return RollupOutcome(error=LoaderError(code=NotAcceleratable.code, message=_NO_MEMORY))
+    except AccelError as error:
+        message = str(error)
+        if isinstance(error, QuotaExceeded):
+            message = no_room_for_rollup(order)
+        elif wanted.is_automatic:  # The message may contain constants from users' queries.
+            message = f"It could not be built from {order}."
+        return RollupOutcome(error=LoaderError(code=error.code, message=message))
+    finally:
+        unlink_database(temporary)
+
+
+def _build(
+    order: LoadOrder, wanted: RollupOrder, base: Path, file: Path, spill: Path
+) -> ShardManifest:
+    started, task = time.monotonic(), order.task
+    table = rollup_table(DatasetId(order.tenant, order.dataset), wanted.rollup, task.columns)
+    # Without source bytes, the file gets small blocks. Most rollups would not fill a large one.
+    with new_database(replace(order, task=replace(task, source_bytes=0)), file, spill) as database:
+        database.execute(f"ATTACH {quoted_text(str(base))} AS base (READ_ONLY)")
+        database.execute("CREATE VIEW main.data AS FROM base.main.data")
+        build_rollup(database, table)
+        rows = check_rollup(database, task.shard_id, table)
+        # Executors test every file that they attach by reading `data`.
+        database.execute(f"CREATE OR REPLACE VIEW main.data AS FROM {quoted(table.table)}")
+        database.execute("CHECKPOINT")
+    file_bytes = file.stat().st_size
+    if file_bytes > order.max_file_bytes:
+        raise QuotaExceeded(no_room_for_rollup(order))
+    return ShardManifest(
+        format_version=SHARD_FORMAT,
+        shard_id=wanted.shard_id,
+        rows=rows,
+        file_bytes=file_bytes,
+        file_sha256=file_sha256(file),
+        row_checksum="",
+        columns=table.columns,
+        stats=(),
+        load_ms=round((time.monotonic() - started) * 1000),
+        peak_memory_bytes=0,
+    )
