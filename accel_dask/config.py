@@ -11,7 +11,7 @@ import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -149,6 +149,9 @@ class HostSettings:
     """
 
 
+MAX_WARM_SECONDS: Final = 2.0
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GatewaySettings:
     """A gateway, which accepts client connections and plans queries."""
@@ -185,6 +188,15 @@ class GatewaySettings:
     """Maximum estimated size of the translations and plans that a gateway caches for one tenant."""
     result_cache: bool = True
     """Whether the gateway caches query results. The `result_cache_bytes` quota sets the size."""
+    warm_seconds: float = 2.0
+    """Maximum time for which a gateway keeps serving a replaced epoch while it recomputes popular
+    cached results on the new epoch. The maximum is 2. With 0, the gateway switches immediately.
+    """
+    verify_cpu_percent: float = 1.0
+    """Percentage of one core that a gateway may use, on average, to recompute samples of cached
+    results and rollup results from the rows. This includes the executors' CPU time. With 0, nothing
+    is verified.
+    """
     compile_cpu_percent: float = 5.0
     """Maximum percentage of a gateway's time that one tenant may spend on parsing. Only large,
     uncached statements count. Above this limit, the tenant's large statements wait. The limit
@@ -209,6 +221,11 @@ class GatewaySettings:
         for name in ("cache_entries_per_tenant", "cache_bytes_per_tenant", "compile_cpu_percent"):
             if not (value := getattr(self, name)) > 0:
                 raise ConfigError(f"gateway.{name} must be greater than 0, but is {value}.")
+        for name, limit in (("warm_seconds", MAX_WARM_SECONDS), ("verify_cpu_percent", 100)):
+            if not 0 <= (value := getattr(self, name)) <= limit:
+                raise ConfigError(
+                    f"gateway.{name} must be between 0 and {limit:g}, but is {value}."
+                )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

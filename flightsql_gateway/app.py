@@ -33,6 +33,7 @@ from flightsql_gateway.pipeline.collectors import (
     FallbackCollector,
     ResultCacheCollector,
     SlotCollector,
+    UpkeepCollector,
 )
 from flightsql_gateway.pipeline.execution.clients import ExecutorClients
 from flightsql_gateway.pipeline.execution.execute import Execution
@@ -91,6 +92,7 @@ class GatewayApp:
             store,
             frozen_serving_seconds=settings.frozen_serving_seconds,
             on_applied=self._applied,
+            on_deferral_end=self._report_now,
         )
         self._execution = Execution(
             self.routing, self._clients, self._shares.store_unreachable, settings.retry_seconds
@@ -109,9 +111,15 @@ class GatewayApp:
                 cache_budget=budget,
                 caches_results=settings.result_cache,
                 compile_share=settings.compile_cpu_percent / 100,
+                warm_seconds=settings.warm_seconds,
+                verify_share=settings.verify_cpu_percent / 100,
             )
         )
         self._metrics.registry.register(ResultCacheCollector(self.pipeline.results))
+        self.routing.preparation = self.pipeline.warmer
+        self._metrics.registry.register(
+            UpkeepCollector(self.pipeline.warmer, self.pipeline.verifier)
+        )
         self._authenticator = Authenticator(self.routing, settings.token_seconds, tenants=tenants)
         self._flight: flight_sql.FlightSqlServer | None = None
         self._listener: Listener | None = None
@@ -164,12 +172,14 @@ class GatewayApp:
             heat=self._observations.heat,
             urls=self.urls,
             lease_seconds=self._settings.lease_seconds,
-            is_progressing=self.routing.is_progressing,
+            routing=self.routing,
+            mismatches=self.pipeline.verifier.mismatches,
         )
         self._registration.applied(self.routing.view)
         self._registration.start()
         self._shares.serve(self._registration.gateway, self._admission)
         self._shares.start(_SHARES_SECONDS)
+        self.pipeline.verifier.start()
         log.info("%s is listening on %s", self._registration.gateway, ", ".join(self.urls.values()))
         return self._flight.url
 
@@ -181,6 +191,10 @@ class GatewayApp:
             self._registration.applied(view)
         self._shares.applied(view)
         self._forget_deleted(view)
+
+    def _report_now(self) -> None:
+        if self._registration is not None:
+            self._registration.report_now()
 
     def _forget_deleted(self, view: ClusterView) -> None:
         """Discard the state of deleted tenants, even if a new tenant already has the same name."""
@@ -213,6 +227,7 @@ class GatewayApp:
         exit the process.
         """
         is_drained = self._drain(drain_seconds)
+        self.pipeline.verifier.close()
         self._shares.close()
         if self._registration is not None:
             self._registration.close()

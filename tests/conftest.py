@@ -22,6 +22,7 @@ os.environ[RETENTION_VARIABLE] = "1s"
 
 # Most tests repeat statements in order to test how they are executed. Tests of reuse enable these.
 os.environ["ACCEL_GATEWAY_RESULT_CACHE"] = "false"
+os.environ["ACCEL_GATEWAY_VERIFY_CPU_PERCENT"] = "0"
 os.environ["ACCEL_MASTER_AUTOMATIC_ROLLUPS"] = "false"
 
 # A machine stall must not fail a Hypothesis example.

@@ -24,6 +24,7 @@ from accel_dask.admin.publishing import (
     publish,
     publish_result,
     wait_published,
+    wait_switched,
 )
 from accel_dask.admin.rollback import roll_back
 from accel_dask.admin.tenants import (
@@ -63,5 +64,6 @@ __all__ = [
     "roll_back",
     "rotate_token",
     "wait_published",
+    "wait_switched",
     "with_rollups",
 ]

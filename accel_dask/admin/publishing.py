@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from dataclasses import dataclass
+from typing import Final
 
 from accel_dask.admin.changes import COMMIT_SECONDS
 from accel_dask.admin.datasets import find_dataset
-from accel_dask.errors import LoadError
+from accel_dask.config import MAX_WARM_SECONDS
+from accel_dask.errors import LoadError, WaitTimedOut
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.notices import Requested, notify
@@ -15,8 +18,12 @@ from accel_dask.metastore.outages import retry_during_outage
 from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
-from accel_dask.model.ids import DatasetId
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.member import Gateway
+from accel_dask.model.serving.placement import Serving
 from accel_dask.model.sets import members_of, switch_of
+
+_SWITCH_SECONDS: Final = MAX_WARM_SECONDS + 1.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,3 +130,24 @@ def wait_published(
     if result.epoch.state is EpochState.FAILED:
         raise LoadError(f"Epoch {result.epoch} FAILED: {result.epoch.reason}")
     return result
+
+
+def wait_switched(mirror: Mirror, *tenants: TenantId) -> None:
+    """Wait until every gateway routes the tenants' queries to the epochs that are now serving.
+
+    Call this after `wait_published`, so that the next query reads the new epoch. A gateway that is
+    down must not fail a publish, so the wait ends silently after a few seconds.
+    """
+    view = mirror.view
+    switches = [
+        (tenant, view.entries[serving.path].mod_revision)
+        for tenant in tenants
+        for serving in view.records(Serving, tenant)
+    ]
+
+    def have_switched(seen: ClusterView) -> bool:
+        gateways = tuple(seen.records(Gateway))
+        return all(g.revision_for(tenant) >= at for tenant, at in switches for g in gateways)
+
+    with suppress(WaitTimedOut):
+        mirror.wait_for(have_switched, _SWITCH_SECONDS)

@@ -9,10 +9,10 @@ import sys
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from accel_dask import admin
 from accel_dask.config import (
@@ -46,7 +46,6 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Gateway, WireProtocol, Worker
 from accel_dask.model.rollup_files import are_rollups_settled
 from accel_dask.model.routing import build_routing
-from accel_dask.model.serving.placement import Serving
 from accel_dask.model.tenant import Quota
 from accel_dask.system.access import read_token
 from accel_dask.system.supervisor import ProcessSpec, Supervisor
@@ -55,8 +54,6 @@ if TYPE_CHECKING:
     from distributed import Client
 
 Progress = Callable[[str], None]
-
-_SWITCH_SECONDS: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -286,11 +283,7 @@ class LocalAccelCluster:
         dataset_id = DatasetId(TenantId(tenant), dataset)
         requested = admin.publish(self.store, dataset_id, snapshot, by="local")
         published = admin.wait_published(self.mirror, requested, timeout_seconds)
-        # Wait for the gateways, so that the caller's next query reads the new epoch. A gateway that
-        # is down must not fail the publish.
-        switch = max((serving.mod_revision for serving in self.view.of(Serving)), default=0)
-        with suppress(WaitTimedOut):
-            self._wait_applied(switch, _SWITCH_SECONDS)
+        admin.wait_switched(self.mirror, dataset_id.tenant)
         return published
 
     def dask_client(self, **options: Any) -> Client:
@@ -299,9 +292,7 @@ class LocalAccelCluster:
 
     def wait_routed(self, timeout_seconds: float = 30.0) -> None:
         """Wait until every gateway has applied the current state of the metastore."""
-        self._wait_applied(self.store.read("gateway/").revision, timeout_seconds)
-
-    def _wait_applied(self, revision: int, timeout_seconds: float) -> None:
+        revision = self.store.read("gateway/").revision
         self.mirror.wait_for(
             lambda view: all(g.applied_revision >= revision for g in view.records(Gateway)),
             timeout_seconds,

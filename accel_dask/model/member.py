@@ -125,6 +125,19 @@ class EngineLoad:
     p99_ms: float
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Mismatch:
+    """A cached result or a rollup that gave another result than the rows, and was disabled."""
+
+    tenant: TenantId
+    dataset: str = ""
+    """The dataset of the rollup. Empty for a cached result."""
+    rollup: str = ""
+    """The name of the rollup. Empty for a cached result."""
+    difference: str
+    """How the results differed. The description contains no values."""
+
+
 class WireProtocol(StrEnum):
     """A protocol that a gateway offers to clients."""
 
@@ -148,6 +161,12 @@ class Gateway:
     """The revision of the gateway's routing table. New queries are routed with this revision or a
     later one.
     """
+    latest_revision: Revision = _NEVER
+    """The revision that the gateway has applied for all tenants that are not in `deferred`."""
+    deferred: tuple[tuple[TenantId, Revision], ...] = ()
+    """The tenants that stay at an earlier revision while the gateway warms its caches for them."""
+    mismatches: tuple[Mismatch, ...] = ()
+    """What the gateway found to be wrong. No gateway reads a rollup that is listed here."""
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
     """Replaced epochs that the gateway's open transactions still read."""
     life_sign_in: str = ""
@@ -175,6 +194,10 @@ class Gateway:
     @property
     def path(self) -> Path:
         return (Gateway.KIND, self.gateway)
+
+    def revision_for(self, tenant: TenantId) -> Revision:
+        """Return the earliest revision with which new queries of `tenant` may be routed."""
+        return dict(self.deferred).get(tenant, max(self.applied_revision, self.latest_revision))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

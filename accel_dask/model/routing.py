@@ -96,6 +96,8 @@ class DatasetRoute:
         default_factory=dict, init=False, repr=False, compare=False
     )
     """The planner's cache of the route of each rollup, by position in `rollups`."""
+    disabled_rollups: frozenset[str] = frozenset()
+    """The names of the rollups that must not be read, because they gave a wrong result."""
 
     def has_rows_of(self, epoch: int) -> bool:
         """Return whether this route has exactly the same rows as `epoch`."""
@@ -127,6 +129,10 @@ class FallbackRoute:
 
 _DEFAULT_QUOTA: Final = Quota()  # shared, because every query looks up a quota several times
 _LOST: Final = "lost executors"
+_DISABLED: Final = "disabled rollups"
+
+DisabledRollups = frozenset[tuple[DatasetId, str]]
+"""Pairs of a dataset and the name of one of its rollups."""
 
 
 class _ExecutorShards(NamedTuple):
@@ -205,6 +211,17 @@ class RoutingTable:
         is_same = table.declared is self.declared and table.fallbacks is self.fallbacks
         if not is_same or not all(entry.is_declared for entry in entries.values()):
             table._summarize({key.tenant for key in entries})  # noqa: SLF001 - the copy is under construction
+        return table
+
+    def with_routes_of(self, other: RoutingTable, tenant: TenantId) -> RoutingTable:
+        """Return a copy that routes `tenant` as `other` does.
+
+        Both tables must have the same datasets and fallback policies for that tenant.
+        """
+        table = copy(self)
+        table.datasets = self.datasets.with_entries_of(other.datasets, tenant)
+        table.replaced = self.replaced.with_entries_of(other.replaced, tenant)
+        table.fallbacks = self.fallbacks.with_entries_of(other.fallbacks, tenant)
         return table
 
     def _summarize(self, tenants: set[TenantId]) -> None:
@@ -289,9 +306,15 @@ class Router:
         self._entries = Incremental[_Entry]((Dataset, Serving), depth=2)
         self._view = ClusterView(0, {})
         self._lost: tuple[Executor, ...] = ()
+        self._disabled: DisabledRollups = frozenset()
         self._table = RoutingTable(0, {}, {}, {}, b"")
 
-    def table(self, view: ClusterView, lost: tuple[Executor, ...] = ()) -> RoutingTable:
+    def table(
+        self,
+        view: ClusterView,
+        lost: tuple[Executor, ...] = (),
+        disabled: DisabledRollups = frozenset(),
+    ) -> RoutingTable:
         """Return the routing table for `view`.
 
         If a host has several generations of an executor for an epoch, queries go only to the newest
@@ -300,12 +323,16 @@ class Router:
         Args:
             lost: Executors that may still be running although their records have been deleted. They
                 are used only if some shards of an epoch would otherwise be unavailable.
+            disabled: The rollups that queries must not read.
         """
         ticket_key = bytes.fromhex(view.meta.ticket_key) if view.meta else b""
         if lost != self._lost:
             for executor in set(lost) ^ set(self._lost):
                 self._entries.touch((_LOST, executor.tenant))
             self._lost = lost
+        for dataset, _ in disabled ^ self._disabled:
+            self._entries.touch((_DISABLED, *dataset))
+        self._disabled = disabled
         changed = self._entries.update(view, self._entry)
         table = self._table.changed(
             {DatasetId._make(key): entry or _Entry() for key, entry in changed.items()}
@@ -349,6 +376,7 @@ class Router:
             if key in lost:
                 newest = _newest((*holders, *lost[key]))
                 missing = why_missing(view, epoch, _attached(newest))
+        view.read((_DISABLED, *epoch.dataset_id))
         return DatasetRoute(
             dataset_id=epoch.dataset_id,
             epoch=epoch.number,
@@ -368,6 +396,9 @@ class Router:
             merges_between=epoch.merges_between,
             served_from=epoch.served_from,
             served_until=epoch.served_until if epoch.state is EpochState.RETAINED else 0,
+            disabled_rollups=frozenset(
+                name for of, name in self._disabled if of == epoch.dataset_id
+            ),
         )
 
 

@@ -122,7 +122,7 @@ def gateways_behind(view: ClusterView, epoch: Epoch) -> tuple[list[Gateway], int
     """
     versioned = view.get(epoch.path)
     switch = versioned.mod_revision if versioned else 0
-    return [g for g in view.records(Gateway) if g.applied_revision < switch], switch
+    return [g for g in view.records(Gateway) if g.revision_for(epoch.tenant) < switch], switch
 
 
 def transaction_grace_seconds(view: ClusterView, epoch: Epoch) -> float:

@@ -68,6 +68,13 @@ class BoundedCache(Generic[_K, _V]):
         with self._lock:
             return self._entries[key][0] if key in self._entries else None
 
+    def update(self, other: BoundedCache[_K, _V]) -> None:
+        """Store all entries of `other`, which must have the same budget."""
+        with other._lock:
+            entries = list(other._entries.items())
+        with self._lock:
+            self._entries.update(entries)
+
     def put(self, key: _K, value: _V, size: int = 0) -> None:
         """Store `value`, whose estimated memory use is `size` bytes.
 

@@ -22,7 +22,7 @@ from accel_dask.metastore.records import put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import GatewayId, Revision
-from accel_dask.model.member import Gateway, WireProtocol
+from accel_dask.model.member import Gateway, Mismatch, WireProtocol
 from accel_dask.model.serving.placement import Serving
 from accel_dask.system.liveness import LivenessMarker
 from flightsql_gateway.observability.heat import HeatCounter
@@ -30,6 +30,7 @@ from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.fallback.governor import Fallback
+from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.transactions import Transactions
 
 log = logging.getLogger(__name__)
@@ -53,12 +54,13 @@ class Registration:
         heat: HeatCounter,
         urls: Mapping[WireProtocol, str],
         lease_seconds: float,
-        is_progressing: Callable[[], bool],
+        routing: RoutingCache,
+        mismatches: Callable[[], tuple[Mismatch, ...]],
     ) -> None:
         """Create the registration without writing it to the metastore.
 
-        The lease is renewed only while `is_progressing` returns True. A gateway whose routing table
-        has stopped updating therefore loses its registration.
+        The lease is renewed only while `routing` is progressing. A gateway whose routing table has
+        stopped updating therefore loses its registration.
         """
         self.gateway = GatewayId(f"gateway-{secrets.token_hex(4)}")
         self._liveness = LivenessMarker(self.gateway)
@@ -71,7 +73,9 @@ class Registration:
         self._heat = heat
         self._urls = urls
         self._lease_seconds = lease_seconds
-        self._gets_on = is_progressing
+        self._gets_on = routing.is_progressing
+        self._deferred = routing.deferred
+        self._mismatches = mismatches
         self._lease: Lease | None = None
         self._wake = threading.Condition()
         self._view = ClusterView(0, {})
@@ -79,6 +83,7 @@ class Registration:
         self._awaited = Revision(0)
         """The latest revision that the master is waiting for this gateway to apply."""
         self._written = Revision(0)
+        self._is_outdated = False
         self._is_closing = False
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
 
@@ -96,6 +101,12 @@ class Registration:
             self._view = view
             if self._awaited > self._written:
                 self._wake.notify_all()
+
+    def report_now(self) -> None:
+        """Make the background thread write the record without waiting for the next refresh."""
+        with self._wake:
+            self._is_outdated = True
+            self._wake.notify_all()
 
     def close(self) -> None:
         """Stop the thread and remove the record."""
@@ -122,7 +133,10 @@ class Registration:
                 self._pause(
                     _REFRESH_SECONDS,
                     until=lambda: (
-                        self._is_closing or self._awaited > self._written or self._has_lost_lease()
+                        self._is_closing
+                        or self._is_outdated
+                        or self._awaited > self._written
+                        or self._has_lost_lease()
                     ),
                 )
 
@@ -149,12 +163,17 @@ class Registration:
             )
             self._shares.leased(lease)
         with self._wake:
-            applied = self._applied
+            applied, self._is_outdated = self._applied, False
+        # Read the deferrals second, so that they include all that began up to revision `applied`.
+        deferred = self._deferred()
         record = Gateway(
             gateway=self.gateway,
             address=self._urls[WireProtocol.FLIGHT_SQL],
             endpoints=tuple(self._urls.values()),
-            applied_revision=applied,
+            applied_revision=min((applied, *deferred.values())),
+            latest_revision=applied,
+            deferred=tuple(sorted(deferred.items())),
+            mismatches=self._mismatches(),
             held_epochs=self._transactions.held(),
             life_sign_in=self._liveness.seen_in,
             admission=self._admission.loads(),

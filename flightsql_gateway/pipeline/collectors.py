@@ -18,6 +18,8 @@ from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.fallback.engine_metrics import BUCKETS
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
+from flightsql_gateway.pipeline.upkeep.verification import Verifier
+from flightsql_gateway.pipeline.upkeep.warming import Warmer
 
 _GAUGES: Final = {
     "share": "Number of concurrent queries that the tenant may run in this gateway",
@@ -70,6 +72,34 @@ class ResultCacheCollector(Collector):
             for tenant, usage in usages.items():
                 gauge.add_metric((tenant,), usage[index])
             yield gauge
+
+
+class UpkeepCollector(Collector):
+    """A Prometheus collector for the outcomes of warming and verification."""
+
+    def __init__(self, warmer: Warmer, verifier: Verifier) -> None:
+        self._warmer = warmer
+        self._verifier = verifier
+
+    def collect(self) -> Iterator[Metric]:
+        warmed = CounterMetricFamily(
+            "accel_gateway_warmed_results",
+            "Number of popular results that were recomputed, unchanged, skipped or failed when "
+            "their datasets switched to new epochs or executors",
+            labels=("tenant", "outcome"),
+        )
+        for tenant, counts in self._warmer.counts.items():
+            for outcome, count in dict(counts).items():
+                warmed.add_metric((tenant, outcome), count)
+        verified = CounterMetricFamily(
+            "accel_gateway_verifications",
+            "Number of cached results and rollup results that were sampled for comparison with "
+            "the rows. The outcome is match, mismatch or skipped",
+            labels=("tenant", "kind", "outcome"),
+        )
+        for labels, count in self._verifier.counts().items():
+            verified.add_metric(labels, count)
+        yield from (warmed, verified)
 
 
 class FallbackCollector(Collector):

@@ -36,6 +36,9 @@ from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.pipeline.translation.stage import TranslationStage
+from flightsql_gateway.pipeline.upkeep.background import BackgroundQueries
+from flightsql_gateway.pipeline.upkeep.verification import Verifier
+from flightsql_gateway.pipeline.upkeep.warming import Warmer
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.pins import check_named, seen_by
 from flightsql_gateway.routing.transactions import Transactions
@@ -61,6 +64,10 @@ class PipelineParts:
     caches_results: bool
     compile_share: float
     """The fraction of time that one tenant may spend compiling large statements; see `Turns`."""
+    warm_seconds: float
+    """How long a tenant's new routes may be deferred while its popular results are recomputed."""
+    verify_share: float
+    """The fraction of one core that may be spent on verifying reused results."""
 
 
 class Pipeline:
@@ -86,6 +93,13 @@ class Pipeline:
         )
         self.results: Final = ResultCache(
             routing, parts.observations, tenants, is_enabled=parts.caches_results
+        )
+        background = BackgroundQueries(
+            self.planner, parts.admission, parts.execution, parts.monitor
+        )
+        self.warmer: Final = Warmer(routing, self.results, background, tenants, parts.warm_seconds)
+        self.verifier: Final = Verifier(
+            routing, self.results, background, tenants, parts.verify_share
         )
         self.admission: Final = parts.admission
         self.fallback: Final = parts.fallback
@@ -243,6 +257,7 @@ class Pipeline:
         started = time.monotonic()
         stream = self._parts.execution.start(order, running.scope)
         record.run_ms = (time.monotonic() - started) * 1000
+        self.verifier.note(query, stream.plan)
         return stream
 
     def _fallback_for(

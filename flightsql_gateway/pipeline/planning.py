@@ -15,6 +15,7 @@ from accel_dask.errors import (
     QueryError,
     ScanLimit,
 )
+from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.bind.lineage import Lineage
@@ -143,6 +144,37 @@ class Planner:
         except ScanLimit as error:
             self._heat.refused(error.reads)
             raise
+
+    def plan_aside(
+        self,
+        query: Query,
+        table: RoutingTable,
+        cache: PlanCache | None = None,
+        avoid: frozenset[str] = frozenset(),
+    ) -> QueryPlan:
+        """Plan a background query on `table`, without affecting heat or the tenant's plan cache.
+
+        If `cache` is given, the plan is made through it, and may use any executor and rollup.
+
+        Raises:
+            AccelError: If the query cannot be planned.
+        """
+        context = self._context(query.principal, query.options.limits, table)
+        # Take no turn, since clients' statements would have to wait for it.
+        if cache is not None:
+            return cache.plan(query.sql, context)
+        return plan_query(
+            query.sql, replace(context, avoid=avoid, use_rollups=query.options.use_rollups)
+        )
+
+    def draft_cache(self, tenant: TenantId) -> PlanCache:
+        """Return an empty cache for the tenant's plans on a future routing table."""
+        return self._caches[tenant].draft()
+
+    def adopt(self, tenant: TenantId, draft: PlanCache) -> None:
+        """Move the plans in a cache from `draft_cache` into the tenant's plan cache."""
+        if (cache := self._caches.get(tenant)) is not None:
+            cache.adopt(draft)
 
     def check(self, query: Query, is_cancelled: Callable[[], bool] = _never) -> None:
         """Validate `query` as far as possible without considering which executors are available.

@@ -5,15 +5,25 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from accel_dask.errors import StoreUnavailable, Unauthenticated
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.routing import Router, RoutingTable
+from accel_dask.model.ids import DatasetId, Revision, TenantId
+from accel_dask.model.member import Gateway
+from accel_dask.model.names import folded
+from accel_dask.model.routing import DisabledRollups, Router, RoutingTable
 from accel_dask.model.serving.executor import Executor
+from flightsql_gateway.routing.deferrals import (
+    Deferral,
+    Preparation,
+    affects_watched,
+    executors_of,
+    may_defer,
+)
 from flightsql_gateway.routing.last_known import LastKnown
 
 log = logging.getLogger(__name__)
@@ -27,7 +37,8 @@ seconds under load.
 class RoutingCache:
     """Caches the routing table, and rebuilds it whenever the metastore's contents change.
 
-    During a metastore outage, the last table remains in use.
+    During a metastore outage, the last table remains in use. A change of a tenant's routes can be
+    deferred briefly; see `deferrals.py`.
     """
 
     def __init__(
@@ -36,11 +47,22 @@ class RoutingCache:
         *,
         frozen_serving_seconds: float,
         on_applied: Callable[[ClusterView], None] | None = None,
+        on_deferral_end: Callable[[], None] = lambda: None,
     ) -> None:
         """Create the cache.
 
         `on_applied` is called with each new cluster view, after queries have switched to that view.
+        The tenants that `deferred` returns are the exception. `on_deferral_end` is called when one
+        of them has switched.
         """
+        self.preparation: Preparation | None = None
+        """The work for which changes are deferred. If it is None, all changes apply at once."""
+        self._on_deferral_end = on_deferral_end
+        self._deferrals: dict[TenantId, Deferral] = {}
+        """The current deferrals. The dictionary is replaced, never mutated."""
+        self._disabled_here: DisabledRollups = frozenset()
+        self._reported: DisabledRollups = frozenset()
+        """The rollups that are disabled according to the records of all gateways."""
         self._frozen_serving_seconds = frozen_serving_seconds
         self._on_applied = on_applied
         self._changed = threading.Condition()
@@ -50,7 +72,7 @@ class RoutingCache:
         self._last_known = LastKnown()
         self._view = ClusterView(0, {})
         self._router = Router()
-        self._table = self._router.table(self._view)
+        self._table = self._latest = self._router.table(self._view)
         self._mirror = Mirror(store, on_change=self._apply)
 
     def start(self, timeout_seconds: float = 30.0) -> None:
@@ -92,12 +114,89 @@ class RoutingCache:
         return since is None or time.monotonic() - since < _HUNG_SECONDS
 
     def _route_by(self, view: ClusterView, lost: tuple[Executor, ...]) -> None:
-        table = self._router.table(view, lost)
+        if any(
+            (was.record.mismatches if was else ()) != (now.record.mismatches if now else ())
+            for _, was, now in view.changes_since(self._view, Gateway)
+        ):
+            self._reported = _reported_rollups(view)
+        previous = self._latest
+        self._latest = latest = self._router.table(view, lost, self.disabled_rollups)
+        continuing = [one for one in self._deferrals.values() if may_defer(one, latest)]
+        self._switch(view, [*continuing, *self._begin_deferrals(previous, latest)])
+        log.debug("Routing by revision %d.", latest.revision)
+
+    def _begin_deferrals(self, previous: RoutingTable, latest: RoutingTable) -> list[Deferral]:
+        if self.preparation is None:
+            return []
+        begun = []
+        for tenant in latest.datasets.tenants_changed_since(previous.datasets):
+            try:
+                if tenant not in self._deferrals and (watched := self.preparation.watched(tenant)):
+                    deferral = Deferral(tenant, previous, watched)
+                    if affects_watched(deferral, latest) and may_defer(deferral, latest):
+                        self.preparation.begin(deferral)
+                        begun.append(deferral)
+            except Exception:  # The new routes must be applied in any case.
+                log.exception("Failed to prepare for the new routes of tenant %s.", tenant)
+        return begun
+
+    def _switch(self, view: ClusterView, deferrals: Iterable[Deferral]) -> None:
+        """Route new queries by the latest table, except for the tenants of `deferrals`."""
+        table, before = self._latest, self._deferrals
+        after = {deferral.tenant: deferral for deferral in deferrals}
+        for tenant, deferral in after.items():
+            table = table.with_routes_of(deferral.table, tenant)
         with self._changed:
-            self._table = table
-            self._view = view
+            self._table, self._view, self._deferrals = table, view, after
             self._changed.notify_all()
-        log.debug("Routing by revision %d.", table.revision)
+        for tenant in before.keys() - after.keys():
+            before[tenant].ended.set()
+            self._on_deferral_end()
+
+    def latest(self) -> RoutingTable:
+        """Return the routing table that queries will use once all deferrals have ended."""
+        with self._building:
+            return self._latest
+
+    def deferred(self) -> dict[TenantId, Revision]:
+        """Return the tenants whose new routes are deferred, with the revision that each uses."""
+        with self._changed:
+            return {tenant: one.table.revision for tenant, one in self._deferrals.items()}
+
+    def end_deferral(self, deferral: Deferral) -> None:
+        """Switch the deferral's tenant to the latest routes, unless the deferral has ended."""
+        with self._building:
+            if deferral in self._deferrals.values():
+                others = [one for one in self._deferrals.values() if one is not deferral]
+                self._switch(self._view, others)
+
+    def catch_up(self, tenant: TenantId, pins: Iterable[tuple[str, int]]) -> None:
+        """End the tenant's deferral if `pins` name a dataset's epoch that it does not have yet.
+
+        The client may have seen that epoch on another gateway, or in the metastore.
+        """
+        if (deferral := self._deferrals.get(tenant)) is not None:
+            routes = deferral.table.datasets.of(tenant).items()
+            if any(
+                folded(key.name) == folded(name) and route.epoch < epoch
+                for name, epoch in pins
+                for key, route in routes
+            ):
+                self.end_deferral(deferral)
+
+    @property
+    def disabled_rollups(self) -> DisabledRollups:
+        """The rollups that this gateway or another one has found to be wrong."""
+        return self._disabled_here | self._reported
+
+    def disable_rollups(self, rollups: DisabledRollups) -> None:
+        """Replace the set of rollups that this gateway has found to be wrong.
+
+        No query that is planned after this call reads one of them.
+        """
+        with self._building:
+            self._disabled_here = rollups
+            self._route_by(self._view, self._last_known.lost())
 
     def is_gone(self, address: str) -> None:
         """Report that the executor at `address` is unresponsive.
@@ -105,6 +204,9 @@ class RoutingCache:
         If the executor is also no longer registered in the metastore, it is removed from the
         routing table.
         """
+        for tenant, deferral in self._deferrals.items():
+            if any(address == old for old, _ in executors_of(deferral.table, tenant)):
+                self.end_deferral(deferral)
         if self._last_known.forget(address):
             log.info(
                 "Removed the executor at %s, which is unresponsive and no longer registered.",
@@ -120,7 +222,7 @@ class RoutingCache:
             return self._view
 
     def current(self) -> RoutingTable:
-        """Return the latest routing table.
+        """Return the routing table for new queries.
 
         Raises:
             StoreUnavailable: If the metastore has been unreachable for over
@@ -155,3 +257,12 @@ class RoutingCache:
 
     def close(self) -> None:
         self._mirror.close()
+
+
+def _reported_rollups(view: ClusterView) -> DisabledRollups:
+    return frozenset(
+        (DatasetId(found.tenant, found.dataset), found.rollup)
+        for gateway in view.records(Gateway)
+        for found in gateway.mismatches
+        if found.rollup
+    )

@@ -34,6 +34,7 @@ from flightsql_gateway.pipeline.collectors import (
     FallbackCollector,
     ResultCacheCollector,
     SlotCollector,
+    UpkeepCollector,
 )
 from flightsql_gateway.pipeline.requests.limits import LIMITS, PREFIX
 from flightsql_gateway.protocols.flight_sql.server import ACTIONS

@@ -99,6 +99,9 @@ def gateway_metrics() -> list[Any]:
     results: Any = SimpleNamespace(tenants=list)
     found = code.Metrics((code.SlotCollector(admission), code.FallbackCollector(fallback)))
     found.registry.register(code.ResultCacheCollector(results))
+    warmer: Any = SimpleNamespace(counts={})
+    verifier: Any = SimpleNamespace(counts=dict)
+    found.registry.register(code.UpkeepCollector(warmer, verifier))
     principal = code.Principal(user="ann", tenant=code.TenantId("acme"))
     found.observe(principal, code.Receipt(
         query_id="", tenant="acme", user="ann", sql="", outcome="OK", reason="",

@@ -166,7 +166,11 @@ class World:
         self.key = bytes.fromhex(self.meta.ticket_key)
         self.executors: list[FakeExecutor] = []
         settings = replace(
-            self.settings, postgres_port=0, mysql_port=0, result_cache=self.result_cache
+            self.settings,
+            postgres_port=0,
+            mysql_port=0,
+            result_cache=self.result_cache,
+            verify_cpu_percent=0,  # Samples would disturb the tests that count tickets.
         )
         if self.protocol is not WireProtocol.FLIGHT_SQL:
             settings = replace(settings, port=0, **{self.protocol.value: True})
@@ -295,7 +299,8 @@ class World:
         if not self.url:
             return
         revision = self.store.read().revision
-        wait_until(lambda: self.app.routing.view.revision >= revision, seconds)
+        routing = self.app.routing
+        wait_until(lambda: routing.view.revision >= revision and not routing.deferred(), seconds)
 
     def gateway_record(self) -> Gateway | None:
         return next(iter(read_view(self.store).records(Gateway)), None)

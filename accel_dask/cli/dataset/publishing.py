@@ -106,6 +106,7 @@ def _publish_matching(store: StateStore, pattern: str, *, wait: bool, timeout: f
             console.print(f"{result.epoch} {'READY' if result.is_new else 'is up to date'}")
             for notice in result.epoch.notices:
                 console.print(f"notice: {notice}", style="yellow")
+        admin.wait_switched(mirror, *{key.tenant for key in matching})
     if failed:
         raise LoadError(f"{len(failed)} of {len(requests)} publishes failed: {', '.join(failed)}")
 
@@ -177,6 +178,7 @@ def publish_now(
         started = time.monotonic()
         with console.status(f"Publishing {dataset}") as spinner:
             result = _wait_with_progress(mirror, requested, timeout, Progress(spinner))
+            admin.wait_switched(mirror, dataset.tenant)
     snapshot = result.epoch.snapshot_id
     message = f"snapshot {snapshot.snapshot}" if snapshot else "no snapshot"
     if result.is_new:

@@ -69,6 +69,21 @@ class ByDataset(Mapping[DatasetId, V]):
                 del after._tenants[tenant]
         return after
 
+    def with_entries_of(self, other: ByDataset[V], tenant: TenantId) -> ByDataset[V]:
+        """Return a copy in which the entries of `tenant` are shared with `other`."""
+        after = ByDataset[V]()
+        after._tenants = self._tenants | {tenant: other._tenants.get(tenant, {})}
+        if not after._tenants[tenant]:
+            del after._tenants[tenant]
+        return after
+
+    def tenants_changed_since(self, earlier: ByDataset[V]) -> list[TenantId]:
+        """Return the tenants in `earlier` whose entries this mapping no longer shares with it."""
+        if earlier is self:
+            return []
+        now = self._tenants
+        return [name for name, values in earlier._tenants.items() if now.get(name) is not values]
+
     def of(self, tenant: TenantId) -> Mapping[DatasetId, V]:
         """Return the entries of one tenant."""
         return self._tenants.get(tenant, {})

@@ -37,9 +37,14 @@ class PlanCache:
     concurrent planning. A cache hit does not enter it.
     """
 
-    def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
+    def __init__(
+        self, budget: CacheBudget = DEFAULT_BUDGET, templates: TemplateCache | None = None
+    ) -> None:
+        self._budget: Final = budget
         self._plans: Final = BoundedCache[Hashable, CachedPlan](budget.split(4))
-        self._templates: Final[TemplateCache] = BoundedCache(budget.split(8))
+        self._templates: Final[TemplateCache] = (
+            BoundedCache(budget.split(8)) if templates is None else templates
+        )
         self._fixed: Final = BoundedCache[Hashable, tuple[int, ...]](budget.split(8))
         """For each statement form, the positions of the literals that cannot be substituted.
 
@@ -50,6 +55,16 @@ class PlanCache:
 
     def __len__(self) -> int:
         return len(self._plans)
+
+    def draft(self) -> PlanCache:
+        """Return an empty cache for plans on a future routing table, to be passed to `adopt`."""
+        return PlanCache(self._budget, self._templates)
+
+    def adopt(self, draft: PlanCache) -> None:
+        """Take over the plans and statement forms of a cache that `draft` returned."""
+        self._plans.update(draft._plans)
+        self._fixed.update(draft._fixed)
+        self._forms.update(draft._forms)
 
     def plan(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> QueryPlan:
         """Return the plan that `plan_query` would make, from the cache if possible.

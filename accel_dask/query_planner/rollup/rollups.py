@@ -118,6 +118,9 @@ def _smallest(match: RollupMatch, scan: Scan, context: PlanContext) -> tuple[_Ch
     rollups: list[_Chosen] = []
     why_not: list[str] = []
     for number, declared in enumerate(scan.route.rollups):
+        if declared.name in scan.route.disabled_rollups:
+            why_not.append(f"{declared.name}: it is disabled, because it gave a wrong result")
+            continue
         table = _table(scan.route.dataset_id, declared, scan.route.columns)
         route = rollup_route(scan, table, number)
         rows = sum(route.shards[index].rows or 0 for index in scan.shards) if route else 0

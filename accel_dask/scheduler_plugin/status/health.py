@@ -74,6 +74,7 @@ def problems(view: ClusterView, now_ns: int) -> tuple[Problem, ...]:
         *_check_cold_reads(view),
         *_check_failed_queries(view),
         *_check_fallback_engines(view),
+        *_check_mismatches(view),
     ]
     return tuple(sorted(findings, key=lambda problem: problem.severity is not Severity.ERROR))
 
@@ -342,6 +343,26 @@ def _check_fallback_engines(view: ClusterView) -> Iterator[Problem]:
                     f"receives no queries from {gateway.gateway} for tenant {load.tenant}, "
                     f"because its circuit breaker is open: {load.because}",
                     "check the fallback engine; the gateway retries it automatically",
+                )
+
+
+def _check_mismatches(view: ClusterView) -> Iterator[Problem]:
+    """Yield a warning for each cached result or rollup that a gateway found to be wrong."""
+    for gateway in view.records(Gateway):
+        for found in gateway.mismatches:
+            evidence = f"{gateway.gateway} compared it with the rows, and {found.difference}"
+            if found.rollup:
+                yield _warning(
+                    DatasetId(found.tenant, found.dataset),
+                    f"no longer uses rollup {found.rollup}, which gave a wrong result: {evidence}",
+                    "report this as a bug, with the gateway's log; the rollup stays disabled until "
+                    "it is dropped or that gateway restarts",
+                )
+            else:
+                yield _warning(
+                    f"tenant {found.tenant}",
+                    f"had a wrong result in the result cache, now disabled: {evidence}",
+                    "report this as a bug, with the gateway's log",
                 )
 
 

@@ -151,16 +151,20 @@ class FairQueue(Generic[W]):
             del self._waiting[first.tenant]
         return waiter, self._begin(first)
 
-    def end(self, line: Line[W], predicted_seconds: float, seconds: float) -> None:
+    def end(
+        self, line: Line[W], predicted_seconds: float, seconds: float, *, is_typical: bool = True
+    ) -> None:
         """Release the slot of a query that ran for `seconds`.
 
         When the query started, its predicted duration (`predicted_seconds`) was counted as the
-        tenant's usage. This method replaces the prediction with the actual duration.
+        tenant's usage. This method replaces the prediction with the actual duration. Only the
+        duration of a typical query affects later predictions.
         """
         self.running -= 1
         line.running -= 1
         line.finish += (seconds - predicted_seconds) / max(line.quota.cpu_weight, 1)
-        line.measured(seconds)
+        if is_typical:
+            line.measured(seconds)
 
     def forget(self, tenant: TenantId) -> tuple[W, ...]:
         """Remove a deleted tenant and return its waiting queries."""

@@ -53,7 +53,15 @@ class _Waiter:
 class Slot:
     """The permission to run one query. Releasing it more than once has no effect."""
 
-    __slots__ = ("_admission", "is_held", "line", "predicted_seconds", "queue_ms", "taken_at")
+    __slots__ = (
+        "_admission",
+        "is_held",
+        "is_spare",
+        "line",
+        "predicted_seconds",
+        "queue_ms",
+        "taken_at",
+    )
 
     def __init__(
         self,
@@ -68,6 +76,8 @@ class Slot:
         self.predicted_seconds: Final = predicted_seconds
         self.taken_at: Final = taken_at
         self.is_held = True
+        self.is_spare = False
+        """Whether a background query holds the slot."""
         self._admission = admission
 
     def release(self) -> None:
@@ -131,6 +141,25 @@ class AdmissionController:
             raise self._wait_error(line, waiter, scope)
         now = time.monotonic()
         return Slot(self, line, predicted, now, (now - started) * 1000)
+
+    def admit_spare(self, tenant: TenantId, quota: Quota) -> Slot | None:
+        """Return a slot for a background query, or None if the tenant has none to spare.
+
+        A slot is spare only if another one remains free for the next query of a client.
+        """
+        with self._lock:
+            queue, line = self._queue, self._queue.line(tenant, quota)
+            free = min(queue.limit_of(line) - line.running, queue.slots - queue.running)
+            if free <= 1 or (predicted := queue.enter(line)) is None:
+                return None
+            slot = Slot(self, line, predicted, time.monotonic(), 0.0)
+            slot.is_spare = True
+            return slot
+
+    def share(self, tenant: TenantId, quota: Quota) -> int:
+        """Return the number of queries that the tenant may currently run in this gateway."""
+        with self._lock:
+            return self._queue.limit_of(self._queue.line(tenant, quota))
 
     def _check_queue(self, line: Line[_Waiter], seconds_left: float) -> None:
         """Check that the query may join the queue.
@@ -215,7 +244,9 @@ class AdmissionController:
         with self._lock:
             if slot.is_held:
                 slot.is_held = False
-                self._queue.end(slot.line, slot.predicted_seconds, seconds)
+                self._queue.end(
+                    slot.line, slot.predicted_seconds, seconds, is_typical=not slot.is_spare
+                )
                 self._admit_waiting()
 
     def limits_changed(self) -> None:

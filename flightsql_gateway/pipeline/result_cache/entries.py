@@ -8,7 +8,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.plan import FragmentKind, QueryPlan
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.keys import DataVersion, Statement
 
@@ -37,6 +37,8 @@ class CachedResult:
     """The size of the result as the `max_result_bytes` limit measures it."""
     cpu_ms: float = 0.0
     """The CPU time that executors spent on computing the result."""
+    is_from_fallback: bool = False
+    """Whether a fallback engine computed the result."""
     unusable_because: str = ""
     """If set, the entry has no rows, and only records why the result must not be cached."""
     size: int = 0
@@ -84,6 +86,7 @@ def new_entry(
         plan=replace(plan, routes=(), fragments=(), reasons=()),
         schema=schema,
         messages=messages,
+        is_from_fallback=plan.fragments[0].kind is FragmentKind.OLAP,
         rows=sum(batch.num_rows for batch in batches),
         size=ENTRY_BYTES
         + strings

@@ -71,4 +71,6 @@ def version_of(plan: QueryPlan, engine: str = "") -> DataVersion:
     content = tuple(
         (used.dataset_id, columns[used.dataset_id], used.content) for used in plan.datasets
     )
-    return DataVersion(content, epochs)
+    # Disabling a rollup must also hide the results that were or are being computed from it.
+    disabled = tuple(route.disabled_rollups for route in plan.routes)
+    return DataVersion((content, disabled), (epochs, disabled))

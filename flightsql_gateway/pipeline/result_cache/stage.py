@@ -83,11 +83,15 @@ class ResultCache:
         engine = fallback.engine if fallback else ""
         return Lookup(cache.results, cache.computations, query, plan, scope, engine)
 
+    def find(self, query: Query, plan: QueryPlan) -> CachedResult | None:
+        """Return the entry of `query` on the data that `plan` reads, without counting a hit."""
+        return self._caches[plan.tenant].results.find(statement_of(query), version_of(plan))
+
     def explain(self, query: Query, plan: QueryPlan) -> str:
         """Return a line for EXPLAIN that says whether `query` would be a hit, and why not."""
         reason = self._why_bypassed(query, plan, None)
         if not reason:
-            entry = self._caches[plan.tenant].results.find(statement_of(query), version_of(plan))
+            entry = self.find(query, plan)
             reason = NOT_CACHED if entry is None else why_unusable(entry, plan)
         return f"miss, because {reason}" if reason else "hit"
 

@@ -57,6 +57,8 @@ class TranslationStage:
         if pins:
             check_names(self._routing.current(), principal.tenant, pins)
             options = replace(options, pins=(*options.pins, *pins))
+        if options.pins:
+            self._routing.catch_up(principal.tenant, options.pins)
         context = self.context(
             principal, options.pins, request.transaction, is_cancelled, len(text)
         )

@@ -1,0 +1,272 @@
+"""Works out which parts of a statement's result must be equal in every correct execution.
+
+SQL leaves much open: the order of rows, the rows that LIMIT keeps among ties, the last digits of a
+sum of doubles, and the value of an aggregate such as `first`. Whatever this module does not
+recognize counts as open, so it can miss a wrong result but does not reject a correct one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.names import folded
+from accel_dask.query_planner.bind.nodes import bare, count_of, has_only
+from accel_dask.query_planner.gate.functions import AGGREGATES, GROUPS
+from accel_dask.query_planner.physical import SplicedText
+from accel_dask.query_planner.plan import ParsedQuery
+from accel_dask.sql_text.tokens import tokens
+
+_OVER_ROWS: Final = AGGREGATES.union(GROUPS["Windows"])
+"""The functions that combine several rows."""
+_OPEN_WORDS: Final = frozenset(["asof", "collate", "positional", "rowid", "summarize"])
+_EXACT_CALLS: Final = (
+    exp.Count, exp.CountIf, exp.Min, exp.Max, exp.Median, exp.LogicalAnd, exp.LogicalOr,
+    exp.Grouping, exp.Rank, exp.DenseRank,
+)  # fmt: skip
+_EXACT_OPERATIONS: Final = (
+    exp.Add, exp.Sub, exp.Mul, exp.Neg, exp.Paren, exp.Case, exp.If, exp.Coalesce, exp.Distinct,
+    exp.Null,
+)  # fmt: skip
+_EXACT_TYPE: Final = re.compile(r"U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?|BOOLEAN|DECIMAL(\(.*\))?")
+_EXACT_NUMBER: Final = re.compile(r"[\d.]{1,30}")
+_TOLERANCES: Final[dict[type[exp.Expr], str]] = {
+    exp.Sum: "1e-9 * sum({})",
+    exp.Avg: "1e-9 * max({})",
+    **dict.fromkeys((exp.Variance, exp.VariancePop), "1e-9 * pow(max({}), 2)"),
+    **dict.fromkeys((exp.Stddev, exp.StddevPop, exp.StddevSamp), "1e-6 * max({})"),
+}
+"""The rounding error that an aggregate may have, given the absolute values of its argument.
+
+The error is relative to the inputs, not to the result, because the inputs can cancel each other.
+"""
+_MAX_DIGITS: Final = 30
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Expectation:
+    """How to compute a reference result for a statement, and what must agree with it."""
+
+    sql: str
+    """The statement, with one more column at the end for each entry of `approximate`.
+
+    These columns contain the amounts by which the approximate values in the same row may differ.
+    """
+    approximate: tuple[int, ...] = ()
+    """The indexes of the columns that have rounding errors."""
+    ignored: frozenset[int] = field(default_factory=frozenset)
+    """The indexes of the columns whose values are open."""
+    order: tuple[int, ...] = ()
+    """The columns by which the rows are sorted, up to the first sort key that is not a column."""
+    limit: int | None = None
+    """The LIMIT, 0 if its value is unknown, or None if there is none."""
+    has_offset: bool = False
+
+
+class _Statement(NamedTuple):
+    """The outermost query of a statement."""
+
+    tree: exp.Expr
+    items: list[exp.Expr]
+    """The expression of each result column, or an empty list if they are unknown."""
+
+
+def expectation_of(
+    parsed: ParsedQuery, columns: Iterable[Column], names: list[str]
+) -> Expectation | None:
+    """Return what is determined about a repeatable statement, or None if even its rows are open.
+
+    `columns` are the columns of the statement's datasets, and `names` those of its result.
+    """
+    tree = parsed.tree
+    calls = [node for node in tree.walk() if _combines_rows(node)]
+    if _has_open_construct(parsed, len(calls)):
+        return None
+    statement = _Statement(tree, _items(tree, len(names)))
+    exact = _exact_columns(tree, columns)
+    open_items = _open_items(statement, [call for call in calls if not _is_exact(call, exact)])
+    if open_items is None:
+        return None
+    text = SplicedText(parsed, ())
+    end = text.span(statement.items[-1]) if open_items else None
+    tolerances = {
+        index: tolerance
+        for index in sorted(open_items)
+        if end and (tolerance := _tolerance(bare(statement.items[index]), text))
+    }
+    cut = end[1] if end else 0
+    limit = tree.args.get("limit")
+    return Expectation(
+        sql=", ".join((parsed.text[:cut], *tolerances.values())) + parsed.text[cut:],
+        approximate=tuple(tolerances),
+        ignored=frozenset(open_items - tolerances.keys()),
+        order=tuple(_order(statement, names)),
+        limit=None if limit is None else count_of(limit) or 0,
+        has_offset=bool(tree.args.get("offset")),
+    )
+
+
+def _combines_rows(node: exp.Expr) -> bool:
+    if isinstance(node, exp.Anonymous):
+        return folded(node.name) in _OVER_ROWS
+    return isinstance(node, (exp.AggFunc, exp.RowNumber, *_EXACT_CALLS))
+
+
+def _has_open_construct(parsed: ParsedQuery, call_count: int) -> bool:
+    """Return whether the statement has a construct that makes its set of rows open."""
+    words = [folded(text.strip('"')) for kind, text in tokens(parsed.text) if kind != "space"]
+    written = sum(word in _OVER_ROWS and following == "(" for word, following in pairwise(words))
+    if written != call_count or not _OPEN_WORDS.isdisjoint(words):  # sqlglot hides some calls.
+        return True
+    return any(
+        (isinstance(node, exp.Limit | exp.Offset) and node.parent is not parsed.tree)
+        or (isinstance(node, exp.Distinct) and node.args.get("on"))
+        or (isinstance(node, exp.Array) and node.find(exp.Query))
+        or (isinstance(node, exp.WindowSpec) and folded(node.text("kind")) == "rows")
+        for node in parsed.tree.walk()
+    )
+
+
+def _items(tree: exp.Expr, column_count: int) -> list[exp.Expr]:
+    if not isinstance(tree, exp.Select) or len(tree.expressions) != column_count:
+        return []
+    expands = any(
+        isinstance(node, exp.Columns | exp.Explode | exp.Unnest)
+        or (isinstance(node, exp.Star) and not isinstance(node.parent, exp.Count))
+        for item in tree.expressions
+        for node in item.walk()
+    )
+    return [] if expands else list(tree.expressions)
+
+
+def _exact_columns(tree: exp.Expr, columns: Iterable[Column]) -> set[str]:
+    """Return the names that can refer only to a dataset's integer or decimal column."""
+    exact, others = set[str](), set[str]()
+    for column in columns:
+        (exact if _EXACT_TYPE.fullmatch(column.type) else others).add(folded(column.name))
+    others.update(folded(a.alias) for a in tree.find_all(exp.Alias) if a.parent is not tree)
+    others.update(folded(c.name) for alias in tree.find_all(exp.TableAlias) for c in alias.columns)
+    return exact - others
+
+
+def _is_exact(call: exp.Expr, columns: set[str]) -> bool:
+    """Return whether the value of `call` is independent of the order of its rows."""
+    if isinstance(call, exp.Sum):
+        return _is_exact_number(call.this, columns)
+    return isinstance(call, _EXACT_CALLS)
+
+
+def _is_exact_number(node: exp.Expr, columns: set[str]) -> bool:
+    if isinstance(node, exp.Column):
+        return folded(node.name) in columns
+    if isinstance(node, exp.Literal):
+        return _EXACT_NUMBER.fullmatch(node.name) is not None
+    if isinstance(node, exp.Cast):
+        return _EXACT_TYPE.fullmatch(node.to.sql("duckdb")) is not None
+    if isinstance(node, exp.Predicate | exp.Connector | exp.Not | exp.Count):
+        return True
+    return isinstance(node, _EXACT_OPERATIONS) and all(
+        _is_exact_number(child, columns) for child in node.iter_expressions()
+    )
+
+
+def _open_items(statement: _Statement, open_calls: list[exp.Expr]) -> set[int] | None:
+    """Return the result columns that contain `open_calls`, or None if the calls affect rows."""
+    tree, items = statement
+    indexes = {id(item): index for index, item in enumerate(items)}
+    found: set[int] = set()
+    for call in open_calls:
+        clause = _clause_of(call, tree)
+        if call.parent_select is not tree:
+            return None
+        if id(clause) in indexes:
+            found.add(indexes[id(clause)])
+        elif not isinstance(clause, exp.Order):
+            return None
+    if open_calls and tree.args.get("distinct"):
+        return None
+    aliases = {folded(items[index].alias) for index in found}
+    for column in tree.find_all(exp.Column):
+        may_be_alias = folded(column.parts[0].name) in aliases and not _is_aggregated(column)
+        if may_be_alias and _clause_of(column, tree).arg_key not in {"order", "where", "joins"}:
+            return None
+    return found
+
+
+def _clause_of(node: exp.Expr, tree: exp.Expr) -> exp.Expr:
+    """Return the child of `tree` that contains `node`."""
+    while node.parent is not None and node.parent is not tree:
+        node = node.parent
+    return node
+
+
+def _is_aggregated(column: exp.Column) -> bool:
+    """Return whether `column` is read by a plain aggregate, where it cannot be an alias of one."""
+    is_argument = column.find_ancestor(exp.AggFunc, exp.Filter) is not None
+    return is_argument and column.find_ancestor(exp.Window) is None
+
+
+def _tolerance(node: exp.Expr, text: SplicedText) -> str:
+    """Return SQL for the largest rounding error of `node`, or '' if that is unknown."""
+    inner = node.args.get("this")
+    if not isinstance(inner, exp.Expr):
+        return ""
+    if type(node) in _TOLERANCES:
+        span = None if inner.find(exp.Placeholder) else text.span(inner)
+        size = span and f"abs(TRY_CAST({text.cut(*span)} AS DOUBLE))"
+        return _TOLERANCES[type(node)].format(size) if size else ""
+    if isinstance(node, exp.Round) and has_only(
+        node, "this", "decimals", "casts_non_integer_decimals"
+    ):
+        digits = node.args.get("decimals") or exp.Literal.number(0)
+        if not isinstance(digits, exp.Literal) or not digits.name.isdigit():
+            return ""
+        tolerance = _tolerance(inner, text)
+        return tolerance and f"{tolerance} + 1.01e-{min(int(digits.name), _MAX_DIGITS)}"
+    keeps_value = (
+        isinstance(node, exp.Paren | exp.Filter)
+        or (isinstance(node, exp.Cast) and node.to.is_type(exp.DType.DOUBLE))
+        or (isinstance(node, exp.Coalesce) and all(e.is_number for e in node.expressions))
+    )
+    return _tolerance(inner, text) if keeps_value else ""
+
+
+def _order(statement: _Statement, names: list[str]) -> Iterator[int]:
+    """Yield the result column of each sort key, and stop at the first key that has none."""
+    order = statement.tree.args.get("order")
+    for ordered in order.expressions if order else ():
+        key = ordered.this
+        if isinstance(key, exp.Var) and folded(key.name) == "all":
+            yield from range(len(names))
+        elif (index := _column_of(key, statement, names)) is not None:
+            yield index
+        else:
+            return
+
+
+def _column_of(key: exp.Expr, statement: _Statement, names: list[str]) -> int | None:
+    tree, items = statement
+    if isinstance(key, exp.Literal):
+        return int(key.name) - 1 if key.is_int and 0 < int(key.name) <= len(names) else None
+    if isinstance(key, exp.Column) and not key.table:
+        is_plain_star = tree.expressions == [exp.Star()] and not tree.args.get("joins")
+        outputs = names if is_plain_star else [item.alias_or_name for item in items]
+        named = [index for index, name in enumerate(outputs) if folded(name) == folded(key.name)]
+        if len(named) != 1 or not (
+            is_plain_star or isinstance(items[named[0]], exp.Alias | exp.Column)
+        ):
+            return None
+        return named[0]
+    aliases = {folded(item.alias) for item in items}
+    if key.find(exp.Placeholder) or any(
+        folded(column.name) in aliases and not column.table and not _is_aggregated(column)
+        for column in key.find_all(exp.Column)
+    ):
+        return None
+    return next((index for index, item in enumerate(items) if bare(item) == key), None)

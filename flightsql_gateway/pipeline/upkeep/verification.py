@@ -1,0 +1,293 @@
+"""Recomputes samples of cached results and rollup results from the rows, and compares them.
+
+A wrong cached result is disabled. A wrong rollup is disabled in this gateway at once, and in the
+other gateways when they see it in this gateway's record.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import threading
+import time
+from collections import Counter
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import pyarrow as pa
+
+from accel_dask.errors import AccelError
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.member import Mismatch
+from accel_dask.model.routing import DisabledRollups, RoutingTable
+from accel_dask.query_planner.log_privacy import without_text
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.sql_text.literals import without_literals
+from flightsql_gateway.pipeline.requests.options import Options
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.result_cache.entries import CachedResult
+from flightsql_gateway.pipeline.result_cache.stage import ResultCache
+from flightsql_gateway.pipeline.upkeep.background import (
+    MAX_SQL_LENGTH,
+    BackgroundQueries,
+    CpuBudget,
+    can_rerun,
+)
+from flightsql_gateway.pipeline.upkeep.comparison import difference
+from flightsql_gateway.pipeline.upkeep.expectations import expectation_of
+from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
+
+log = logging.getLogger(__name__)
+
+MATCH: Final = "match"
+MISMATCH: Final = "mismatch"
+SKIPPED: Final = "skipped"
+_INTERVAL_SECONDS: Final = 5.0
+"""The minimum time between two samples."""
+_MAX_CELLS: Final = 100_000
+"""Results with more values than this are not compared, because comparing holds the GIL."""
+_MAX_CANDIDATES: Final = 1000
+_MAX_ROLLUP_QUERIES: Final = 64
+_REPORT_SECONDS: Final = 3600.0
+"""How long a wrong cached result is reported as a problem."""
+_WITH_ROLLUPS: Final = Options(
+    use_cache=False,
+    # One sample must not use up the budget for long, because all tenants share it.
+    limits=(
+        ("max_cpu_ms", 5000),
+        ("max_result_bytes", 16 * 2**20),
+        ("max_result_rows", _MAX_CELLS),
+    ),
+)
+_FROM_ROWS: Final = replace(_WITH_ROLLUPS, use_rollups=False)
+
+
+@dataclass(slots=True)
+class _Tenant:
+    """The verification state of one tenant."""
+
+    rollup_queries: dict[DisabledRollups, Query] = field(default_factory=dict)
+    """For each combination of rollups, the latest query that read it and is not yet verified."""
+    wrong_rollups: dict[tuple[DatasetId, str], str] = field(default_factory=dict)
+    """How the result of each wrong rollup differed."""
+    wrong_result: tuple[float, str] | None = None
+    """When a cached result was last found to be wrong, and how it differed."""
+    counts: Counter[tuple[str, str]] = field(default_factory=Counter)
+
+
+class Verifier:
+    """Verifies samples on a background thread, within a CPU budget.
+
+    `note`, `mismatches` and `counts` are thread-safe.
+    """
+
+    def __init__(
+        self,
+        routing: RoutingCache,
+        results: ResultCache,
+        queries: BackgroundQueries,
+        tenants: TenantStates,
+        cpu_share: float,
+    ) -> None:
+        """Create a verifier that uses `cpu_share` of one core on average."""
+        self._routing = routing
+        self._results = results
+        self._queries = queries
+        self._tenants = TenantLocal(tenants, lambda _: _Tenant())
+        self._budget = CpuBudget(cpu_share)
+        self._disabled: DisabledRollups = frozenset()
+        self._closing = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="verify", daemon=True)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def close(self) -> None:
+        self._closing.set()
+        if self._thread.is_alive():
+            self._thread.join(10)
+
+    def note(self, query: Query, plan: QueryPlan) -> None:
+        """Remember a client's query as a possible sample, if it has read a rollup."""
+        rollups = _rollups_of(plan)
+        if not rollups or query.describe_only or query.options.shard is not None:
+            return
+        queries = self._tenants[plan.tenant].rollup_queries
+        has_room = rollups in queries or len(queries) < _MAX_ROLLUP_QUERIES
+        if has_room and len(query.sql) + len(query.parameters) <= MAX_SQL_LENGTH:
+            queries[rollups] = Query(
+                sql=query.sql,
+                principal=query.principal,
+                parameters=query.parameters,
+                parameter_count=query.parameter_count,
+            )
+
+    def mismatches(self) -> tuple[Mismatch, ...]:
+        """Return the mismatches to report in the gateway's record."""
+        found = []
+        for tenant, state in self._tenants.items():
+            found += [
+                Mismatch(tenant=tenant, dataset=dataset.name, rollup=name, difference=how)
+                for (dataset, name), how in state.wrong_rollups.copy().items()
+            ]
+            if (wrong := state.wrong_result) and time.monotonic() - wrong[0] < _REPORT_SECONDS:
+                found.append(Mismatch(tenant=tenant, difference=wrong[1]))
+        return tuple(found)
+
+    def counts(self) -> dict[tuple[TenantId, str, str], int]:
+        """Return the number of samples by tenant, kind (`result` or `rollup`) and outcome."""
+        return {
+            (tenant, *key): count
+            for tenant, state in self._tenants.items()
+            for key, count in dict(state.counts).items()
+        }
+
+    def _run(self) -> None:
+        while not self._closing.wait(_INTERVAL_SECONDS):
+            try:
+                self.step()
+            except Exception as error:  # Later samples must still be verified.
+                log.exception("Failed to verify a sample.", exc_info=without_text(error))
+
+    def step(self) -> None:
+        """Update the disabled rollups, and verify one sample if the budget allows it."""
+        self._update_disabled()
+        if not self._budget.is_available():
+            return
+        choices = [(self._sample_result, tenant) for tenant in self._results.tenants()]
+        choices += [(self._sample_rollup, t) for t, s in self._tenants.items() if s.rollup_queries]
+        if choices:
+            sample, tenant = random.choice(choices)  # noqa: S311 - not a secret
+            with self._budget.charging_thread():
+                sample(tenant)
+
+    def _sample_result(self, tenant: TenantId) -> None:
+        if entries := [e for e in self._results.popular(tenant, _MAX_CANDIDATES) if can_rerun(e)]:
+            weights = [1 + entry.hits.bit_length() for entry in entries]
+            self.verify_result(random.choices(entries, weights)[0])  # noqa: S311 - not a secret
+
+    def _sample_rollup(self, tenant: TenantId) -> None:
+        queries = self._tenants[tenant].rollup_queries
+        if oldest := next(iter(queries.copy()), None):
+            self.verify_rollups(queries.pop(oldest))
+
+    def verify_result(self, entry: CachedResult) -> str:
+        """Check a cached result against the rows, disable it if wrong, and return the outcome."""
+        query, table = entry.query, self._routing.current()
+        try:
+            plan = self._plan(query, table, _FROM_ROWS)
+            is_current = self._results.find(query, plan) is entry
+            how = self._difference(query, entry.table, plan, table) if is_current else None
+        except AccelError:
+            return self._count(query, "result", None)
+        if how:
+            self._results.disable(entry)
+            self._tenants[plan.tenant].wrong_result = time.monotonic(), how
+            _log_mismatch("A cached result", query, plan, how)
+            if _rollups_of(entry.plan):
+                self.verify_rollups(query)
+        return self._count(query, "result", how)
+
+    def verify_rollups(self, query: Query) -> str:
+        """Check the rollups of `query` against the rows, and return the outcome.
+
+        If the results differ, all rollups that the query reads are disabled.
+        """
+        table, how = self._routing.current(), None
+        try:
+            plan = self._plan(query, table, _WITH_ROLLUPS)
+            if rollups := _rollups_of(plan):
+                how = self._difference(query, self._rows(query, plan, table), plan, table)
+        except AccelError:
+            return self._count(query, "rollup", None)
+        if how:
+            self._tenants[plan.tenant].wrong_rollups.update(dict.fromkeys(rollups, how))
+            self._update_disabled()
+            _log_mismatch("Rollup " + ", ".join(sorted(n for _, n in rollups)), query, plan, how)
+        return self._count(query, "rollup", how)
+
+    def _difference(
+        self, query: Query, found: pa.Table, plan: QueryPlan, table: RoutingTable
+    ) -> str | None:
+        """Return how `found` differs from the result of the rows, or None if that is unknown."""
+        is_small = found.num_rows * found.num_columns <= _MAX_CELLS
+        if plan.not_repeatable or not is_small:
+            return None
+        parsed = self._queries.planner.statement(query, self._closing.is_set)
+        columns = (column for route in plan.routes for column in route.columns)
+        expected = expectation_of(parsed, columns, found.column_names)
+        if expected is None:
+            return None
+        query = replace(query, sql=expected.sql, options=_FROM_ROWS)
+        plan = self._plan(query, table, _FROM_ROWS)
+        if any(used.cold_shards for used in plan.datasets):  # Reading the source can cost money.
+            return None
+        reference = self._rows(query, plan, table)
+        if not (how := difference(found, reference, expected)):
+            return ""
+        # If the rows give varying results too, the statement is less determined than it seems.
+        again = self._rows(query, plan, table)
+        again = again.select(range(again.num_columns - len(expected.approximate)))
+        return None if difference(again, reference, expected) else how
+
+    def _plan(self, query: Query, table: RoutingTable, options: Options) -> QueryPlan:
+        return self._queries.planner.plan_aside(replace(query, options=options), table)
+
+    def _rows(self, query: Query, plan: QueryPlan, table: RoutingTable) -> pa.Table:
+        with (
+            self._queries.scope(plan, self._closing.is_set) as scope,
+            self._queries.run(query, plan, table, scope, self._budget) as stream,
+        ):
+            batches = list(iter(stream.read, None))
+            scope.check()  # The result of a canceled query may be incomplete.
+            return pa.Table.from_batches(batches, stream.schema)
+
+    def _count(self, query: Query, kind: str, how: str | None) -> str:
+        outcome = SKIPPED if how is None else MISMATCH if how else MATCH
+        self._tenants[query.principal.tenant].counts[kind, outcome] += 1
+        return outcome
+
+    def _update_disabled(self) -> None:
+        """Tell the routing cache which wrong rollups still exist, and discard their results."""
+        table, view = self._routing.latest(), self._routing.view
+        wrong = set[tuple[DatasetId, str]]()
+        for tenant, state in self._tenants.items():
+            for dataset, name in list(state.wrong_rollups):
+                route, declared = table.datasets.of(tenant).get(dataset), view.dataset(dataset)
+                known = (
+                    *(route.rollups if route else ()),
+                    *(declared.all_rollups if declared else ()),
+                )
+                if all(rollup.name != name for rollup in known):
+                    del state.wrong_rollups[dataset, name]
+            wrong.update(state.wrong_rollups)
+        if wrong != self._disabled:
+            self._disabled = frozenset(wrong)
+            self._routing.disable_rollups(self._disabled)
+        # The cache key hides these results, but only for as long as their rollup is disabled.
+        disabled = self._routing.disabled_rollups
+        for tenant in {dataset.tenant for dataset, _ in disabled}.intersection(
+            self._results.tenants()
+        ):
+            self._results.discard(tenant, lambda entry: bool(_rollups_of(entry.plan) & disabled))
+
+
+def _rollups_of(plan: QueryPlan) -> DisabledRollups:
+    return frozenset(
+        (used.dataset_id, name)
+        for used in plan.datasets
+        if used.rollup
+        for name in used.rollup.split(", ")
+    )
+
+
+def _log_mismatch(subject: str, query: Query, plan: QueryPlan, how: str) -> None:
+    log.error(
+        "%s was disabled, because it gave another result than the rows of %s: %s. Report this as "
+        "a bug. The statement was: %s",
+        subject,
+        ", ".join(f"{used.dataset_id}@{used.epoch}" for used in plan.datasets),
+        how,
+        without_literals(query.sql),
+    )

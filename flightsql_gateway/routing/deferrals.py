@@ -1,0 +1,89 @@
+"""Decides whether a gateway may keep a tenant's old routes while it prepares for the new ones.
+
+During such a *deferral*, the tenant's queries see its datasets exactly as they were at one earlier
+revision of the metastore. The master already tolerates this, because it keeps a replaced epoch
+until every gateway has reported the switch. Users and quotas are never deferred.
+"""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import dataclass, field, replace
+from typing import Protocol
+
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.routing import DatasetRoute, FallbackRoute, RoutingTable
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Deferral:
+    """A change of one tenant's routes that queries do not see yet."""
+
+    tenant: TenantId
+    table: RoutingTable
+    """The last table before the change. It supplies the tenant's routes until the deferral ends."""
+    watched: frozenset[DatasetId]
+    """The datasets whose changes are worth deferring."""
+    ended: threading.Event = field(default_factory=threading.Event)
+
+
+class Preparation(Protocol):
+    """The work for which routes are deferred. The methods must not block or update the routes."""
+
+    def watched(self, tenant: TenantId) -> frozenset[DatasetId]:
+        """Return the tenant's datasets whose next change should be deferred."""
+
+    def begin(self, deferral: Deferral) -> None:
+        """Start the work. It must call `RoutingCache.end_deferral` within a bounded time."""
+
+
+def may_defer(deferral: Deferral, latest: RoutingTable) -> bool:
+    """Return whether the tenant's queries may still use the deferral's table instead of `latest`.
+
+    Only two kinds of change can be deferred: a newer epoch of a watched dataset or of its epoch
+    set, and a move to other executors. The old epochs and executors must still be available.
+    """
+    tenant, old = deferral.tenant, deferral.table
+    before, after = old.datasets.of(tenant), latest.datasets.of(tenant)
+    if (
+        before.keys() != after.keys()
+        or old.declared.of(tenant) != latest.declared.of(tenant)
+        or not executors_of(old, tenant) <= executors_of(latest, tenant)
+    ):
+        return False
+    deferrable = deferral.watched.union(*map(old.set_of, deferral.watched))
+    for dataset, route in before.items():
+        is_replaced = after[dataset].epoch > route.epoch and dataset in deferrable
+        same = latest.retiring.get((dataset, route.epoch)) if is_replaced else after[dataset]
+        if same is None or route.missing_because or _contents(same) != _contents(route):
+            return False
+        if _policy(old.fallbacks.get(dataset)) != _policy(latest.fallbacks.get(dataset)):
+            return False
+    return all(
+        old.fallbacks.get(key) == latest.fallbacks.get(key) for key in _unserved(old, tenant)
+    )
+
+
+def affects_watched(deferral: Deferral, latest: RoutingTable) -> bool:
+    """Return whether a watched dataset has another route in `latest` than in the deferral."""
+    old = deferral.table
+    return any(old.datasets.get(key) != latest.datasets.get(key) for key in deferral.watched)
+
+
+def executors_of(table: RoutingTable, tenant: TenantId) -> set[tuple[str, str]]:
+    """Return the address and incarnation of each executor to which `table` routes the tenant."""
+    replaced = (route for routes in table.replaced.of(tenant).values() for route in routes.values())
+    routes = (*table.datasets.of(tenant).values(), *replaced)
+    return {(one.address, one.incarnation) for route in routes for one in route.executors}
+
+
+def _contents(route: DatasetRoute) -> DatasetRoute:
+    return replace(route, executors=(), served_until=0)
+
+
+def _policy(route: FallbackRoute | None) -> object:
+    return route and route.spec
+
+
+def _unserved(table: RoutingTable, tenant: TenantId) -> set[DatasetId]:
+    return table.declared.of(tenant).keys() - table.datasets.of(tenant).keys()
