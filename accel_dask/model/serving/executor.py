@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
 from itertools import groupby
 from operator import itemgetter
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from accel_dask.model.datasets.measurements import InspectionResult
 from accel_dask.model.ids import (
@@ -21,6 +21,15 @@ from accel_dask.model.ids import (
     epoch_segment,
 )
 from accel_dask.model.tenant import Quota
+
+MAX_PLAN_BYTES: Final = 1_000_000
+"""The maximum encoded size of the shard list in one executor plan. The plan is a single record,
+which must fit in a transaction of 1,500,000 bytes.
+"""
+_ATTACHMENT_BYTES: Final = 16
+"""The encoded size of one shard's entry in an executor plan, excluding the dataset name and the
+shard ID.
+"""
 
 
 class Attachment(NamedTuple):
@@ -115,6 +124,11 @@ class Executor:
     @property
     def path(self) -> Path:
         return executor_path(self.worker, self.tenant, self.generation)
+
+
+def attachment_bytes(dataset: str, shards: Collection[ShardId]) -> int:
+    """Return the encoded size of the entries for `shards` in an executor plan."""
+    return len(shards) * (_ATTACHMENT_BYTES + len(dataset) + len(next(iter(shards), "")))
 
 
 def executor_plan_path(worker: WorkerId, tenant: TenantId, generation: int) -> Path:

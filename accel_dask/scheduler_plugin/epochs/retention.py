@@ -8,15 +8,15 @@ The functions in this module have no side effects.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import replace
-from typing import Final
 
 from accel_dask.errors import QuotaExceeded
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put, apply_commit
 from accel_dask.model.datasets.epoch import Epoch, EpochState, advance
-from accel_dask.model.ids import Path, ShardId, TenantId, WorkerId
+from accel_dask.model.ids import Path, TenantId, WorkerId
+from accel_dask.model.serving.executor import MAX_PLAN_BYTES, attachment_bytes
 from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.model.serving.replica import Replica
 from accel_dask.scheduler_plugin.round import (
@@ -26,15 +26,6 @@ from accel_dask.scheduler_plugin.round import (
     is_loaded,
     retained_behind,
 )
-
-MAX_PLAN_BYTES: Final = 1_000_000
-"""The maximum encoded size of the shard list in one executor plan. The plan is a single record,
-which must fit in a transaction of 1,500,000 bytes.
-"""
-_ATTACHMENT_BYTES: Final = 16
-"""The encoded size of one shard's entry in an executor plan, excluding the dataset name and the
-shard ID.
-"""
 
 
 def replaced(round_: Round, old: Epoch, new: Epoch) -> Epoch:
@@ -124,11 +115,6 @@ def shrink_generation(round_: Round, tenant: TenantId) -> Commit | None:
                 round_, epoch, "its tenant's epochs have too many shards on one host"
             )
     return None
-
-
-def attachment_bytes(dataset: str, shards: Collection[ShardId]) -> int:
-    """Return the encoded size of the entries for `shards` in an executor plan."""
-    return len(shards) * (_ATTACHMENT_BYTES + len(dataset) + len(next(iter(shards), "")))
 
 
 def _bytes_by_host(view: ClusterView, epoch: Epoch) -> dict[WorkerId, int]:

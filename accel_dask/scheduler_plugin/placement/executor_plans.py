@@ -19,18 +19,19 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState, epoch_path
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import (
+    MAX_PLAN_BYTES,
     Attachment,
     Executor,
     ExecutorKind,
     ExecutorPlan,
     ExecutorState,
+    attachment_bytes,
     executor_path,
 )
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.model.tenant import Quota
 from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, ROLLUPS_BY_HOST
-from accel_dask.scheduler_plugin.epochs.retention import MAX_PLAN_BYTES, attachment_bytes
 from accel_dask.scheduler_plugin.placement.cold_plans import (
     cold_attachments,
     cold_hosts,
