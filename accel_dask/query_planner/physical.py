@@ -18,6 +18,7 @@ from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.ticket import EpochToken, shard_relation
 from accel_dask.query_planner.plan import (
+    Edges,
     Edit,
     FragmentKind,
     ParsedQuery,
@@ -27,6 +28,8 @@ from accel_dask.query_planner.plan import (
 
 SPAN: Final = "span"
 """The key in a syntax node's `meta` dictionary for the indexes of its first and last token."""
+OPERAND_SPAN: Final = "operand_span"
+"""The key for the first and last token of an operand of a comparison or BETWEEN."""
 FIRST_TOKEN: Final = "first_token"  # noqa: S105 - a token of SQL
 """The key in a SELECT node's `meta` dictionary for the index of its first token.
 
@@ -53,6 +56,12 @@ class SplicedText:
             if first is not None and last is not None:
                 return first[0], last[1]
         return None
+
+    def operand_span(self, node: exp.Expr) -> tuple[int, int] | None:
+        """Return the start and end of an operand of a comparison, or None if they are unknown."""
+        first, last = node.meta.get(OPERAND_SPAN, (0, -1))
+        spans = self.parsed.token_spans
+        return (spans[first][0], spans[last][1]) if first <= last < len(spans) else None
 
     def start_of(self, select: exp.Select) -> int | None:
         """Return the offset of the `SELECT` or `FROM` that starts `select`, after any WITH."""
@@ -167,6 +176,11 @@ def number_parameters(sql: str) -> tuple[str, tuple[int, ...]]:
     return numbered_sql, tuple(map(int, order))
 
 
+def restore_parameters(sql: str) -> str:
+    """Replace the temporary markers from `parameter_edits` with the parameters' own numbers."""
+    return _MARK.sub(lambda match: f"${int(match[1]) + 1}", sql)
+
+
 def table_edit(reference: TableReference, relation: str) -> Edit:
     """Return the edit that replaces a table name with `relation`."""
     if not reference.has_alias:
@@ -194,6 +208,50 @@ def relation_of(
     return f"({' UNION ALL '.join(selects)})"
 
 
+def scan_relation(
+    scan: Scan, shards: Sequence[ShardId], columns: Sequence[Column] | None = None
+) -> str:
+    """Return the SQL for a FROM item that contains the rows of `scan` that are in `shards`.
+
+    Unlike `relation_of`, this includes the edges of a rollup. Their parameters are written as in
+    `parameter_edits`.
+    """
+    if scan.edges is None:
+        return relation_of(scan.route, shards, columns)
+    names, wanted = [column.name for column in columns or scan.route.columns], set(shards)
+    selects = []
+    for index in scan.shards:
+        # One condition for all edges of a shard is cheaper than one table reference for each edge.
+        is_edge = " OR ".join(
+            f"{quoted(one.column)} >= {one.start} AND {quoted(one.column)} < {one.end}"
+            for one in scan.edges.buckets
+            if index in one.shards
+        )
+        if (shard := scan.route.shards[index].shard_id) in wanted:
+            source = shard_relation(shard, scan.route.table)
+            source += f" WHERE ({is_edge}) IS NOT TRUE" if is_edge else ""
+            selects.append(f"SELECT {', '.join(map(quoted, names))} FROM {source}")  # noqa: S608 - quoted names
+        if is_edge and (shard := scan.edges.route.shards[index].shard_id) in wanted:
+            source = f"{shard_relation(shard)} WHERE {is_edge}"
+            selects.append(_edge_select(scan.edges, names, source))
+    return f"({' UNION ALL '.join(selects) or _no_rows(columns or scan.route.columns)})"
+
+
+def _edge_select(edges: Edges, names: Sequence[str], source: str) -> str:
+    """Return a SELECT of the rollup's columns `names` from the dataset's rows in `source`.
+
+    Times are not truncated, so that the query's own conditions apply to the individual rows.
+    """
+    keys = [name for name in names if name not in edges.measures]
+    is_grouped = any(name not in keys and name not in edges.row_measures for name in names)
+    values = edges.measures if is_grouped else edges.row_measures
+    items = (
+        quoted(name) if name in keys else f"{values[name]} AS {quoted(name)}" for name in names
+    )
+    groups = " GROUP BY ALL HAVING count(*) > 0" if is_grouped else ""
+    return f"SELECT {', '.join(items)} FROM {source}{groups}"  # noqa: S608 - quoted names
+
+
 def _no_rows(columns: Sequence[Column]) -> str:
     selected = ", ".join(
         f"CAST(NULL AS {column.type}) AS {quoted(column.name)}" for column in columns
@@ -207,6 +265,9 @@ def kind_at(executors: Sequence[ExecutorRoute]) -> FragmentKind:
 
 
 def shard_ids(scan: Scan) -> list[ShardId]:
+    """Return the IDs of the shards that `scan` reads, including those of its edges."""
+    if scan.edges is not None:
+        return [attachment.shard_id for attachment in scan.attachments]
     return [scan.route.shards[index].shard_id for index in scan.shards]
 
 

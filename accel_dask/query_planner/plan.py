@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from sqlglot import exp
 
@@ -306,6 +307,68 @@ class ParsedQuery:
         return max((mark.number + 1 for mark in self.marks), default=0)
 
 
+class Limit(NamedTuple):
+    """A constant expression that a time column is compared with."""
+
+    node: exp.Expr
+    is_after: bool
+    """Whether the result changes after the constant, as for `<=`, or at it, as for `<`."""
+    is_lower: bool | None
+    """Whether the limit is the start or the end of the query's period. None if it is neither,
+    because the query also reads rows that fail the comparison.
+    """
+    partner: exp.Expr | None = None
+    """The other limit of a BETWEEN, which affects the type in which the values are compared."""
+
+
+@dataclass(frozen=True, slots=True)
+class Period:
+    """The limits that one SELECT compares a time dimension of a rollup with."""
+
+    route: DatasetRoute
+    column: int
+    """The index of the time column in `route.columns`."""
+    shards: tuple[int, ...]
+    """The indexes of the shards that the SELECT reads."""
+    grain: str
+    limits: tuple[Limit, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EdgeBucket:
+    """A time bucket of a rollup that is read from the dataset's rows, because a filter cuts it."""
+
+    column: str
+    start: str
+    end: str
+    """`start` and `end` are SQL expressions, in which parameters are written as in
+    `physical.parameter_edits`. The bucket does not include `end`.
+    """
+    shards: tuple[int, ...]
+    """The indexes of the shards that may have rows in the bucket."""
+    number: int
+    """The position of the bucket among the edges of all `QueryDraft.periods`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Edges:
+    """The rows of a dataset that a scan reads in place of some buckets of a rollup."""
+
+    route: DatasetRoute
+    """The dataset's own route. Its shards have the same indexes as the rollup's."""
+    buckets: tuple[EdgeBucket, ...]
+    measures: Mapping[str, str]
+    """For each measure column of the rollup, the SQL that aggregates it from the rows."""
+    row_measures: Mapping[str, str]
+    """For the measure columns that allow it, the SQL that computes their value for a single row."""
+
+    @property
+    def shards(self) -> tuple[ShardSummary, ...]:
+        """The shards whose rows are read."""
+        indexes = {index for bucket in self.buckets for index in bucket.shards}
+        return tuple(self.route.shards[index] for index in sorted(indexes))
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scan:
     """A resolved table reference, with the epoch and the shards that it reads."""
@@ -314,12 +377,15 @@ class Scan:
     route: DatasetRoute
     shards: tuple[int, ...]
     """The indexes of the shards in `route.shards`."""
+    edges: Edges | None = None
+    """The rows that are read in addition, if `route` is that of a rollup."""
 
     @property
     def attachments(self) -> dict[Attachment, ShardSummary]:
         """The shards that the scan reads, keyed by (dataset, epoch, shard ID)."""
         name, epoch = self.route.dataset_id.name, self.route.epoch
-        shards = (self.route.shards[index] for index in self.shards)
+        shards = [self.route.shards[index] for index in self.shards]
+        shards += self.edges.shards if self.edges else ()
         return {Attachment(name, epoch, shard.shard_id): shard for shard in shards}
 
 
@@ -382,6 +448,10 @@ class QueryDraft:
     fragments: tuple[Fragment, ...] = ()
     rollups: tuple[str, ...] = ()
     """Notes on which rollups are read, and why other declared rollups are not."""
+    periods: tuple[Period, ...] = ()
+    """The periods whose edges decided which rollups are read."""
+    before_rollups: QueryDraft | None = None
+    """The draft as it was before it was rewritten to read rollups, or None if it reads none."""
     reasons: tuple[str, ...] = ()
     not_repeatable: str = ""
     """See `QueryPlan.not_repeatable`."""

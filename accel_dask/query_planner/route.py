@@ -150,7 +150,7 @@ def _placement(draft: QueryDraft, context: PlanContext) -> _Placement:
         sizes |= {shard: max(size, sizes.get(shard, 0)) for shard, size in found.items()}
         needed[scan.route.dataset_id].update(found)
         if scan.route.table != DATA_TABLE:  # rollups exist only in shard files
-            hot_only.update(found)
+            hot_only.update(replace(scan, edges=None).attachments)
     required = frozenset(sizes)
     ordered = in_order(executors_of(context), context.seed)
     attached = {

@@ -86,6 +86,11 @@ byday | select carrier from flights group by carrier having max("at") > '2013-01
 byday | select avg(fee), avg(small), avg(fee) * 2 as b from flights where day < date '2013-01-04'
 weekly | select date_trunc('week', "at") w, week("at"), count(*) from flights where "at" < '2013-01-07' group by all
 monthly | select year(day), quarter(day), sum(price) from flights where day >= '2013-01-01' group by all
+daily | select count(*) from flights where "at" > '2013-01-01' and carrier = 1
+daily | select count(*) from flights where "at" <= '2013-01-01' and carrier = 1
+daily | select count(*) from flights where "at" between '2013-01-01' and '2013-01-02'
+weekly | select count(*) from flights where "at" >= '2013-01-01 10:00:00'
+monthly | select sum(price) from flights where day < '2013-01-07'
 monthly | select small, last_day(day), count(*) from flights group by all
 """
 
@@ -93,17 +98,12 @@ REFUSED = """
 individual rows | select carrier from flights
 gap is not a dimension | select count(*) from flights where gap > 3
 at is used at a finer grain than day | select "at", count(*) from flights group by "at"
-at is used at a finer grain than day | select count(*) from flights where "at" > '2013-01-01' and carrier = 1
-at is used at a finer grain than day | select count(*) from flights where "at" <= '2013-01-01' and carrier = 1
 at is used at a finer grain than day | select count(*) from flights where "at" = '2013-01-01' and carrier = 1
-at is used at a finer grain than day | select count(*) from flights where "at" between '2013-01-01' and '2013-01-02'
-at is used at a finer grain than day | select count(*) from flights where "at" >= '2013-01-01 10:00:00'
 at is used at a finer grain than day | select hour("at"), count(*) from flights group by 1
 at is used at a finer grain than day | select strftime("at", '%H'), count(*) from flights group by 1
 at is used at a finer grain than day | select count(*) from flights where "at" >= carrier::varchar::timestamp
 at is used at a finer grain than week | select date_trunc('month', "at"), avg(fee) from flights group by all
 day is used at a finer grain than month | select year(day), week(day), sum(price) from flights group by all
-day is used at a finer grain than month | select sum(price) from flights where day < '2013-01-07'
 alias with AS | select rank() over (order by sum(price)), carrier from flights group by carrier
 window function | select count(*) over () as n, carrier from flights
 window function | select distinct carrier, rank() over (order by carrier) as r from flights
@@ -187,7 +187,7 @@ def test_parameters_keep_their_places(worlds: tuple[SpreadWorld, ...]) -> None:
         assert (found.names, found.types) == (expected.names, expected.types)
         assert _rounded(found.rows) == _rounded(expected.rows)
     sql = 'select count(*) from flights where "at" >= ? and carrier = 1'
-    assert not used(worlds[0].plan(sql))
+    assert used(worlds[0].plan(sql)) == "daily"
 
 
 def test_explain_names_the_rollup_or_why_there_is_none(worlds: tuple[SpreadWorld, ...]) -> None:
@@ -267,7 +267,7 @@ def test_rollup_choice_depends_on_current_literals(
 ) -> None:
     sql = (
         "select carrier, avg(x) filter (where flag) as a, count(*) from flights "
-        "where \"at\" >= '{}' and carrier <> {} group by all"
+        "where \"at\" >= '{}' and \"at\" < '2013-01-02' and carrier <> {} group by all"
     )
     for world in worlds:
         cache = PlanCache()

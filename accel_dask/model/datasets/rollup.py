@@ -19,11 +19,11 @@ from accel_dask.errors import ConfigError, SchemaUnsupported
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.time_grains import GRAINS, bucket_start, grains_of, truncation
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.model.type_names import FLOATS, INTEGERS, enum_labels
 
-GRAINS: Final = ("minute", "hour", "day", "week", "month", "quarter", "year")
 MAX_ROLLUPS: Final = 8
 """The maximum number of rollups per dataset. There is a limit because each rollup adds one file
 per shard, which every new executor must attach.
@@ -31,7 +31,8 @@ per shard, which every new executor must attach.
 _MAX_PARTS: Final = 32
 _NAME: Final = r'(?:"(?:[^"]|"")+"|[^\W\d]\w*)'
 _DIMENSION: Final = re.compile(
-    rf"\s*(?:date_trunc\s*\(\s*'(?P<grain>\w+)'\s*,\s*(?P<over>{_NAME})\s*\)|(?P<plain>{_NAME}))\s*",
+    r"\s*(?:(?:date_trunc\s*\(\s*'(?P<grain>\w+)|time_bucket\s*\(\s*interval\s*'(?P<width>\d+ \w+))"
+    rf"'\s*,\s*(?P<over>{_NAME})\s*\)|(?P<plain>{_NAME}))\s*",
     re.IGNORECASE,
 )
 _MEASURE: Final = re.compile(
@@ -53,7 +54,6 @@ _SCALARS: Final = INTEGERS | frozenset(
         "TIMESTAMP_MS", "TIMESTAMP_NS", "TIMESTAMP_S", "UHUGEINT", "UUID", "VARCHAR",
     ]
 )  # fmt: skip
-_GRAINS_OF: Final = {"DATE": GRAINS[3:], "TIMESTAMP": GRAINS}
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class Dimension:
 
     def __str__(self) -> str:
         name = _plain_or_quoted(self.column)
-        return f"date_trunc('{self.grain}', {name})" if self.grain else name
+        return truncation(self.grain, name) if self.grain else name
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,9 +126,7 @@ class RollupTable:
 
 def _key_sql(dimension: Dimension, column: Column) -> str:
     name = quoted(column.name)
-    if not dimension.grain:
-        return name
-    return f"CAST(date_trunc('{dimension.grain}', {name}) AS {column.type})"
+    return bucket_start(dimension.grain, name, column.type) if dimension.grain else name
 
 
 def _value_sql(measure: Measure, column: Column) -> str:
@@ -144,11 +142,6 @@ def rollup_key(table: RollupTable) -> str:
 def rollup_name(table: str) -> str:
     """Return the name of the rollup that is stored in `table`."""
     return table.removeprefix(_TABLE_PREFIX)
-
-
-def grains_of(kind: str) -> tuple[str, ...]:
-    """Return the time units to which a column of type `kind` can be truncated, smallest first."""
-    return _GRAINS_OF.get(kind, ())
 
 
 def parse_rollup(text: str) -> Rollup:
@@ -324,7 +317,7 @@ def _dimension(where: str, text: str) -> Dimension:
         raise ConfigError(
             f"{where}: {text!r} is not a dimension. Use a column name or date_trunc('day', column)."
         )
-    grain = (match["grain"] or "").lower()
+    grain = (match["grain"] or match["width"] or "").lower()
     if grain and grain not in GRAINS:
         raise ConfigError(
             f"{where}: {grain!r} in {text!r} is not a grain. Use one of {', '.join(GRAINS)}."

@@ -3,20 +3,23 @@
 A statement form is a statement with its literals replaced by placeholders. The literals in
 conditions affect only which shards are read. Everything else in a plan follows from those shards,
 the form and the routing table. So if two statements of one form read the same shards, their plans
-differ only in the literals, and one plan can serve as a template for the other. Datasets with
-rollups are excluded, because the literals also decide which rollup can be used.
+differ only in the literals, and one plan can serve as a template for the other.
+
+If a rollup matches the statement, the literals also decide which of its time buckets are cut. The
+layout of these edges is then part of the template's key, and their bounds are further slots.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.bind.scopes import Names
+from accel_dask.query_planner.cache.edges import FormEdges, with_edge_literals
 from accel_dask.query_planner.cache.pruning import FormPruning, ShardMasks, Values
 from accel_dask.query_planner.distribute.split import split
 from accel_dask.query_planner.gate.places import with_values
@@ -125,6 +128,7 @@ class _PlanTemplate(NamedTuple):
             reasons=plan.reasons,
             routes=plan.routes,
             parameters=plan.parameters,
+            rollups=plan.rollups,
             not_repeatable=plan.not_repeatable,
         )
 
@@ -148,8 +152,13 @@ shard is read. The second element records which literals are equal: for each lit
 index of the first literal with the same value. This matters because the planner runs identical
 subqueries only once.
 """
-_Key = tuple[object, ShardMasks, _Distribution | None]
-TemplateCache = BoundedCache[_Key, _PlanTemplate | _Distributed]
+_Key = tuple[object, ShardMasks, Hashable, _Distribution | None]
+"""The statement form, the shards, `EdgeValues.layout` and the distribution.
+
+A lookup starts with the last two elements set to None. If it finds a `FormEdges` or a
+`_Distributed`, that entry provides the next element.
+"""
+TemplateCache = BoundedCache[_Key, _PlanTemplate | FormEdges | _Distributed]
 """The cache of plan templates. All statement forms share its memory budget."""
 
 
@@ -184,9 +193,13 @@ class FormPlans:
             if masks is None:
                 return None
             seed = context.seed or sql
-            entry = self._templates.get((self._id, masks, None))
+            key: _Key = (self._id, masks, None, None)
+            entry = self._templates.get(key)
+            if isinstance(entry, FormEdges) and (edges := entry.of(values)):
+                key, values = (self._id, masks, edges.layout, None), [*values, *edges.literals]
+                entry = self._templates.get(key)
             if isinstance(entry, _Distributed):
-                entry = self._templates.get((self._id, masks, _distribution(entry, values, seed)))
+                entry = self._templates.get((*key[:3], _distribution(entry, values, seed)))
             if not isinstance(entry, _PlanTemplate):
                 return None
             return CachedPlan(entry.fill(sql, values, seed), self.inputs)
@@ -217,16 +230,26 @@ class FormPlans:
     def _learn(
         self, draft: QueryDraft, plan: QueryPlan, values: Values, context: PlanContext
     ) -> None:
+        original = draft.before_rollups or draft
+        assert original.parsed is not None
         if not self._is_analyzed:
-            self._is_analyzed, self._pruning = True, _form_pruning(draft, plan)
+            self._is_analyzed, self._pruning = True, _form_pruning(original, plan)
         masks = self._pruning.masks(values, has_tree=True) if self._pruning else None
-        if masks is None or draft.is_rewritten or sum(map(len, _physical_sql(plan))) > _MAX_SQL:
+        if masks is None or original.is_rewritten or sum(map(len, _physical_sql(plan))) > _MAX_SQL:
             return
-        key: _Key = (self._id, masks, None)
+        if draft is not original and _place_values(draft) != list(values):
+            return
+        key: _Key = (self._id, masks, None, None)
+        if draft.periods:
+            form_edges = FormEdges(draft.periods, original.parsed.places)
+            if (edges := form_edges.of(values)) is None:
+                return
+            self._templates.put(key, form_edges, _PLAN_BYTES * len(draft.periods))
+            key, values = (self._id, masks, edges.layout, None), [*values, *edges.literals]
         if draft.spread is not None:
             entry = _Distributed(executors_of(context))
             self._templates.put(key, entry)
-            key = (self._id, masks, _distribution(entry, values, context.seed or plan.sql))
+            key = (*key[:3], _distribution(entry, values, context.seed or plan.sql))
             # Creating a template repeats the expensive split pass, so wait until the same
             # distribution occurs a second time.
             if self._templates.get(key) is None:
@@ -247,19 +270,19 @@ def _form_pruning(draft: QueryDraft, plan: QueryPlan) -> FormPruning | None:
     Return None if the literals may affect more of the plan than the choice of shards.
     """
     assert draft.parsed is not None
-    if (
-        draft.is_rewritten
-        or not draft.scans
-        or any(scan.route.rollups for scan in draft.scans)
-        or not draft.parsed.places
-        or len(plan.fragments) != 1
-    ):
+    if draft.is_rewritten or not draft.scans or not draft.parsed.places or len(plan.fragments) != 1:
         return None
     names = Names(draft)
     if not names.bindings.is_complete:
         return None
     routes = {node: scan.route for node, scan in names.scans.items()}
     return FormPruning(names.bindings, routes, draft.parsed.places)
+
+
+def _place_values(draft: QueryDraft) -> list[str]:
+    """Return the literals that can be substituted in the statement of `draft`."""
+    assert draft.parsed is not None
+    return [draft.parsed.text[place.start : place.end] for place in draft.parsed.places]
 
 
 def _physical_sql(plan: QueryPlan) -> Iterator[str]:
@@ -306,13 +329,14 @@ def _split_with(
     are restored in the syntax tree.
     """
     assert draft.parsed is not None
+    count = len(draft.parsed.places)  # the remaining values are the bounds of edges
     try:
-        parsed = with_values(draft.parsed, markers)
+        parsed = with_values(draft.parsed, markers[:count])
         scans = tuple(
-            replace(scan, reference=reference)
+            replace(with_edge_literals(scan, markers[count:]), reference=reference)
             for scan, reference in zip(draft.scans, parsed.tables, strict=True)
         )
         marked = replace(draft, parsed=parsed, scans=scans, reasons=(), fragments=())
         return optimize_date_trunc(split(marked, context), context)
     finally:
-        with_values(draft.parsed, values)
+        with_values(draft.parsed, values[:count])

@@ -20,7 +20,7 @@ from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_node
 from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.distribute.row_filters import row_filters
-from accel_dask.query_planner.physical import SplicedText, relation_of, shard_ids
+from accel_dask.query_planner.physical import SplicedText, scan_relation, shard_ids
 from accel_dask.query_planner.plan import Scan
 
 _MAX_DEPTH: Final = 4
@@ -119,7 +119,7 @@ class Conditions:
         if not inner:
             return None
         name = quoted(partner.reference.node.alias_or_name)
-        rows = relation_of(partner.route, shard_ids(partner))
+        rows = scan_relation(partner, shard_ids(partner))
         where = " AND ".join(f"({one.sql})" for one in inner)
         partners = f"SELECT {name}.{quoted(other.name)} FROM {rows} AS {name} WHERE {where}"  # noqa: S608 - quoted names
         sql = f"{quoted(scan.reference.node.alias_or_name)}.{quoted(column.name)} IN ({partners})"

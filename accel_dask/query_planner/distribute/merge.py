@@ -45,7 +45,7 @@ from accel_dask.query_planner.distribute.items import (
 )
 from accel_dask.query_planner.distribute.ties import FirstRows, directions, first_rows, more_places
 from accel_dask.query_planner.gate.implicit_names import UNNAMED_FIELD, is_unnamed_field
-from accel_dask.query_planner.physical import SplicedText, relation_of, shard_ids, table_edit
+from accel_dask.query_planner.physical import SplicedText, scan_relation, shard_ids, table_edit
 from accel_dask.query_planner.plan import Edit
 
 _ORDER_BY_ALL: Final = re.compile(r"ORDER\s+BY\s+(?:ALL|\*)", re.IGNORECASE)
@@ -152,7 +152,7 @@ def part_sql(
     block, select = merge.block, merge.block.select
     reads = [(block.spread, shards), *((scan, shard_ids(scan)) for scan in block.others)]
     edits = [
-        table_edit(scan.reference, relation_of(scan.route, ids, columns.of(scan)))
+        table_edit(scan.reference, scan_relation(scan, ids, columns.of(scan)))
         for scan, ids in reads
     ]
     spliced = SplicedText(text.parsed, [*text.edits, *edits])

@@ -13,7 +13,8 @@ from accel_dask.query_planner.physical import (
     SplicedText,
     kind_at,
     numbered_marks,
-    relation_of,
+    restore_parameters,
+    scan_relation,
     shard_ids,
     table_edit,
     tokens_of,
@@ -38,8 +39,9 @@ def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     columns = UsedColumns(names)
     edits = []
     for scan in draft.scans:
-        named = columns.of(scan) if len(scan.shards) > 1 else None
-        edits.append(table_edit(scan.reference, relation_of(scan.route, shard_ids(scan), named)))
+        named = columns.of(scan) if len(scan.shards) > 1 or scan.edges else None
+        relation = restore_parameters(scan_relation(scan, shard_ids(scan), named))
+        edits.append(table_edit(scan.reference, relation))
     text = SplicedText(draft.parsed, [*draft.parsed.edits, *edits])
     prefixes = [*names.own_prefixes(text, context.tenant)]
     text.edits.extend(prefixes)

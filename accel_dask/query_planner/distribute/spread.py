@@ -52,7 +52,7 @@ from accel_dask.query_planner.physical import (
     kind_at,
     number_parameters,
     parameter_edits,
-    relation_of,
+    scan_relation,
     shard_ids,
     table_edit,
     tokens_of,
@@ -311,7 +311,7 @@ class _Splitter:
             else:
                 own, _ = self._by_executor(scan)
                 self._reads.append((scan.route, own))
-                relation = relation_of(scan.route, own, left.of(scan))
+                relation = scan_relation(scan, own, left.of(scan))
                 self._text.edits.append(table_edit(scan.reference, relation))
         # Conditions that were pushed down need not be evaluated again.
         self._text.edits.extend(Edit(start=a, end=b, replacement="true") for a, b in spans)
@@ -419,7 +419,7 @@ class _Splitter:
                 parts=tuple(_build_part(part) for part in parts),
                 max_rows=self._limits.max_gather_rows,
                 max_bytes=self._limits.max_gather_bytes,
-                rows=_count(scan.route, shards) if description.startswith("rows of") else None,
+                rows=_count(scan, shards) if description.startswith("rows of") else None,
                 because=f"{name}: {description} from {counted(count, 'executor')}",
                 enough_rows=enough,
             )
@@ -446,7 +446,7 @@ class _Splitter:
         `shares` lists the shards that each of the other executors sends. Each row occupies at least
         `width` bytes.
         """
-        rows = _count(scan.route, [shard for shards in shares for shard in shards])
+        rows = _count(scan, [shard for shards in shares for shard in shards])
         # Two references to the same table may share one input, so count its rows only once.
         known = self._gathered.get((scan.route.dataset_id, tuple(shares)), (0, 0))
         if rows is None or (rows, rows * width) <= known:
@@ -484,9 +484,9 @@ def _coordinator_clauses(block: Block) -> list[exp.Expr]:
     return []
 
 
-def _count(route: DatasetRoute, shards: list[ShardId]) -> int | None:
+def _count(scan: Scan, shards: list[ShardId]) -> int | None:
     """Return the total number of rows in `shards`, or None if it is unknown."""
-    rows = {shard.shard_id: shard.rows for shard in route.shards}
+    rows = {shard.shard_id: shard.rows for shard in scan.attachments.values()}
     counts = [rows[shard] for shard in shards]
     known = [count for count in counts if count is not None]
     return sum(known) if len(known) == len(counts) else None
@@ -520,7 +520,7 @@ def _rows_sql(
     """
     name = quoted(scan.reference.node.alias_or_name)
     where = " AND ".join(f"({condition.sql})" for condition in conditions)
-    relation = relation_of(scan.route, shards, named)
+    relation = scan_relation(scan, shards, named)
     select = "SELECT DISTINCT" if is_distinct else "SELECT"
     rows = f"{select} {_named(columns)} FROM {relation} AS {name}" + f" WHERE {where}" * bool(where)
     return rows if sample is None else sample.of_part(rows)

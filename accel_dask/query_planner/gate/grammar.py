@@ -15,7 +15,7 @@ from sqlglot.tokenizer_core import TokenType
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.query_planner.gate.clauses import check_pivot_width
 from accel_dask.query_planner.gate.functions import SIZED
-from accel_dask.query_planner.physical import FIRST_TOKEN, SPAN
+from accel_dask.query_planner.physical import FIRST_TOKEN, OPERAND_SPAN, SPAN
 
 IS_PLUS: Final = "is_plus"
 """The `meta` key that marks a unary plus. The parser represents `+x` as a parenthesis node."""
@@ -68,6 +68,12 @@ class Parser(DuckDBParser):
 
     def _parse_equality(self, parse_is: bool = True) -> exp.Expr | None:
         return self._with_span(self._index, super()._parse_equality(parse_is))
+
+    def _parse_bitwise(self) -> exp.Expr | None:
+        first, node = self._index, super()._parse_bitwise()
+        if node is not None:
+            node.meta[OPERAND_SPAN] = (first, self._index - 1)
+        return node
 
     def _parse_function(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
         return self._with_span(self._index, super()._parse_function(*args, **kwargs))

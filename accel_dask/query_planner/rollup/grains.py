@@ -1,60 +1,63 @@
-"""Recognizes expressions on a time column that a rollup with a coarser time grain can compute.
+"""Proves that an expression on a time column is constant within each bucket of a rollup.
 
-A grain is the unit, such as day or month, to which a rollup truncates a time column. The truncated
-value is stored under the column's own name. An expression that is constant within a grain, such as
-`year(ts)` for the grain month, can therefore remain in the query unchanged.
+A rollup stores the start of each bucket under the time column's own name. An expression that is
+constant within a bucket, such as `year(ts)` for the grain month, can therefore remain in the query
+unchanged.
+
+The proof evaluates the expression for an arbitrary bucket. Each subexpression is either constant,
+or advances with the time in a known way, or is unknown. Rounding an advancing value down to a
+multiple of the bucket's length makes it constant. This covers shifts, time zones and arithmetic on
+epochs in any combination. An infinite time is a bucket of its own, so only finite times matter.
+Executors run in UTC, so a cast between TIMESTAMP and TIMESTAMP WITH TIME ZONE changes nothing.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from decimal import Decimal, InvalidOperation
+from typing import Final, Literal
 
 from sqlglot import exp
 
-from accel_dask.query_planner.prune.bounds import truncated
-from accel_dask.query_planner.prune.constants import constant_of, ranges_for
+from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, GRAINS, UNIFORM_GRAINS, serves
+from accel_dask.query_planner.bind.nodes import has_only
+from accel_dask.query_planner.distribute.aggregates import call_name
+from accel_dask.query_planner.gate.places import is_value
+from accel_dask.query_planner.physical import SplicedText
+from accel_dask.query_planner.prune.constants import (
+    DATE_TYPES,
+    DAY_MICROSECONDS,
+    TIMESTAMP_TYPES,
+    constant_of,
+    is_plain_type,
+)
+from accel_dask.query_planner.rollup.zones import is_zone_aligned
 
-_DERIVED: Final = {
-    "minute": frozenset(["minute", "hour", "day", "week", "month", "quarter", "year"]),
-    "hour": frozenset(["hour", "day", "week", "month", "quarter", "year"]),
-    "day": frozenset(["day", "week", "month", "quarter", "year"]),
-    "week": frozenset(["week"]),
-    "month": frozenset(["month", "quarter", "year"]),
-    "quarter": frozenset(["quarter", "year"]),
-    "year": frozenset(["year"]),
-}
-"""For each grain, the grains that can be computed from it. For example, a month determines its
-quarter and year, but a week may span two months.
-"""
+TIME_TYPES: Final = TIMESTAMP_TYPES | {exp.DType.TIMESTAMPTZ}
+SECOND: Final = 1_000_000
+"""The length of a second in microseconds, the unit of all times in this module."""
 
 _TRUNCATED: Final = {
-    **{grain: grain for grain in _DERIVED},
-    "decade": "year",
-    "century": "year",
-    "millennium": "year",
+    **{grain: grain for grain in GRAINS},
+    **dict.fromkeys(["decade", "century", "millennium"], "year"),
 }
 _PARTS: Final = {
     "minute": "minute",
     "hour": "hour",
     **dict.fromkeys(["day", "dayofmonth", "dow", "dayofweek", "weekday", "isodow"], "day"),
-    **dict.fromkeys(["doy", "dayofyear"], "day"),
+    **dict.fromkeys(["doy", "dayofyear", "dayname", "date"], "day"),
     **dict.fromkeys(["week", "weekofyear", "yearweek", "isoyear"], "week"),
-    "month": "month",
+    **dict.fromkeys(["month", "monthname", "last_day"], "month"),
     "quarter": "quarter",
     **dict.fromkeys(["year", "decade", "century", "millennium"], "year"),
 }
-"""For each date part, the coarsest time unit from which the part can still be computed.
+"""For each date part or function, the coarsest grain from which it can still be computed.
 
 For example, the day of the week can be computed from timestamps that are truncated to the day, but
 not to the month.
 """
-_FUNCTIONS: Final = {
-    **{part: grain for part, grain in _PARTS.items() if part not in {"dow", "doy"}},
-    "dayname": "day",
-    "monthname": "month",
-    "last_day": "month",
-}
 _FORMATS: Final = {
     **dict.fromkeys("Yy", "year"),
     **dict.fromkeys("mbB", "month"),
@@ -62,108 +65,400 @@ _FORMATS: Final = {
     **dict.fromkeys("HIp", "hour"),
     "M": "minute",
 }
-"""The time grain that each strftime code needs. For example, `%m` needs only the month."""
-
-_CALL_BEFORE: Final = r'(?<![\w.$"])(?:{})\s*\(\s*'
-"""A pattern template that matches a function call up to its first argument."""
-
-
-def _before(functions: str, after: str = "") -> re.Pattern[str]:
-    return re.compile(_CALL_BEFORE.format(functions) + after + "$", re.IGNORECASE)
-
-
-_BEFORE: Final = (
-    (_before("date_trunc|datetrunc", r"'(\w+)'\s*,\s*"), _TRUNCATED),
-    (_before("date_part|datepart", r"'(\w+)'\s*,\s*"), _PARTS),
-    (_before("extract", r"(\w+)\s+from\s+"), _PARTS),
-    (re.compile(r'(?<![\w.$"])(\w+)\s*\(\s*$'), _FUNCTIONS),
+"""The grain that each strftime code needs. For example, `%m` needs only the month."""
+_MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
+_LENGTHS: Final = {
+    "second": SECOND,
+    **{unit: GRAIN_SECONDS[unit] * SECOND for unit in ("minute", "hour", "day", "week")},
+}
+_UNIT_ARGUMENT: Final = re.compile(
+    r"\w+\s*\(\s*(?:'(\w+)'\s*(?:,|from\b)|(\w+)\s+from\b)", re.IGNORECASE
 )
-_CLOSED: Final = re.compile(r"\s*\)")
-_CAST_BEFORE: Final = _before("cast")
-_CAST_AFTER: Final = re.compile(r"\s*as\s+date\s*\)", re.IGNORECASE)
-_DATE_AFTER: Final = re.compile(r"\s*::\s*date\b(?!\s*[\[(])", re.IGNORECASE)
-_FORMAT_BEFORE: Final = _before("strftime")
-_FORMAT_AFTER: Final = re.compile(r"\s*,\s*'([^']*)'\s*\)")
-_CONTEXT_CHARACTERS: Final = 80
+_INTERVAL: Final = re.compile(r"\s*(-?\d{1,9})\s*([a-z]+?)s?\s*", re.IGNORECASE | re.ASCII)
+_INTEGER_TYPES: Final = frozenset([exp.DType.INT, exp.DType.BIGINT])
+_EXACT_IN_DOUBLE: Final = 4_102_444_800 * SECOND
+"""The year 2100. Until then, two divisions of doubles cannot round a time up to the next bucket."""
+
+TimeRange = tuple[int, int]
+"""The earliest and the latest time, in microseconds since 1970."""
 
 
-def is_derived(grain: str, text: str, start: int, end: int) -> bool:
-    """Return whether the expression around a time column is unaffected by truncation to `grain`.
+@dataclass(frozen=True, slots=True)
+class _Constant:
+    """A value that is the same for all rows of a bucket."""
 
-    The column is at `text[start:end]`. For example, `year(ts)` gives the same result if `ts` is
-    first truncated to the month.
-    """
-    before, after = (
-        text[max(0, start - _CONTEXT_CHARACTERS) : start],
-        text[end : end + _CONTEXT_CHARACTERS],
-    )
-    derived = _DERIVED[grain]
-    if _DATE_AFTER.match(after):
-        return "day" in derived
-    if _CAST_BEFORE.search(before) and _CAST_AFTER.match(after):
-        return "day" in derived
-    if _FORMAT_BEFORE.search(before):
-        match = _FORMAT_AFTER.match(after)
-        return match is not None and _is_format_derived(match[1], derived)
-    if not _CLOSED.match(after):
+    number: int | None = None
+    """The value, if it is a known whole number or boolean."""
+    is_integer: bool = False
+    """Whether the value has an integer type, so that arithmetic with it is exact."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Advancing:
+    """A value that is the row's time plus a constant multiple of the bucket's length."""
+
+    form: Literal["time", "integer", "double", "interval"]
+    """The type. An interval may differ from the row's time by any constant."""
+    range: TimeRange | None
+    """The bounds of the value in all buckets, or None if they are unknown."""
+    unit: int = 1
+    """For a number, the microseconds in which it increases by one."""
+
+
+_Value = _Constant | _Advancing | None
+_CONSTANT: Final = _Constant()
+
+
+class BucketProof:
+    """Analyzes the expressions of one SELECT for one time column and one grain."""
+
+    def __init__(
+        self,
+        grain: str,
+        text: SplicedText,
+        is_column: Callable[[exp.Column], bool],
+        times: TimeRange | None,
+    ) -> None:
+        """`is_column` recognizes the time column, and `times` bounds its values if possible."""
+        self._grain = grain
+        self._length = GRAIN_SECONDS[grain] * SECOND
+        self._text = text
+        self._is_column = is_column
+        self._time = _Advancing("time", _widened(times, self._length))
+        self._values: dict[int, _Value] = {}
+
+    def covers(self, column: exp.Column) -> bool:
+        """Return whether `column` is inside an expression that is constant within each bucket."""
+        node = column.parent
+        while node is not None and not isinstance(node, exp.Query):
+            if isinstance(self._of(node), _Constant):
+                return True
+            node = node.parent
         return False
-    for spelling, grains in _BEFORE:
-        called = spelling.search(before)
-        if called is not None:
-            return grains.get(called[1].lower()) in derived
-    return False
+
+    def _of(self, node: exp.Expr) -> _Value:
+        if id(node) not in self._values:
+            self._values[id(node)] = self._evaluate(node)
+        return self._values[id(node)]
+
+    def _evaluate(self, node: exp.Expr) -> _Value:
+        match node:
+            case exp.Column():
+                return self._time if self._is_column(node) else _CONSTANT
+            case exp.Query():
+                return _CONSTANT  # the caller has checked that subqueries are not correlated
+            case exp.Paren():
+                return self._of(node.this)
+            case exp.Is() if isinstance(node.expression, exp.Null) and self._of(node.this):
+                return _CONSTANT
+            case exp.Case() if has_only(node, "ifs", "default"):
+                return self._case(node)
+            case exp.Mod() if remainder := self._floor_modulo(node):
+                return remainder
+        values = [self._of(child) for child in node.iter_expressions()]
+        if all(isinstance(value, _Constant) for value in values):
+            return self._folded(node)
+        return None if None in values else self._apply(node)
+
+    def _apply(self, node: exp.Expr) -> _Value:
+        """Evaluate an operator or function that has an advancing operand."""
+        match node:
+            case exp.Cast() if has_only(node, "this", "to", "safe"):
+                return self._cast(self._of(node.this), node.to)
+            case exp.Add() | exp.Sub():
+                return self._sum(node)
+            case exp.Mul() | exp.Div() | exp.IntDiv() | exp.Mod():
+                return self._product(node)
+            case exp.Between() | exp.LT():
+                return self._range_test(node)
+            case exp.Coalesce():
+                return self._coalesce(node)
+            case exp.AtTimeZone():
+                return self._in_zone(node.args["zone"], self._of(node.this))
+            case exp.DateBin():
+                return self._time_bucket(node)
+        return self._call(node)
+
+    def _is_multiple(self, microseconds: int) -> bool:
+        return self._grain in UNIFORM_GRAINS and microseconds % self._length == 0
+
+    def _rounded(self, grain: str | None) -> _Value:
+        """Return the result of a function of the time that needs only the grain `grain`."""
+        return _CONSTANT if grain and serves(self._grain, grain) else None
+
+    # Functions
+
+    def _name(self, node: exp.Expr) -> tuple[str, str]:
+        """Return the name of the function that `node` calls, and its unit argument if it has one.
+
+        They are read from the SQL text, because sqlglot merges names with different meanings.
+        """
+        is_call = isinstance(node, exp.Func) and not isinstance(node, exp.Binary)
+        span = self._text.span(node) if is_call else None
+        call = self._text.text[slice(*span)] if span else ""
+        unit = _UNIT_ARGUMENT.match(call)
+        return call_name(call), (unit[1] or unit[2]).lower() if unit else ""
+
+    def _call(self, node: exp.Expr) -> _Value:
+        name, unit = self._name(node)
+        arguments = list(node.iter_expressions())
+        value, *others = (one for one in map(self._of, arguments) if isinstance(one, _Advancing))
+        if others or len(arguments) > 2:
+            return None
+        if len(arguments) == 1:
+            return (self._of_time if value.form == "time" else self._of_number)(name, value)
+        if value.form != "time":
+            return None
+        if name in {"date_trunc", "datetrunc"}:
+            return self._rounded(_TRUNCATED.get(unit))
+        if name in {"date_part", "datepart", "extract"} and unit in {*_PARTS, "epoch"}:
+            return self._of_time(unit, value)
+        if name == "strftime" and arguments[1].is_string:
+            codes = re.findall(r"%(.?)", arguments[1].name.replace("%%", ""))
+            return _CONSTANT if all(self._rounded(_FORMATS.get(c)) for c in codes) else None
+        return self._in_zone(arguments[0], value) if name == "timezone" else None
+
+    def _of_number(self, name: str, number: _Advancing) -> _Value:
+        if name == "floor" and number.form == "double" and number.range is not None:
+            is_precise = max(map(abs, number.range)) < _EXACT_IN_DOUBLE
+            return _CONSTANT if is_precise and self._is_multiple(number.unit) else None
+        is_interval = name == "to_microseconds" and number.form == "integer"
+        return _Advancing("interval", None) if is_interval else None
+
+    def _of_time(self, name: str, time: _Advancing) -> _Value:
+        if name in {"isinf", "isfinite"}:
+            return _Constant(int(name == "isfinite"))
+        if name == "epoch":
+            return _Advancing("double", time.range, SECOND)
+        if name == "epoch_us":
+            return _Advancing("integer", time.range)
+        return self._rounded(_PARTS.get(name))
+
+    def _cast(self, value: _Value, to: exp.DataType) -> _Value:
+        if not isinstance(value, _Advancing) or value.form == "interval":
+            return None
+        if value.form == "time":
+            if is_plain_type(to, DATE_TYPES):
+                return self._rounded("day")
+            return value if is_plain_type(to, TIME_TYPES) else None
+        if to.this is exp.DType.DOUBLE:
+            return replace(value, form="double")
+        return value if to.this is exp.DType.BIGINT and value.form == "integer" else None
+
+    def _in_zone(self, zone: exp.Expr, time: _Value) -> _Value:
+        """Evaluate a conversion to or from the local time of `zone`."""
+        if not zone.is_string or not isinstance(time, _Advancing) or time.form != "time":
+            return None
+        if zone.name.upper() == "UTC":
+            return time
+        times = _widened(time.range, DAY_MICROSECONDS)
+        # Python's and DuckDB's time zone rules can differ by an hour, which only days would notice.
+        if times is None or not serves(self._grain, "hour"):
+            return None
+        seconds, first, last = (one // SECOND for one in (self._length, *times))
+        is_aligned = is_zone_aligned(zone.name, seconds, first, last)
+        return _Advancing("time", times) if is_aligned else None
+
+    def _time_bucket(self, node: exp.DateBin) -> _Value:
+        time, width = self._of(node.expression), _interval(node.this)
+        if not isinstance(time, _Advancing) or time.form != "time" or width is None:
+            return None
+        if self._name(node)[0] != "time_bucket" or not has_only(node, "this", "expression", "unit"):
+            return None
+        months, length = width
+        origin = node.args.get("unit")
+        if months:
+            return self._rounded("month") if origin is None else None
+        # The default origin is a midnight.
+        start = 0 if origin is None else _instant(origin)
+        is_aligned = start is not None and self._is_multiple(start) and self._is_multiple(length)
+        return _CONSTANT if is_aligned else None
+
+    # Arithmetic
+
+    def _folded(self, node: exp.Expr) -> _Constant:
+        """Evaluate a node with constant operands, as far as divisors and guards require."""
+        # A cached plan is reused for other values of a condition's literals, so ignore those.
+        if isinstance(node, exp.Literal) and not node.is_string and not is_value(node):
+            return _Constant(_whole(node.name), node.name.isdigit())
+        operands = list(node.iter_expressions())
+        first, *others = [self._number(one) for one in operands] or [_CONSTANT]
+        if isinstance(node, exp.Cast) and not is_value(node.this):
+            number = _whole(node.this.name) if node.this.is_string else first.number
+            if node.to.this in {*_INTEGER_TYPES, exp.DType.DOUBLE, exp.DType.DECIMAL}:
+                return _Constant(number, node.to.this in _INTEGER_TYPES)
+        elif isinstance(node, exp.Round) and not others:
+            return first
+        elif isinstance(node, exp.Mul) and first.number and others[0].number:
+            product = _whole(str(first.number * others[0].number))
+            return _Constant(product, first.is_integer and others[0].is_integer)
+        elif isinstance(node, exp.And | exp.Or) and first.number == 0:
+            return _Constant(0) if isinstance(node, exp.And) or others[0].number == 0 else _CONSTANT
+        elif isinstance(node, exp.IsInf) and _instant(node.this) is not None:
+            return _Constant(0)
+        elif len(operands) == 1 and self._name(node)[0] == "epoch_us":
+            months, length = _interval(operands[0]) or (1, 0)
+            return _Constant(_instant(operands[0]) if months else length, is_integer=True)
+        return _CONSTANT
+
+    def _number(self, node: exp.Expr) -> _Constant:
+        value = self._of(node)
+        return value if isinstance(value, _Constant) else _CONSTANT
+
+    def _sum(self, node: exp.Add | exp.Sub) -> _Value:
+        left, right, operand = self._of(node.this), self._of(node.expression), node.expression
+        if isinstance(node, exp.Add) and isinstance(left, _Constant):
+            left, right, operand = right, left, node.this
+        if not isinstance(left, _Advancing):
+            return None
+        if isinstance(right, _Advancing):  # both advance equally, so their difference does not
+            is_exact = (left.form, right.form) in {("time", "interval"), ("integer", "integer")}
+            return _CONSTANT if is_exact and isinstance(node, exp.Sub) else None
+        if left.form == "integer":
+            shift = self._number(operand)
+            if shift.is_integer and shift.number is not None and self._is_multiple(shift.number):
+                return replace(left, range=_widened(left.range, abs(shift.number)))
+        elif left.form == "time":
+            if isinstance(node, exp.Sub) and isinstance(operand, exp.TimestampTrunc):
+                is_of_time = getattr(self._of(operand.this), "form", "") == "time"
+                return _Advancing("interval", None) if is_of_time else None
+            return self._shifted(left, operand.unnest())
+        return None
+
+    def _shifted(self, time: _Advancing, interval: exp.Expr) -> _Value:
+        """Evaluate `time` plus or minus the constant `interval`."""
+        if (known := _interval(interval)) is not None:
+            months, length = known
+        else:
+            name, amounts = self._name(interval)[0], list(interval.iter_expressions())
+            unit = name[3:-1] if name.startswith("to_") and len(amounts) == 1 else ""
+            if isinstance(interval, exp.Interval) and isinstance(interval.this, exp.Paren):
+                unit = interval.text("unit").lower().removesuffix("s")
+            if unit == "second" or unit not in {*_MONTHS, *_LENGTHS}:
+                return None  # only a number of seconds can have a fraction
+            count = self._number(amounts[0]).number if name else None
+            if count is None:
+                count, time = 1, replace(time, range=None)
+            months, length = count * _MONTHS.get(unit, 0), count * _LENGTHS.get(unit, 0)
+        if not self._is_multiple(length):
+            return None
+        reach = abs(length) + abs(months) * 31 * DAY_MICROSECONDS
+        return replace(time, range=_widened(time.range, reach))
+
+    def _product(self, node: exp.Binary) -> _Value:
+        value, factor = self._of(node.this), self._number(node.expression)
+        if not isinstance(value, _Advancing) or value.form in {"time", "interval"}:
+            return None
+        if factor.number is None or factor.number <= 0:
+            return None
+        if isinstance(node, exp.Div):
+            is_precise = value.unit in {1, SECOND} and factor.number > 1
+            quotient = _Advancing("double", value.range, value.unit * factor.number)
+            return quotient if is_precise else None
+        if value.form != "integer" or not factor.is_integer:
+            return None
+        if isinstance(node, exp.Mul):
+            return value if factor.number == 1 else None
+        # These operators round toward zero, which splits the buckets before 1970.
+        is_positive = value.range is not None and value.range[0] >= 0
+        if not self._is_multiple(factor.number):
+            return None
+        if isinstance(node, exp.IntDiv):
+            return _CONSTANT if is_positive else None
+        return _Advancing("integer", (0, factor.number)) if is_positive else None
+
+    def _floor_modulo(self, node: exp.Mod) -> _Value:
+        """Evaluate `(x % n + n) % n`, which rounds down for negative values too."""
+        total, step = node.this.unnest(), self._number(node.expression)
+        inner = total.this.unnest() if isinstance(total, exp.Add) else None
+        if not isinstance(inner, exp.Mod) or not step.is_integer or (step.number or 0) <= 0:
+            return None
+        assert step.number is not None
+        is_same = self._number(total.expression) == self._number(inner.expression) == step
+        is_integer = getattr(self._of(inner.this), "form", "") == "integer"
+        if is_same and is_integer and self._is_multiple(step.number):
+            return _Advancing("integer", (0, step.number))
+        return None
+
+    # The guards that the translators of other dialects write
+
+    def _range_test(self, node: exp.Between | exp.LT) -> _Value:
+        """Evaluate a comparison of a number that the statistics decide for all rows."""
+        value = self._of(node.this)
+        if not isinstance(value, _Advancing) or value.form in {"time", "interval"}:
+            return None
+        if value.range is None or not has_only(node, "this", "expression", "low", "high"):
+            return None
+        first, last = value.range
+        if isinstance(node, exp.LT):
+            return _Constant(0) if self._number(node.expression).number == 0 <= first else None
+        low, high = (self._number(node.args[name]).number for name in ("low", "high"))
+        if low is None or high is None:
+            return None
+        return _Constant(1) if low * value.unit < first and last < high * value.unit else None
+
+    def _case(self, node: exp.Case) -> _Value:
+        """Evaluate a CASE without the branches that a finite time cannot reach."""
+        reached: list[exp.Expr] = []
+        for branch in node.args["ifs"]:
+            truth = self._number(branch.this).number
+            if truth is None:
+                reached += (branch.this, branch.args["true"])
+            elif truth:
+                reached.append(branch.args["true"])
+                break
+        else:
+            reached += filter(None, [node.args.get("default")])
+        values = [self._of(one) for one in reached]
+        if all(isinstance(value, _Constant) for value in values):
+            return _CONSTANT
+        # The other branches could change the type of a number, but not the value of a time.
+        return values[0] if len(values) == 1 and getattr(values[0], "form", "") == "time" else None
+
+    def _coalesce(self, node: exp.Coalesce) -> _Value:
+        """Evaluate `coalesce(epoch, CASE WHEN isinf(time) THEN CAST(...) END)`."""
+        value, (guard, *others) = self._of(node.this), node.expressions or [None]
+        if others or not isinstance(guard, exp.Case) or not has_only(guard, "ifs"):
+            return None
+        branch, *more = guard.args["ifs"]
+        result = branch.args["true"]
+        if more or self._number(branch.this).number != 0 or not isinstance(result, exp.Cast):
+            return None
+        if getattr(value, "form", "") == "double" and result.to.this is exp.DType.BIGINT:
+            return value
+        return self._cast(value, result.to) if getattr(value, "form", "") != "time" else None
 
 
-def _is_format_derived(template: str, derived: frozenset[str]) -> bool:
-    codes = re.findall(r"%(.?)", template.replace("%%", ""))
-    return all(_FORMATS.get(code) in derived for code in codes)
+def _widened(times: TimeRange | None, by: int) -> TimeRange | None:
+    return None if times is None else (times[0] - by, times[1] + by)
 
 
-def is_aligned_comparison(grain: str, column: exp.Expr) -> bool:
-    """Return whether truncating `column` to the time unit `grain` leaves its comparison unchanged.
-
-    This holds for IS NULL. It also holds for `>=` and `<` if the constant is on a boundary of that
-    time unit. An example for months is `ts >= '2025-03-01'`.
-    """
-    parent = column.parent
-    if isinstance(parent, exp.Is):
-        return parent.this is column and isinstance(parent.expression, exp.Null)
-    if isinstance(parent, exp.GTE | exp.LT) and parent.this is column:
-        return _begins(grain, parent.expression)
-    if isinstance(parent, exp.LTE | exp.GT) and parent.expression is column:
-        return _begins(grain, parent.this)
-    return False
-
-
-def _begins(grain: str, constant: exp.Expr) -> bool:
-    """Return whether `constant` is known to be the start of the time unit `grain`.
-
-    For example, '2025-03-01' is the start of a month.
-    """
-    while isinstance(constant, exp.Paren):
-        constant = constant.this
-    if isinstance(constant, exp.Sub | exp.Add) and _is_days(constant.expression):
-        constant = constant.this if _is_today(constant.this) else constant
-    if _is_today(constant):
-        return grain in {"minute", "hour", "day"}
-    known = constant_of(constant)
-    instants = ranges_for("timestamp", 0, [known]) if known is not None else None
-    if not instants:
-        return False
-    at = int(instants[0].low)
+def _whole(text: str) -> int | None:
+    """Return the number that `text` spells, if it is whole and a double represents it exactly."""
+    if text.isascii() and text.isdigit() and len(text) <= 18:
+        return int(text)
     try:
-        return at == truncated(at, grain)
-    except (ValueError, OverflowError):
-        return False
+        number = Decimal(text)
+    except InvalidOperation:
+        return None
+    is_whole = number.is_finite() and number.adjusted() < 15 and number == int(number)
+    return int(number) if is_whole else None
 
 
-def _is_today(node: exp.Expr) -> bool:
-    return isinstance(node, exp.CurrentDate) and not any(node.args.values())
+def _instant(node: exp.Expr) -> int | None:
+    known = constant_of(node)
+    return int(known.value) if known is not None and known.kind in {"date", "timestamp"} else None
 
 
-def _is_days(node: exp.Expr) -> bool:
-    if isinstance(node, exp.Interval):
-        unit = node.args.get("unit")
-        is_whole = unit is not None and unit.name.upper() in {"DAY", "DAYS", "WEEK", "WEEKS"}
-        return is_whole and isinstance(node.this, exp.Literal) and node.this.name.isdigit()
-    return isinstance(node, exp.Literal) and not node.is_string and node.name.isdigit()
+def _interval(node: exp.Expr) -> tuple[int, int] | None:
+    """Return the months and microseconds of an interval literal that has a single unit."""
+    if isinstance(node, exp.Cast) and node.to.this is exp.DType.INTERVAL:
+        node = node.this
+    literal, unit = (node.this, node.text("unit")) if isinstance(node, exp.Interval) else (node, "")
+    if not isinstance(literal, exp.Literal) or is_value(literal):
+        return None
+    match = _INTERVAL.fullmatch(f"{literal.name} {unit}")
+    unit = match[2].lower() if match else ""
+    if match is None or unit not in {*_MONTHS, *_LENGTHS}:
+        return None
+    return int(match[1]) * _MONTHS.get(unit, 0), int(match[1]) * _LENGTHS.get(unit, 0)

@@ -29,7 +29,7 @@ from accel_dask.query_planner.gate.implicit_names import UNNAMED_FIELD, is_unnam
 from accel_dask.query_planner.gate.names import derived_name
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit, Scan
-from accel_dask.query_planner.rollup.grains import is_aligned_comparison, is_derived
+from accel_dask.query_planner.rollup.periods import TimeUses
 
 _CLAUSES: Final = frozenset(
     [
@@ -88,6 +88,7 @@ class RollupMatch:
         self._text = text
         self._bound = names
         self._scope = SelectScope(select, names)
+        self.times: Final = TimeUses(select, scan, text, names)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
         self._check_shape()
@@ -240,14 +241,8 @@ class RollupMatch:
         dimension = fact.dimensions.get(name)
         if dimension is None:
             raise NoMatch(f"{column.name} is not a dimension of the rollup")
-        if dimension.grain and not self._is_in_grain(column, dimension.grain):
+        if dimension.grain and not self.times.allows(column, dimension.grain):
             raise NoMatch(f"{column.name} is used at a finer grain than {dimension.grain}")
-
-    def _is_in_grain(self, column: exp.Column, grain: str) -> bool:
-        start, end = self._span(column)
-        return is_derived(grain, self._text.text, start, end) or is_aligned_comparison(
-            grain, column
-        )
 
     # Aggregates
 

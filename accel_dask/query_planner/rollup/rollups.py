@@ -7,13 +7,16 @@ columns and row counts in place of the table's.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.errors import QueryError
+from accel_dask.model.counted import counted
 from accel_dask.model.datasets.rollup import RollupTable, rollup_table
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.bind.nodes import own_select
@@ -21,14 +24,26 @@ from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.log_privacy import without_text
 from accel_dask.query_planner.physical import SplicedText, numbered_marks
-from accel_dask.query_planner.plan import Edit, PlanContext, QueryDraft, Scan
+from accel_dask.query_planner.plan import (
+    EdgeBucket,
+    Edges,
+    Edit,
+    Period,
+    PlanContext,
+    QueryDraft,
+    Scan,
+)
 from accel_dask.query_planner.rewrite import rewritten
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
+from accel_dask.query_planner.rollup.periods import Cut, cut_of, rows_in
 from accel_dask.query_planner.rollup.stored import is_resident, rollup_route
+from accel_dask.query_planner.verdict import rows_of
 from accel_dask.sql_text.literals import without_literals
 
 _table = lru_cache(maxsize=1000)(rollup_table)
 logger = logging.getLogger(__name__)
+
+_MAX_EDGES: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +55,70 @@ class _Chosen:
     rows: int
     edits: tuple[Edit, ...]
     route: DatasetRoute
+    edges: Edges | None
+    edge_rows: int
+    """The estimated number of rows in `edges`."""
+
+
+class _Periods:
+    """Finds the edges of a statement's periods, once for each scan, column and grain."""
+
+    def __init__(self, text: SplicedText) -> None:
+        self._text = text
+        self._known: dict[tuple[int, str, str], tuple[Period, Cut, int]] = {}
+        self._edge_count = 0
+
+    @property
+    def examined(self) -> tuple[Period, ...]:
+        return tuple(period for period, _, _ in self._known.values() if period.limits)
+
+    def edges(self, match: RollupMatch, scan: Scan, table: RollupTable) -> tuple[Edges | None, int]:
+        """Return the rows that `scan` must read beside `table`, and their estimated number.
+
+        Raises:
+            NoMatch: If reading the edges would not be cheaper than reading the period's rows.
+        """
+        buckets, rows = [], 0
+        for dimension, column in table.dimensions:
+            if not dimension.grain:
+                continue
+            period, cut, first = self._cut(match, scan, column.name, dimension.grain)
+            if cut.is_short:
+                raise NoMatch(f"the period contains no whole bucket of {dimension}")
+            rows += sum(rows_in(period, edge) for edge in cut.edges)
+            buckets += [
+                EdgeBucket(
+                    column=column.name, start=edge.start, end=edge.end, shards=edge.shards, number=n
+                )
+                for n, edge in enumerate(cut.edges, first)
+            ]
+        if len(buckets) > _MAX_EDGES:
+            raise NoMatch(f"the query's comparisons cut more than {_MAX_EDGES} time buckets")
+        if not buckets:
+            return None, 0
+        if rows >= (rows_of(scan) or math.inf):
+            raise NoMatch("the time buckets that the period cuts contain all of the rows")
+        names = [column.name for _, column in table.measures]
+        edges = Edges(
+            route=scan.route,
+            buckets=tuple(buckets),
+            measures=dict(zip(names, table.value_sql, strict=True)),
+            row_measures={},
+        )
+        return edges, rows
+
+    def _cut(
+        self, match: RollupMatch, scan: Scan, name: str, grain: str
+    ) -> tuple[Period, Cut, int]:
+        """Return a period, its cut, and the `EdgeBucket.number` of its first edge."""
+        key = id(scan), name, grain
+        if key not in self._known:
+            period = match.times.period(name, grain)
+            cut = cut_of(period, self._text)
+            assert cut is not None
+            self._known[key] = period, cut, self._edge_count
+            self._edge_count += len(cut.edges)
+        return self._known[key]
 
 
 def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
@@ -52,18 +131,20 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         return draft
     assert draft.parsed is not None
     text = SplicedText(draft.parsed, numbered_marks(draft.parsed))
+    periods = _Periods(text)
     chosen: list[_Chosen] = []
     notes: list[str] = []
     rewritten_selects: set[int] = set()
     for select, scan in _candidates(draft):
         if id(select) in rewritten_selects:
             continue  # joining two rollups would combine rows that do not match
-        best, why_not = _best(select, scan, text, draft, context)
+        best, why_not = _best(select, scan, text, periods, draft, context=context)
         if best is not None:
             chosen.append(best)
             rewritten_selects.add(id(select))
         else:
             notes.append(f"none for {scan.route.dataset_id}: {why_not}")
+    draft = replace(draft, periods=periods.examined)
     if chosen:
         orders = order_edits(draft.parsed.tree, text, Names(draft), frozenset(rewritten_selects))
         edits = [*(edit for rollup in chosen for edit in rollup.edits), *orders]
@@ -71,16 +152,31 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
             changed = rewritten(draft, edits, context)
         except QueryError as error:
             return replace(draft, rollups=(f"none: the rewritten query was rejected: {error}",))
-        routes = {id(rollup.scan): rollup.route for rollup in chosen}
+        by_scan = {id(rollup.scan): rollup for rollup in chosen}
         both = zip(draft.scans, changed.scans, strict=True)
-        read = tuple(replace(new, route=routes.get(id(old), new.route)) for old, new in both)
-        draft = replace(changed, scans=read)
+        read = tuple(_reading(new, by_scan.get(id(old))) for old, new in both)
+        draft = replace(changed, scans=read, before_rollups=draft)
         descriptions = [_describe(rollup) for rollup in chosen]
         notes = [*descriptions, *notes]
         draft = replace(
             draft, reasons=(*draft.reasons, *(f"rollup {rollup}" for rollup in descriptions))
         )
     return replace(draft, rollups=tuple(dict.fromkeys(notes)))
+
+
+def _reading(scan: Scan, rollup: _Chosen | None) -> Scan:
+    """Return `scan` changed to read `rollup`, if there is one."""
+    if rollup is None:
+        return scan
+    route, edges = rollup.route, rollup.edges
+    if edges is not None:
+        # The cost estimate is an upper bound, and an edge can contain any share of its shard.
+        shards = list(route.shards)
+        for index in {index for bucket in edges.buckets for index in bucket.shards}:
+            base = edges.route.shards[index]
+            shards[index] = replace(shards[index], rows=base.rows, source_bytes=base.source_bytes)
+        route = replace(route, shards=tuple(shards))
+    return replace(scan, route=route, edges=edges)
 
 
 def _candidates(draft: QueryDraft) -> Iterator[tuple[exp.Select, Scan]]:
@@ -92,7 +188,13 @@ def _candidates(draft: QueryDraft) -> Iterator[tuple[exp.Select, Scan]]:
 
 
 def _best(
-    select: exp.Select, scan: Scan, text: SplicedText, draft: QueryDraft, context: PlanContext
+    select: exp.Select,
+    scan: Scan,
+    text: SplicedText,
+    periods: _Periods,
+    draft: QueryDraft,
+    *,
+    context: PlanContext,
 ) -> tuple[_Chosen | None, str]:
     """Return a pair: the smallest rollup that `select` can read, and why others were rejected.
 
@@ -100,7 +202,7 @@ def _best(
     """
     try:
         match = RollupMatch(select, scan, text, Names(draft))
-        return _smallest(match, scan, context)
+        return _smallest(match, scan, periods, context)
     except (NoMatch, RecursionError) as reason:
         return None, str(reason)
     except Exception as error:
@@ -114,7 +216,9 @@ def _best(
         return None, "matching failed because of an error; see the gateway's log"
 
 
-def _smallest(match: RollupMatch, scan: Scan, context: PlanContext) -> tuple[_Chosen | None, str]:
+def _smallest(
+    match: RollupMatch, scan: Scan, periods: _Periods, context: PlanContext
+) -> tuple[_Chosen | None, str]:
     rollups: list[_Chosen] = []
     why_not: list[str] = []
     for number, declared in enumerate(scan.route.rollups):
@@ -130,13 +234,18 @@ def _smallest(match: RollupMatch, scan: Scan, context: PlanContext) -> tuple[_Ch
             if not is_resident(replace(scan, route=route), context):
                 raise NoMatch("not all of its shards are in memory")
             edits = tuple(match.edits(table))
+            edges, edge_rows = periods.edges(match, scan, table)
         except NoMatch as reason:
             why_not.append(f"{declared.name}: {reason}")
             continue
-        rollups.append(_Chosen(scan, table, rows, edits, route))
-    best = min(rollups, key=lambda rollup: rollup.rows, default=None)
+        rollups.append(_Chosen(scan, table, rows, edits, route, edges, edge_rows))
+    best = min(rollups, key=lambda rollup: rollup.rows + rollup.edge_rows, default=None)
     return best, "; ".join(why_not)
 
 
 def _describe(rollup: _Chosen) -> str:
-    return f"{rollup.table.name} of {rollup.scan.route.dataset_id} ({rollup.rows:,} rows)"
+    size = f"{rollup.rows:,} rows"
+    if rollup.edges is not None:
+        buckets = counted(len(rollup.edges.buckets), "partial time bucket")
+        size += f", and {buckets} from the rows of {counted(len(rollup.edges.shards), 'shard')}"
+    return f"{rollup.table.name} of {rollup.scan.route.dataset_id} ({size})"

@@ -11,12 +11,11 @@ from accel_dask.errors import AccelError
 from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.rollup import (
     COUNT,
-    GRAINS,
     Dimension,
     Measure,
-    grains_of,
     rollup_table,
 )
+from accel_dask.model.datasets.time_grains import GRAINS, grains_of, serves
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
@@ -29,6 +28,8 @@ from accel_dask.query_planner.plan import PlanContext, QueryDraft, Scan
 from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
 
 _MAX_DIMENSIONS = 8
+_MAX_EDGE_ROWS = 50_000
+"""The most rows in a day for which a column that is filtered by a period gets daily buckets."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -195,8 +196,14 @@ class _Requirements(RollupMatch):
     def _check_column(self, column: exp.Column, fact: Fact) -> None:
         super()._check_column(column, fact)
         own = self._own_column(column, fact)
-        if own is not None:
-            self._record_use(own, {"", *(g for g in GRAINS if self._is_in_grain(column, g))})
+        if own is None:
+            return
+        grains = {g for g in grains_of(fact.columns[own].type) if self.times.allows(column, g)}
+        if grains and self.times.is_compared(column):
+            # Any grain gives the right result, but each period reads up to two buckets of rows.
+            is_dense = self.times.rows_per_day(own) > _MAX_EDGE_ROWS
+            grains = {grain for grain in grains if serves(grain, "hour" if is_dense else "day")}
+        self._record_use(own, {"", *grains})
 
     def _record_use(self, name: str, grains: set[str]) -> None:
         self._uses.setdefault(name, _Uses()).grains &= grains

@@ -1,0 +1,73 @@
+"""Defines the time units, called grains, to which a rollup can truncate a time column.
+
+The values that are truncated to the same instant form a *bucket*. Buckets of a TIMESTAMP WITH TIME
+ZONE are always in UTC. They also serve another time zone if its offset is a multiple of the grain,
+which for 15 minutes is true of every zone today.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Final
+
+_DAY: Final = 86_400
+GRAIN_SECONDS: Final[Mapping[str, int]] = MappingProxyType(
+    {
+        "minute": 60,
+        "5 minutes": 300,
+        "15 minutes": 900,
+        "hour": 3600,
+        "day": _DAY,
+        "week": 7 * _DAY,
+        "month": 31 * _DAY,
+        "quarter": 92 * _DAY,
+        "year": 366 * _DAY,
+    }
+)
+"""The length of the longest bucket of each grain, from the finest grain to the coarsest."""
+GRAINS: Final = tuple(GRAIN_SECONDS)
+UNIFORM_GRAINS: Final = GRAINS[: GRAINS.index("week")]
+"""The grains whose buckets start at the multiples of their length, counted from 1970."""
+
+_ZONED: Final = "TIMESTAMP WITH TIME ZONE"
+_GRAINS_OF: Final = {"DATE": GRAINS[len(UNIFORM_GRAINS) :], "TIMESTAMP": GRAINS, _ZONED: GRAINS}
+
+
+def grains_of(kind: str) -> tuple[str, ...]:
+    """Return the grains to which a column of type `kind` can be truncated, finest first.
+
+    TIMESTAMP_NS has none, because DuckDB's date functions round it to microseconds, which can move
+    a value into the next bucket.
+    """
+    return _GRAINS_OF.get(kind, ())
+
+
+def serves(fine: str, coarse: str) -> bool:
+    """Return whether each bucket of the grain `fine` lies within one bucket of `coarse`.
+
+    For example, a month determines its year, but a week can span two months. The empty string
+    stands for values that are not truncated.
+    """
+    if not fine or not coarse or fine == "week":
+        return fine in {"", coarse}
+    return GRAIN_SECONDS[fine] <= GRAIN_SECONDS[coarse]
+
+
+def truncation(grain: str, value: str) -> str:
+    """Return the SQL call that truncates the expression `value` to `grain`."""
+    if grain[0].isdigit():
+        return f"time_bucket(INTERVAL '{grain}', {value})"
+    return f"date_trunc('{grain}', {value})"
+
+
+def bucket_start(grain: str, column: str, kind: str) -> str:
+    """Return SQL for the start of the bucket that contains `column`, which has the type `kind`.
+
+    The result has the same type, and does not depend on the session's time zone.
+    """
+    if kind != _ZONED:
+        return f"CAST({truncation(grain, column)} AS {kind})"
+    start = truncation(grain, f"make_timestamp(epoch_us({column}))")
+    # An infinite value has no epoch, and is a bucket of its own.
+    return f"coalesce(make_timestamptz(epoch_us({start})), {column})"

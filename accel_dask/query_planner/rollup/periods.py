@@ -1,0 +1,307 @@
+"""Finds the buckets of a rollup that a query's comparisons cut, so that their rows can be read.
+
+A comparison such as `ts >= '2025-03-01 10:30'` has the same result for all rows of a bucket, except
+in the one bucket that contains the constant. Such a bucket is an *edge*. The query reads the edges
+from the dataset's rows and all other buckets from the rollup, and its conditions stay as they are.
+The comparisons may therefore be anywhere in the SELECT, such as under OR or in a FILTER clause.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS, truncation
+from accel_dask.model.names import folded
+from accel_dask.model.routing import DatasetRoute
+from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes
+from accel_dask.query_planner.bind.scopes import Names, SelectScope
+from accel_dask.query_planner.bind.sources import kind_of
+from accel_dask.query_planner.physical import SplicedText, parameter_edits
+from accel_dask.query_planner.plan import Limit, Period, Scan
+from accel_dask.query_planner.prune.bounds import truncated
+from accel_dask.query_planner.prune.constants import (
+    DAY_MICROSECONDS,
+    Constant,
+    constant_of,
+    ranges_for,
+)
+from accel_dask.query_planner.prune.predicates import HIGHEST
+from accel_dask.query_planner.prune.shards import BOUNDS
+from accel_dask.query_planner.rollup.grains import SECOND, BucketProof, TimeRange
+
+_ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
+"""The time that a shard without statistics is assumed to cover."""
+_EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
+_IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
+    exp.GTE: (True, False),
+    exp.GT: (True, True),
+    exp.LT: (False, False),
+    exp.LTE: (False, True),
+}
+_STRING: Final = re.compile(r"'(?:[^']|'')*'")
+_WORD: Final = re.compile(r"\b[^\W\d]\w*")
+_CONSTANT_WORD: Final = re.compile(
+    r"""(?:year|quarter|month|week|day|hour|minute|second|millisecond|microsecond)s?
+      | to_(?:years|quarters|months|weeks|days|hours|minutes|seconds|milliseconds|microseconds)
+      | cast|as|date|datetime|timestamp|timestamptz|interval|at|with|without|time|zone|timezone
+      | int|integer|bigint|double|case|when|then|else|end|null|date_trunc|datetrunc|time_bucket
+      | to_timestamp|epoch_ms|make_date|make_timestamp|make_timestamptz|strptime|last_day""",
+    re.VERBOSE | re.IGNORECASE,
+)
+"""Matches the words that a limit may contain. None of them reads the clock or a column."""
+
+
+class Edge(NamedTuple):
+    """A bucket that is read from the dataset's rows."""
+
+    start: str
+    end: str
+    """`start` and `end` are SQL expressions. The bucket does not include `end`."""
+    shards: tuple[int, ...]
+    """The indexes of the shards that may have rows in the bucket."""
+    is_literal: bool
+    """Whether `start` and `end` are string literals. Otherwise DuckDB computes the bucket."""
+
+
+class Cut(NamedTuple):
+    """The effect of a query's limits on the buckets of one time dimension."""
+
+    edges: tuple[Edge, ...]
+    is_short: bool
+    """Whether the period contains no whole bucket, so that the rollup would contribute nothing."""
+
+
+Evaluate = Callable[[exp.Expr], Constant | None]
+
+
+class TimeUses:
+    """The ways in which one SELECT uses the time columns of one of its tables."""
+
+    def __init__(self, select: exp.Select, scan: Scan, text: SplicedText, names: Names) -> None:
+        self._select = select
+        self._scan = scan
+        self._text = text
+        self._scope = SelectScope(select, names)
+        self._aliases = names.bindings.item_names
+        self._proofs: dict[tuple[str, str], BucketProof] = {}
+        self._limits: dict[int, tuple[Limit, ...] | None] = {}
+
+    def allows(self, column: exp.Column, grain: str) -> bool:
+        """Return whether a rollup with the grain `grain` can serve this use of `column`."""
+        return bool(self._limits_of(column)) or self._needs_no_edge(column, grain)
+
+    def is_compared(self, column: exp.Column) -> bool:
+        """Return whether `column` is compared with a limit of a period."""
+        return bool(self._limits_of(column)) or _is_aligned_with_today(column, "day")
+
+    def period(self, name: str, grain: str) -> Period:
+        """Return the limits that the SELECT compares the column `name` with."""
+        limits = tuple(
+            limit
+            for node in own_nodes(self._select)
+            if isinstance(node, exp.Column) and self._scope.resolve(node) == self._key(name)
+            for limit in self._limits_of(node) or ()
+        )
+        return Period(self._scan.route, self._index(name), self._scan.shards, grain, limits)
+
+    def rows_per_day(self, name: str) -> int:
+        """Estimate the dataset's rows for each day of the column `name`. Return 0 if unknown."""
+        shards = self._scan.route.shards
+        times = time_range(self._scan.route, self._index(name), range(len(shards)))
+        if times is None:
+            return 0
+        days = (times[1] - times[0]) // DAY_MICROSECONDS + 1
+        return sum(shard.rows or 0 for shard in shards) // days
+
+    def _limits_of(self, column: exp.Column) -> tuple[Limit, ...] | None:
+        if id(column) not in self._limits:
+            self._limits[id(column)] = _limits_of(column, self._text)
+        return self._limits[id(column)]
+
+    def _needs_no_edge(self, column: exp.Column, grain: str) -> bool:
+        key = folded(column.name), grain
+        if key not in self._proofs:
+            route = self._scan.route
+            shards = self._scan.shards or range(len(route.shards))  # not pruned yet
+            times = time_range(route, self._index(column.name), shards)
+            is_column = partial(self._is_column, column.name)
+            self._proofs[key] = BucketProof(grain, self._text, is_column, times)
+        return _is_aligned_with_today(column, grain) or self._proofs[key].covers(column)
+
+    def _index(self, name: str) -> int:
+        return [folded(column.name) for column in self._scan.route.columns].index(folded(name))
+
+    def _is_column(self, name: str, node: exp.Column) -> bool:
+        return id(node) not in self._aliases and self._scope.resolve(node) == self._key(name)
+
+    def _key(self, name: str) -> tuple[str, str]:
+        return folded(self._scan.reference.node.alias_or_name), folded(name)
+
+
+def cut_of(
+    period: Period, text: SplicedText | None, evaluate: Evaluate = constant_of
+) -> Cut | None:
+    """Return the buckets that the limits cut.
+
+    A limit that `evaluate` does not recognize, such as a parameter, is copied from `text`. If
+    `text` is None, the result is then None.
+    """
+    edges: dict[str, Edge] = {}
+    starts, ends = [], []
+    for limit in period.limits:
+        try:
+            first = _first_beyond(period, limit, evaluate)
+            start, end = _bucket(first, period.grain)
+            if first != start:
+                shards = _overlapping(period, start, end)
+                edge = Edge(_literal(start), _literal(end), shards, is_literal=True)
+                edges[edge.start] = edge
+        except (ValueError, OverflowError):
+            if text is None:
+                return None
+            edge = _computed(period, limit, text)
+            edges[edge.start] = edge
+            continue
+        if limit.is_lower:
+            starts.append(start if first == start else end)
+        elif limit.is_lower is not None:
+            ends.append(start)
+    found = tuple(edge for edge in edges.values() if edge.shards)
+    return Cut(found, bool(found and starts and ends and max(starts) >= min(ends)))
+
+
+def rows_in(period: Period, edge: Edge) -> int:
+    """Estimate the number of rows in `edge`, assuming that they are spread evenly over time."""
+    rows, length = 0, GRAIN_SECONDS[period.grain] * SECOND
+    for index in edge.shards:
+        span = time_range(period.route, period.column, [index])
+        covered = span[1] - span[0] if span else _ASSUMED_SPAN
+        rows += (period.route.shards[index].rows or 0) * length // max(covered, length)
+    return rows if edge.is_literal else rows // len(edge.shards)
+
+
+def _first_beyond(period: Period, limit: Limit, evaluate: Evaluate) -> int:
+    """Return the first value of the column's type at which the comparison changes its result.
+
+    Raises:
+        ValueError: If the limit is not recognized.
+    """
+    kind, _ = kind_of(period.route.columns[period.column].type)
+    constants = [evaluate(node) for node in (limit.node, limit.partner) if node is not None]
+    known = [constant for constant in constants if constant is not None]
+    ranges = ranges_for(kind, 0, known)
+    if not ranges or len(known) < len(constants):
+        raise ValueError
+    # For pruning, a time with a zone has an equal margin on both sides of its value in UTC.
+    at = (int(ranges[0].low) + int(ranges[0].high)) // 2
+    step = DAY_MICROSECONDS if kind == "date" else 1
+    return at - at % step + (step if limit.is_after or at % step else 0)
+
+
+def _overlapping(period: Period, start: int, end: int) -> tuple[int, ...]:
+    lowers, uppers, _ = BOUNDS.bounds(period.route, period.column)
+    return tuple(i for i in period.shards if lowers[i] < end and uppers[i] >= start)  # type: ignore[operator]
+
+
+def _computed(period: Period, limit: Limit, text: SplicedText) -> Edge:
+    """Return the bucket of `limit` as expressions that DuckDB evaluates."""
+    marked = SplicedText(text.parsed, parameter_edits(text.parsed))
+    spans = [marked.operand_span(node) for node in (limit.node, limit.partner) if node is not None]
+    value, *partner = (marked.cut(*span) for span in spans if span is not None)
+    kind = period.route.columns[period.column].type
+    if partner:  # BETWEEN converts its three operands to one type, and so does coalesce
+        value = f"coalesce({value}, CAST(NULL AS {kind}), {partner[0]})"
+    start = truncation(period.grain, f"CAST(CAST({value} AS {kind}) AS TIMESTAMP)")
+    length = period.grain if period.grain[0].isdigit() else f"1 {period.grain}"
+    start, end = (f"CAST({at} AS {kind})" for at in (start, f"{start} + INTERVAL '{length}'"))
+    return Edge(start, end, period.shards, is_literal=False)
+
+
+def _limits_of(column: exp.Column, text: SplicedText) -> tuple[Limit, ...] | None:
+    """Return the constants that `column` is compared with, or None if it is used in another way."""
+    node: exp.Expr = column
+    while isinstance(node.parent, exp.Paren):
+        node = node.parent
+    comparison = node.parent
+    if isinstance(comparison, exp.Between) and has_only(comparison, "this", "low", "high"):
+        low, high = comparison.args["low"], comparison.args["high"]
+        limits = [
+            Limit(low, is_after=False, is_lower=True, partner=high),
+            Limit(high, is_after=True, is_lower=False, partner=low),
+        ]
+    elif type(comparison) in _IS_LOWER_AND_AFTER:
+        assert comparison is not None
+        is_lower, is_after = _IS_LOWER_AND_AFTER[type(comparison)]
+        if comparison.this is node:
+            limits = [Limit(comparison.expression, is_after, is_lower)]
+        else:
+            limits = [Limit(comparison.this, not is_after, not is_lower)]
+    else:
+        return None
+    if not all(_is_constant(limit.node, text) for limit in limits):
+        return None
+    select = column.find_ancestor(exp.Select)
+    where = select.args.get("where") if select is not None else None
+    if where is None or not any(part is comparison for part in conjuncts_of(where.this)):
+        return tuple(limit._replace(is_lower=None) for limit in limits)
+    return tuple(limits)
+
+
+def _is_aligned_with_today(column: exp.Column, grain: str) -> bool:
+    """Return whether `column` is compared with the start of today, or of a day relative to it.
+
+    Such a limit cuts no bucket of a day or less, whenever it is evaluated.
+    """
+    parent = column.parent
+    if isinstance(parent, exp.GTE | exp.LT) and parent.this is column:
+        limit = parent.expression.unnest()
+    elif isinstance(parent, exp.LTE | exp.GT) and parent.expression is column:
+        limit = parent.this.unnest()
+    else:
+        return False
+    if isinstance(limit, exp.Sub | exp.Add) and _is_days(limit.expression):
+        limit = limit.this
+    return grain in UNIFORM_GRAINS and isinstance(limit, exp.CurrentDate) and has_only(limit)
+
+
+def time_range(route: DatasetRoute, column: int, shards: Iterable[int]) -> TimeRange | None:
+    """Return the bounds of a time column in `shards`, or None if the statistics lack them."""
+    lowers, uppers, _ = BOUNDS.bounds(route, column)
+    bounds = [one for i in shards if lowers[i] is not HIGHEST for one in (lowers[i], uppers[i])]
+    known = [bound for bound in bounds if isinstance(bound, int)]
+    return (min(known), max(known)) if known and len(known) == len(bounds) else None
+
+
+def _is_days(node: exp.Expr) -> bool:
+    if isinstance(node, exp.Interval):
+        is_whole = node.text("unit").upper() in {"DAY", "DAYS", "WEEK", "WEEKS"}
+        return is_whole and isinstance(node.this, exp.Literal) and node.this.name.isdigit()
+    return isinstance(node, exp.Literal) and not node.is_string and node.name.isdigit()
+
+
+def _is_constant(node: exp.Expr, text: SplicedText) -> bool:
+    """Return whether `node` has the same value wherever and whenever it is evaluated."""
+    span = text.operand_span(node)
+    if span is None or node.find(exp.Identifier, exp.Query):
+        return False
+    words = _WORD.findall(_STRING.sub("", text.text[slice(*span)]))
+    return all(map(_CONSTANT_WORD.fullmatch, words))
+
+
+def _bucket(at: int, grain: str) -> tuple[int, int]:
+    """Return the start and the end of the bucket that contains the instant `at`."""
+    length = GRAIN_SECONDS[grain] * SECOND
+    if grain in UNIFORM_GRAINS:
+        return at - at % length, at - at % length + length
+    start = truncated(at, grain)
+    return start, truncated(start + length, grain)
+
+
+def _literal(at: int) -> str:
+    return f"'{(_EPOCH + dt.timedelta(microseconds=at)).isoformat(' ')}'"

@@ -1,0 +1,393 @@
+"""Tests that rollups serve any period and time bucket with DuckDB's results."""
+
+# ruff: noqa: DTZ001, E501
+from __future__ import annotations
+
+import datetime as dt
+import os
+import random
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import pairwise
+from typing import Final
+
+import duckdb
+import pytest
+from planner_spread_world import ACME, SpreadWorld, cooled, world_of
+from query_results import without_rewrites
+
+from accel_dask.model.datasets.rollup import describe_rollup
+from accel_dask.model.datasets.snapshot import ColumnStats
+from accel_dask.model.datasets.time_grains import GRAINS
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.principal import Principal
+from accel_dask.model.routing import RoutingTable
+from accel_dask.query_planner.cache import known_form
+from accel_dask.query_planner.cache.plans import PlanCache
+from accel_dask.query_planner.plan import QueryPlan
+from accel_dask.query_planner.rollup.suggestions import QueryShape, candidates
+from accel_dask.sql_dialects.mysql import scope as mysql_scope
+from accel_dask.sql_dialects.mysql.column_types import sql_type
+from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
+from accel_dask.sql_dialects.postgres.settings import initial_settings
+from accel_dask.sql_dialects.postgres.translate import context as postgres_context
+from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
+
+pytestmark = pytest.mark.property
+
+ROUNDS: Final = int(os.environ.get("ACCEL_PERIOD_ROUNDS", "60"))
+EVENTS: Final = DatasetId(ACME, "events")
+FIRST: Final = dt.datetime(2025, 3, 28)
+DAYS: Final = 10
+"""The rows span the days on which Europe and Lord Howe Island change their clocks."""
+ROWS: Final = f"""
+WITH times AS (
+    SELECT TIMESTAMP '{FIRST}' + to_minutes(10 * i) + to_microseconds(offset_us) AS ts, i
+    FROM range({DAYS} * 144) a(i), unnest([-1, 0, 1, 200000000, 400500000]) b(offset_us)
+    UNION ALL SELECT NULL, i FROM range(9) a(i)
+)
+SELECT ts, CAST(ts AS TIMESTAMPTZ) AS tz, CAST(ts AS DATE) AS d, i % 2 AS kind,
+    CASE WHEN i % 7 > 0 THEN (hash(ts) % 1000)::INTEGER END AS x
+FROM times ORDER BY ts
+"""
+MEASURES: Final = "count(*), sum(x), count(x), max(x)"
+
+
+def _dimension(grain: str, column: str) -> str:
+    if grain[0].isdigit():
+        return f"time_bucket(INTERVAL '{grain}', {column})"
+    return f"date_trunc('{grain}', {column})"
+
+
+def _world(plain: duckdb.DuckDBPyConnection, hosts: int, *dimensions: str) -> SpreadWorld:
+    """Return four shards with exact statistics, and one rollup for each of `dimensions`."""
+    table = plain.sql("FROM events").to_arrow_table()
+    parts = [table.slice(a, b - a) for a, b in pairwise([0, 1777, 3500, 6001, len(table)])]
+    rollups = tuple(f"r{n}: {one}, kind; {MEASURES}" for n, one in enumerate(dimensions))
+    world = world_of(
+        random.Random(1), plain, {"events": parts}, set(), hosts, set(), {"events": rollups}
+    )
+    world.sharded.execute("SET GLOBAL TimeZone = 'UTC'")
+    route = world.context.routing.datasets[EVENTS]
+    shards = []
+    for shard, part in zip(route.shards, parts, strict=True):
+        stats = []
+        for name in ("ts", "tz", "d"):
+            bounds = f"min({name})::VARCHAR, max({name})::VARCHAR"
+            ((lower, upper),) = plain.from_arrow(part).aggregate(bounds).fetchall()
+            stats.append(ColumnStats(name=name, lower=lower, upper=upper))
+        shards.append(replace(shard, rows=len(part), stats=tuple(stats)))
+    return _with_route(world, shards=tuple(shards))
+
+
+def _with_route(world: SpreadWorld, **changes: object) -> SpreadWorld:
+    route = replace(world.context.routing.datasets[EVENTS], **changes)  # type: ignore[arg-type]
+    routing = RoutingTable(1, {EVENTS: route}, {}, {}, b"")
+    return replace(world, context=replace(world.context, routing=routing))
+
+
+@pytest.fixture(scope="module")
+def plain() -> Iterator[duckdb.DuckDBPyConnection]:
+    with duckdb.connect(config={"threads": "1"}) as connection:
+        without_rewrites(connection)
+        connection.execute("SET GLOBAL TimeZone = 'UTC'")
+        connection.execute(f"CREATE TABLE events AS {ROWS}")
+        yield connection
+
+
+@pytest.fixture(scope="module")
+def worlds(plain: duckdb.DuckDBPyConnection) -> Iterator[list[SpreadWorld]]:
+    """Yield the same rollups on one executor and on three."""
+    dimensions = [
+        "date_trunc('hour', ts)",
+        "date_trunc('day', ts)",
+        "time_bucket(INTERVAL '15 minutes', tz)",
+        "date_trunc('week', d)",
+        "date_trunc('day', ts), date_trunc('hour', tz)",
+    ]
+    found = [_world(plain, hosts, *dimensions) for hosts in (1, 3)]
+    yield found
+    for world in found:
+        world.sharded.close()
+
+
+@pytest.fixture(scope="module")
+def grains(plain: duckdb.DuckDBPyConnection) -> Iterator[SpreadWorld]:
+    """Yield a rollup for each grain up to the month, on both timestamp columns."""
+    dimensions = [f"{_dimension(one, 'ts')}, {_dimension(one, 'tz')}" for one in GRAINS[:7]]
+    world = _world(plain, 1, *dimensions)
+    yield world
+    world.sharded.close()
+
+
+def _check(world: SpreadWorld, plan: QueryPlan, values: list[object] | None = None) -> None:
+    """Compare a plan's result with DuckDB's, as Arrow so that no time zone library is needed."""
+    found, expected = world.relation(plan, values), world.plain.sql(plan.sql, params=values)
+    assert (found.columns, found.types) == (expected.columns, expected.types)
+    rows = [Counter(map(repr, one.to_arrow_table().to_pylist())) for one in (found, expected)]
+    assert rows[0] == rows[1], plan.sql
+
+
+def _instant(draw: random.Random) -> dt.datetime:
+    step = draw.choice([86_400, 3600, 600, 1])
+    seconds = draw.randrange(-86_400, (DAYS + 1) * 86_400) // step * step
+    return FIRST + dt.timedelta(seconds=seconds, microseconds=draw.choice([0, 0, 0, -1, 1]))
+
+
+def _limit(draw: random.Random) -> str:
+    at = _instant(draw)
+    return draw.choice(
+        [
+            f"'{at}'",
+            f"TIMESTAMP '{at}'",
+            f"'{at.isoformat()}Z'",
+            f"'{at}+05:45'",
+            f"TIMESTAMPTZ '{at}-03:30'",
+            f"DATE '{at.date()}'",
+            f"CAST('{at}' AS TIMESTAMP) - INTERVAL '90 minutes'",
+            f"timezone('Asia/Kathmandu', TIMESTAMP '{at}')",
+            f"to_timestamp({at.replace(tzinfo=dt.UTC).timestamp()})",
+            "CAST(NULL AS TIMESTAMP)",
+            "TIMESTAMP 'infinity'",
+        ]
+    )
+
+
+def _condition(draw: random.Random, column: str) -> str:
+    def comparison() -> str:
+        sides = draw.sample([column, _limit(draw)], 2)
+        return f" {draw.choice(['<', '<=', '>', '>='])} ".join(sides)
+
+    return draw.choice(
+        [
+            comparison(),
+            f"{comparison()} AND {comparison()}",
+            f"{column} BETWEEN {_limit(draw)} AND {_limit(draw)}",
+            f"{column} NOT BETWEEN {_limit(draw)} AND {_limit(draw)}",
+            f"({comparison()} OR kind = 1 OR {column} IS NULL)",
+            f"({comparison()}) IS NOT TRUE",
+        ]
+    )
+
+
+def test_random_periods_give_duckdbs_results(worlds: list[SpreadWorld]) -> None:
+    draw, with_edges = random.Random(ROUNDS), 0
+    for number in range(ROUNDS):
+        column = draw.choice(["ts", "ts", "tz", "tz", "d"])
+        where, other = _condition(draw, column), _condition(draw, draw.choice(["ts", "tz"]))
+        sql = draw.choice(
+            [
+                f"SELECT count(*) AS n, sum(x) AS s, count({column}) AS c FROM events WHERE {where}",
+                f"SELECT week({column}) AS w, kind, max(x) AS m, count(x) AS c FROM events WHERE {where} GROUP BY ALL",
+                f"SELECT kind, sum(x) FILTER (WHERE {where}) AS s FROM events WHERE {other} GROUP BY 1",
+                f"SELECT {where} AS k, count(*) AS n FROM events GROUP BY 1",
+                f"SELECT DISTINCT kind FROM events WHERE {where}",
+            ]
+        )
+        world = worlds[number % 2]
+        world = cooled(world, number) if number % 3 == 0 else world
+        plan = world.plan(sql)
+        with_edges += "partial" in plan.rollups[0]
+        _check(world, plan)
+    assert with_edges > ROUNDS // 3
+
+
+@pytest.mark.parametrize("column", ["ts", "tz"])
+def test_parameters_as_limits(worlds: list[SpreadWorld], column: str) -> None:
+    start, end = FIRST + dt.timedelta(hours=30.3), FIRST + dt.timedelta(hours=200.7)
+    for world in worlds:
+        for where in (f"{column} BETWEEN ? AND ?", f"{column} > ? AND {column} < ?"):
+            plan = world.plan(f"SELECT sum(x) AS s FROM events WHERE kind = ? AND {where}")
+            assert plan.datasets[0].rollup
+            for limits in [start, end], [str(start), f"{end}+02:30"], [start.date(), None]:
+                _check(world, plan, [1, *limits])
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "edge_shards"),
+    [
+        ("2025-03-29", "2025-04-05 23:59:59.999999", 0),
+        ("2025-03-29", "2025-04-05", 1),
+        ("2025-03-29 10:07", "2025-04-05 23:59:59.999999", 1),
+        ("2025-03-29 10:07", "2025-04-06 10:07", 2),
+        ("2020-01-01 10:07", "2030-01-01 10:07", 0),
+    ],
+)
+def test_only_shards_with_an_edge_are_scanned(
+    worlds: list[SpreadWorld], start: str, end: str, edge_shards: int
+) -> None:
+    world = worlds[0]
+    sql = f"SELECT sum(x) AS s FROM events WHERE ts BETWEEN '{start}' AND '{end}'"
+    plan = world.plan(sql)
+    assert plan.fragments[0].sql.count('."data" WHERE "ts" >=') == edge_shards
+    on_rows = replace(world, context=replace(world.context, use_rollups=False)).plan(sql)
+    assert plan.datasets[0].content == on_rows.datasets[0].content
+    assert plan.datasets[0].rollup
+    _check(world, plan)
+
+
+def test_period_without_a_whole_bucket_reads_the_rows(worlds: list[SpreadWorld]) -> None:
+    sql = "SELECT count(*) FROM events WHERE ts >= '2025-03-29 10:07' AND ts < '2025-03-29 11:30'"
+    assert not worlds[0].plan(sql).datasets[0].rollup
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        "SELECT kind, sum(x) AS s FROM events WHERE ts BETWEEN '{0}' AND '{1}' AND kind < {2} GROUP BY 1",
+        "SELECT count(*) FROM events WHERE tz > TIMESTAMPTZ '{0}+00' - INTERVAL 1 DAY AND tz < TIMESTAMP '{1}'",
+        "FROM (SELECT count(*) AS n FROM events WHERE ts >= '{0}') a, (SELECT sum(x) AS s FROM events WHERE ts < '{1}') b",
+        "SELECT count(*) FROM events WHERE ts >= '{0}' AND x < {2}",
+    ],
+)
+def test_templates_give_the_planners_plans(
+    worlds: list[SpreadWorld], form: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    planned, drafted = [], known_form.drafted  # type: ignore[attr-defined]
+    monkeypatch.setattr(known_form, "drafted", lambda *args: planned.append(1) or drafted(*args))  # type: ignore[func-returns-value]
+    draw = random.Random(form)
+    for world in worlds:
+        cache, planned[:] = PlanCache(), []
+        for number in range(ROUNDS):
+            start = FIRST + dt.timedelta(seconds=draw.randrange(86_400, 2 * 86_400))
+            end = start + dt.timedelta(days=7, minutes=draw.randrange(600))
+            if number % 6 == 5:
+                start = draw.choice([start.replace(minute=0, second=0), end, _instant(draw)])
+            sql = form.format(start, end, number)
+            plan = cache.plan(sql, world.context)
+            assert plan == world.plan(sql)
+            if number % 12 == 0:
+                _check(world, plan)
+        assert len(planned) < ROUNDS * (0.3 if world is worlds[0] else 1)
+
+
+BUCKETS: Final = """
+duckdb | hour | floor(extract(epoch FROM $) / 3600) * 3600
+duckdb | 5 minutes | to_timestamp(floor(epoch($) / 600) * 600)
+duckdb | minute | epoch_us($) // 120000000
+duckdb | 15 minutes | time_bucket(INTERVAL 30 MINUTE, $)
+duckdb | hour | time_bucket(INTERVAL '6 hours', $)
+duckdb | 5 minutes | time_bucket('1 hour', $, TIMESTAMP '2000-01-01 00:20:00')
+duckdb | month | time_bucket(INTERVAL 3 MONTH, $)
+duckdb | day | date_trunc('week', $ + INTERVAL 1 DAY) - INTERVAL 1 DAY
+duckdb | 15 minutes | CAST($ + INTERVAL 330 MINUTE AS DATE)
+duckdb | hour | date_trunc('day', $ AT TIME ZONE 'Europe/Berlin')
+duckdb | 15 minutes | hour(timezone('Asia/Kathmandu', $))
+duckdb | 15 minutes | strftime(timezone('Australia/Lord_Howe', $), '%d %H')
+duckdb | | round(epoch($) / 3600)
+duckdb | | CAST(epoch($) / 3600 AS BIGINT)
+duckdb | | CAST(epoch($) AS BIGINT) // 3600
+duckdb | | epoch_ms($) // 3600000
+duckdb | | epoch($) // 3600
+duckdb | | epoch_us($) // 3.6e9
+duckdb | | floor(epoch($) / 90)
+duckdb | | floor(CAST(epoch($) AS FLOAT) / 3600)
+duckdb | | floor((epoch($) + 1) / 3600)
+duckdb | | date_trunc('hour', $ + INTERVAL 1 SECOND)
+duckdb | | date_trunc('hour', $ + to_seconds(kind))
+duckdb | | date_trunc('day', CAST($ AS TIMESTAMP_S))
+duckdb | | date_trunc('day', timezone('IST', $))
+duckdb | | time_bucket(INTERVAL 30 SECOND, $)
+duckdb | | $ - date_trunc('day', $)
+duckdb | | CASE WHEN isfinite($) THEN $ END
+duckdb | | $ = TIMESTAMP '2025-03-30'
+UTC | hour | floor(extract(epoch FROM $) / 3600) * 3600
+UTC | day | floor(extract(epoch FROM $) / 86400) * 86400
+UTC | 5 minutes | floor(date_part('epoch', $) / 300) * 300
+UTC | 15 minutes | date_bin('30 minutes', $, '2030-01-01')
+UTC | day | CAST((date_trunc('week', ($ + INTERVAL '1 day')) + INTERVAL '-1 day') AS date)
+UTC | month | to_char($, 'YYYY-MM')
+UTC | hour | CAST(date_trunc('day', tz AT TIME ZONE 'America/New_York') AS DATE)
+Europe/Berlin | hour | date_trunc('hour', tz)
+Europe/Berlin | hour | date_trunc('month', tz)
+Asia/Kolkata | 15 minutes | date_trunc('hour', tz)
+Pacific/Chatham | 15 minutes | CAST(tz AS date)
+mysql | hour | UNIX_TIMESTAMP($) DIV 3600 * 3600
+mysql | 5 minutes | FLOOR(UNIX_TIMESTAMP($) / 300) * 300
+mysql | hour | DATE_ADD(DATE($), INTERVAL HOUR($) HOUR)
+mysql | day | DATE(DATE_SUB($, INTERVAL DAYOFMONTH($) - 1 DAY))
+mysql | month | STR_TO_DATE(CONCAT(DATE_FORMAT($, '%Y-%m'), '-01'), '%Y-%m-%d')
+mysql | 15 minutes | DATE(CONVERT_TZ($, 'UTC', 'Asia/Kolkata'))
+mysql | 15 minutes | DATE(CONVERT_TZ($, '+00:00', '+05:45'))
+mysql | | CAST(UNIX_TIMESTAMP($) / 3600 AS SIGNED) * 3600
+"""
+"""The dialect or PostgreSQL's time zone, the coarsest grain that suffices, and a grouping key."""
+
+
+def _translated(world: SpreadWorld, dialect: str, sql: str) -> str:
+    columns = world.context.routing.datasets[EVENTS].columns
+    if dialect == "duckdb":
+        return sql
+    if dialect == "mysql":
+        outputs = tuple(mysql_scope.Output(c.name, c.name, sql_type(c.type)) for c in columns)
+        relation = mysql_scope.Relation("events", outputs)
+        session = mysql_scope.Context(
+            table=lambda *_: relation, variable=lambda _: None, facts={}, now=FIRST, parameters={}
+        )
+        return MySqlTranslator().translate(sql, session).sql
+    principal = Principal(user="ann", tenant=ACME)
+    context = postgres_context.Context(
+        principal=principal,
+        settings={**initial_settings(principal), "timezone": dialect},
+        process_id=1,
+        parameters=postgres_context.Parameters([], ()),
+        columns_of=lambda _: columns,
+    )
+    return PostgresTranslator().translate(sql, context).sql.replace('"acme".', "")
+
+
+@pytest.mark.parametrize("case", BUCKETS.strip().splitlines())
+def test_bucket_uses_the_coarsest_grain_that_is_right(grains: SpreadWorld, case: str) -> None:
+    dialect, grain, key = map(str.strip, case.split("|"))
+    for one in {key.replace("$", "ts"), key.replace("$", "tz")}:
+        sql = f"SELECT {one} AS k, count(*) AS n FROM events GROUP BY 1"
+        plan = grains.plan(_translated(grains, dialect, sql))
+        assert plan.datasets[0].rollup == (f"r{GRAINS.index(grain)}" if grain else ""), plan.sql
+        if grain:
+            _check(grains, plan)
+
+
+@pytest.mark.parametrize(
+    ("key", "lower", "upper"),
+    [
+        ("hour(timezone('America/St_Johns', tz))", "2005-01-01", "2026-01-01"),
+        ("hour(timezone('Europe/Berlin', tz))", "1880-01-01", "2026-01-01"),
+        ("hour(timezone('Europe/Berlin', tz))", None, None),
+        ("epoch_us(tz) // 3600000000", "1969-01-01", "2026-01-01"),
+        ("floor(epoch(tz) / 3600)", "2025-01-01", "9999-01-01"),
+    ],
+)
+def test_bucket_depends_on_the_range_of_the_data(
+    grains: SpreadWorld, key: str, lower: str | None, upper: str | None
+) -> None:
+    """Until 2011, Newfoundland changed its clocks at 00:01, which only a grain of minutes serves."""
+    sql = f"SELECT {key} AS k, count(*) AS n FROM events GROUP BY 1"
+    assert grains.plan(sql).datasets[0].rollup in {"r2", "r3"}
+    lower, upper = (day and f"{day} 00:00:00+00" for day in (lower, upper))
+    stats = (ColumnStats(name="tz", lower=lower, upper=upper),)
+    shards = grains.context.routing.datasets[EVENTS].shards
+    wider = _with_route(grains, shards=(*shards[:-1], replace(shards[-1], stats=stats)))
+    assert wider.plan(sql).datasets[0].rollup == ("r0" if "St_Johns" in key else "")
+
+
+@pytest.mark.parametrize(
+    ("key", "where", "rows", "dimension"),
+    [
+        ("kind", "ts BETWEEN ? AND ?", 100, "date_trunc('day', ts)"),
+        ("kind", "tz >= '2025-01-01'", 10**6, "date_trunc('hour', tz)"),
+        ("year(ts)", "ts < '2025-01-01'", 100, "date_trunc('day', ts)"),
+        ("hour(tz AT TIME ZONE 'Asia/Kolkata')", "tz > ?", 100, "INTERVAL '15 minutes', tz)"),
+        ("kind", "d > '2025-01-01'", 100, ": d, kind"),
+    ],
+)
+def test_period_requires_a_bucket(
+    grains: SpreadWorld, key: str, where: str, rows: int, dimension: str
+) -> None:
+    shards = tuple(
+        replace(one, rows=rows) for one in grains.context.routing.datasets[EVENTS].shards
+    )
+    world = _with_route(grains, shards=shards, rollups=())
+    sql = f"SELECT {key} AS k, sum(x) AS s FROM events WHERE {where} GROUP BY 1"
+    (found,) = candidates([QueryShape(sql=sql, queries=1, total_ms=1)], world.context)
+    assert dimension in describe_rollup(found.rollup)
