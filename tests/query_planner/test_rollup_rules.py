@@ -75,6 +75,8 @@ daily | select bool_and(flag), bool_or(carrier = 1), max(carrier + 1), sum(disti
 daily | select carrier, flag, sum(price) from flights group by cube (carrier, flag)
 daily | select count(*) from flights where not ("at" >= timestamp '2013-01-02 00:00:00') and carrier = 3
 daily | select distinct flag from flights
+daily | select sum(carrier) from flights
+daily | select sum(a.kind) from flights f join airlines a using (carrier)
 daily | select carrier, count(*) from flights f where not exists (select 1 from airlines where kind = 7) group by 1
 daily | select carrier, rank() over (order by sum(price) desc) as r, sum(count(*)) over () as n from flights group by carrier
 daily | select carrier, flag, avg(sum(price)) over (partition by carrier order by flag) as a, count(*) over () as c from flights group by carrier, flag
@@ -113,7 +115,7 @@ with * | select distinct * from flights
 DISTINCT ON | select distinct on (carrier) carrier, count(*) from flights group by all
 stddev(x) is not a measure | select stddev(x) from flights group by carrier
 sum(x + 1) is not a measure | select sum(x + 1) from flights
-sum(carrier) is not a measure | select sum(carrier) from flights
+sum(big) is not a measure | select sum(big) from flights
 at is used at a finer grain than day | select min("at") from flights
 IGNORENULLS | select any_value(carrier) from flights
 string_agg has additional arguments | select string_agg(name, ',' order by name) from flights
@@ -127,7 +129,7 @@ join | select count(*) from airlines left join flights using (carrier)
 join | select count(*) from flights natural join airlines
 join | select label, count(*) from airlines semi join flights using (carrier) group by label
 join key x | select count(*) from flights join hops using (x)
-sum(a.kind) is not a measure | select sum(a.kind) from flights f join airlines a using (carrier)
+sum(a.kind + x) is not a measure | select sum(a.kind + x) from flights f join airlines a using (carrier)
 correlated | select count(*) from flights f where exists (select 1 from airlines a where a.carrier = f.carrier)
 carrier is a column of several tables | select carrier, count(*) from flights f, airlines a where f.carrier = a.carrier group by f.carrier, 1
 random function | select count(*) from flights where random() < 2

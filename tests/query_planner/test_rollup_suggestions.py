@@ -130,7 +130,7 @@ def test_similar_queries_share_coarsest_rollup() -> None:
         "select carrier, date_trunc('day', ts) d, avg(price) p from flights group by all",
     )
     assert describe_rollup(one.rollup) == (
-        "by_carrier_day_ts: carrier, date_trunc('day', ts); avg(price), count(*)"
+        "by_carrier_day_ts: carrier, date_trunc('day', ts); count(*), count(price), sum(price)"
     )
     assert one.queries == 20
     assert one.total_ms == 201.0
@@ -149,7 +149,8 @@ def test_finer_rollup_covers_coarser_queries() -> None:
 
 def test_unmatchable_and_covered_queries_are_omitted() -> None:
     assert not found_for("select * from flights", "select ts, delay from flights where delay > 5")
-    assert not found_for("select stddev(delay) from flights where carrier = 'x'")
+    assert not found_for("select median(delay) from flights where carrier = 'x'")
+    assert not found_for("select carrier, sum(price * (1 - delay)) from flights group by 1")
     assert not found_for("select delay, count(*) from flights group by 1")
     assert not found_for(
         "select x from elsewhere", "not sql at all", "select count(*) from flights"

@@ -186,7 +186,7 @@ def test_a_rollup_that_does_not_add_up_is_rejected(
     order = order_for(tmp_path, parse_rollup("by_s: s; count(*), sum(n)"))
     whole = build_rollups._value
     monkeypatch.setattr(
-        build_rollups, "_value", lambda m: whole(m) + " + 1" if m.column else whole(m)
+        build_rollups, "_value", lambda m: whole(m) + " + 1" if m.argument else whole(m)
     )
     monkeypatch.setattr(build_rollups, "_reaggregate", lambda _m, c: f'sum("{c.name}")')
     with pytest.raises(ValidationFailed, match=r"by_s.*, sum"):
@@ -222,13 +222,12 @@ def test_unusable_rollup_column_is_named(text: str, why: str) -> None:
         (["r s; count(*)"], "name: date_trunc"),
         (["r: s, count(*)"], "name: date_trunc"),
         (["a b: s; count(*)"], "'a b'"),
-        (["r: s;"], "one dimension and one measure"),
-        (["r: ; count(*)"], "one dimension and one measure"),
+        (["r: s;"], "one measure"),
         (["r: lower(s); count(*)"], "is not a dimension"),
         (["r: date_trunc('decade', at); count(*)"], "is not a grain"),
         (["r: at, date_trunc('day', AT); count(*)"], "'at'.*two dimensions"),
-        (["r: s; stddev(n)"], "is not a measure"),
-        (["r: s; sum(n + 1)"], "is not a measure"),
+        (["r: s; median(n)"], "is not a measure"),
+        (["r: s; sum(n + random())"], "is not a measure"),
         (["r: s; sum(*)"], "'sum.\\*.'"),
         (["r: s; count(*)", "R: at; count(*)"], "'r'.*more than one"),
         ([f"r{i}: s; count(*)" for i in range(9)], "limit is 8"),
@@ -251,3 +250,37 @@ def test_rollup_identity_ignores_spelling() -> None:
     assert one[0].dimensions == ("date_trunc('day', at)", "s")
     assert one[0].measures == ("count(*)", "sum(n)", "count(n)")
     assert resolve_rollups(TRIPS, one, COLUMNS) == one
+
+
+@pytest.mark.parametrize(
+    "measure", ["sum(n * 4)", "sum(CAST(s AS INTEGER))", "max(CAST(x * 1e30 AS INT))"]
+)
+def test_measure_that_raises_for_some_row_fails_the_build(measure: str) -> None:
+    table = rollup_table(TRIPS, parse_rollup(f"r: ; {measure}"), COLUMNS)
+    with duckdb.connect(config={"threads": "1"}) as connection:
+        connection.execute(f"CREATE TABLE data AS SELECT {2**62} AS n, 'secret' AS s, 1e0 AS x")
+        with pytest.raises(ValidationFailed) as failed:
+            build_rollups.build_rollup(connection, table)
+    assert "secret" not in str(failed.value)
+
+
+def test_measure_of_unexpected_type_fails_the_build() -> None:
+    table = rollup_table(TRIPS, parse_rollup("r: ; sum(m * 2)"), COLUMNS)
+    with duckdb.connect(config={"threads": "1"}) as connection:
+        connection.execute("CREATE TABLE data AS SELECT 1.125::DECIMAL(9, 3) AS m")
+        with pytest.raises(ValidationFailed):
+            build_rollups.build_rollup(connection, table)
+
+
+def test_measures_of_single_rows_equal_those_of_groups_of_one_row() -> None:
+    text = "r: n; avg(m * 2), stddev(x), max(s), count_if(x > 1), count(*) FILTER (WHERE x > 1)"
+    table = rollup_table(TRIPS, parse_rollup(text), COLUMNS)
+    with duckdb.connect(config={"threads": "1"}) as connection:
+        connection.execute(
+            "CREATE TABLE data AS SELECT n::BIGINT AS n, m::DECIMAL(9, 2) AS m, x::DOUBLE AS x, s "
+            "FROM (VALUES (1, 1.5, 2.5, 'a'), (2, NULL, NULL, NULL)) t(n, m, x, s)"
+        )
+        groups = connection.sql(f"{table.select('data')} ORDER BY 1")
+        rows = connection.sql(f"SELECT n, {', '.join(table.row_sql)} FROM data ORDER BY 1")
+        assert [str(kind) for kind in rows.types] == [column.type for column in table.columns]
+        assert (rows.types, rows.fetchall()) == (groups.types, groups.fetchall())

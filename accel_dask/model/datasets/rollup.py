@@ -1,9 +1,11 @@
 """Parses and validates rollup declarations, and derives their table schemas.
 
-A dimension is a column or a truncated time, such as `date_trunc('day', ts)`. A measure is
-`count(*)`, or the `count`, `sum`, `min`, `max` or `avg` of a column. In the rollup table, a
-dimension keeps the name and type of its column and contains the start of each time interval. An
-expression that needs no finer grain therefore gives the same result on either table.
+A dimension is a column or a truncated time, such as `date_trunc('day', ts)`. A measure is an
+aggregate of an expression over the columns, as described in the package `measures`.
+
+In the rollup table, a dimension keeps the name and type of its column and contains the start of
+each time interval. An expression that needs no finer grain therefore gives the same result on
+either table.
 """
 
 from __future__ import annotations
@@ -18,11 +20,23 @@ from typing import Final
 from accel_dask.errors import ConfigError, SchemaUnsupported
 from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.datasets.measures import expressions
+from accel_dask.model.datasets.measures.measure import (
+    COUNT,
+    Measure,
+    parse_aggregate,
+    stored_measures,
+)
+from accel_dask.model.datasets.measures.syntax import (
+    Expression,
+    UnsupportedExpression,
+    plain_or_quoted,
+)
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, bucket_start, grains_of, truncation
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import did_you_mean, folded, quoted
-from accel_dask.model.type_names import FLOATS, INTEGERS, enum_labels
+from accel_dask.model.type_names import FLOATS
 
 MAX_ROLLUPS: Final = 8
 """The maximum number of rollups per dataset. There is a limit because each rollup adds one file
@@ -35,25 +49,7 @@ _DIMENSION: Final = re.compile(
     rf"'\s*,\s*(?P<over>{_NAME})\s*\)|(?P<plain>{_NAME}))\s*",
     re.IGNORECASE,
 )
-_MEASURE: Final = re.compile(
-    rf"\s*(?P<function>\w+)\s*\(\s*(?P<argument>\*|{_NAME})\s*\)\s*", re.IGNORECASE
-)
-_FUNCTIONS: Final = ("count", "sum", "min", "max", "avg")
 _TABLE_PREFIX: Final = "rollup_"
-_MEASURE_PREFIX: Final = "rollup:"
-"""The prefix of measure column names, chosen to avoid collisions with source columns."""
-
-_DECIMAL: Final = re.compile(r"DECIMAL\((\d+),(\d+)\)")
-_MAX_SUMMED_DIGITS: Final = 26
-"""The maximum precision of a decimal column that a rollup can sum. At this precision, even the sum
-of a trillion values cannot overflow.
-"""
-_SCALARS: Final = INTEGERS | frozenset(
-    [
-        "BOOLEAN", "DATE", "HUGEINT", "TIME", "TIMESTAMP", "TIMESTAMP WITH TIME ZONE",
-        "TIMESTAMP_MS", "TIMESTAMP_NS", "TIMESTAMP_S", "UHUGEINT", "UUID", "VARCHAR",
-    ]
-)  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,23 +61,8 @@ class Dimension:
     """One of `GRAINS`, or an empty string if the values are not truncated."""
 
     def __str__(self) -> str:
-        name = _plain_or_quoted(self.column)
+        name = plain_or_quoted(self.column)
         return truncation(self.grain, name) if self.grain else name
-
-
-@dataclass(frozen=True, slots=True)
-class Measure:
-    """An aggregate of a column, or of all rows if `column` is None."""
-
-    function: str
-    column: str | None = None
-
-    def __str__(self) -> str:
-        name = "*" if self.column is None else _plain_or_quoted(self.column)
-        return f"{self.function}({name})"
-
-
-COUNT: Final = Measure("count")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,7 +90,12 @@ class RollupTable:
     @property
     def value_sql(self) -> tuple[str, ...]:
         """The SQL that computes each measure from a group of rows, in the type of its column."""
-        return tuple(_value_sql(measure, column) for measure, column in self.measures)
+        return tuple(measure.group_sql for measure, _ in self.measures)
+
+    @property
+    def row_sql(self) -> tuple[str, ...]:
+        """The SQL that computes each measure for a single row, without aggregating."""
+        return tuple(measure.row_sql for measure, _ in self.measures)
 
     def select(self, source: str) -> str:
         """Return the SELECT that computes the rollup's rows from the dataset's rows.
@@ -127,11 +113,6 @@ class RollupTable:
 def _key_sql(dimension: Dimension, column: Column) -> str:
     name = quoted(column.name)
     return bucket_start(dimension.grain, name, column.type) if dimension.grain else name
-
-
-def _value_sql(measure: Measure, column: Column) -> str:
-    name = "*" if measure.column is None else quoted(measure.column)
-    return f"CAST({measure.function}({name}) AS {column.type})"
 
 
 def rollup_key(table: RollupTable) -> str:
@@ -219,8 +200,8 @@ def check_rollups(dataset: DatasetId, rollups: Sequence[Rollup]) -> None:
                 f"{where}: The name is used by more than one rollup. Give each rollup a "
                 "different name."
             )
-        if not rollup.dimensions or not rollup.measures:
-            raise ConfigError(f"{where}: At least one dimension and one measure are required.")
+        if not rollup.measures:
+            raise ConfigError(f"{where}: At least one measure is required.")
         if len(rollup.dimensions) + len(rollup.measures) > _MAX_PARTS:
             raise ConfigError(
                 f"{where}: A rollup can have at most {_MAX_PARTS} dimensions and measures in total."
@@ -252,20 +233,18 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
         column = _find_column(where, dimension.column, by_name)
         _check_dimension(where, dimension, column)
         dimensions.append((replace(dimension, column=column.name), column))
-    measures: dict[Measure, Column] = {}
     stored = [_stored_measures(where, text, by_name) for text in rollup.measures]
-    for measure, column_type in [(COUNT, "BIGINT"), *(one for found in stored for one in found)]:
-        name = _MEASURE_PREFIX + str(measure)
-        is_count = measure.function == "count"
-        measures[measure] = Column(name=name, type=column_type, nullable=not is_count)
-    names = Counter(folded(c.name) for c in [*(c for _, c in dimensions), *measures.values()])
+    measures = {measure.column: measure for found in [(COUNT,), *stored] for measure in found}
+    names = Counter(folded(c.name) for c in [*(c for _, c in dimensions), *measures])
     if max(names.values()) > 1:
         raise SchemaUnsupported(
             f"{where}: A column has the same name as one of the measures. Rename the column at "
             "the source, or remove it from the rollup."
         )
     return RollupTable(
-        name=rollup.name, dimensions=tuple(dimensions), measures=tuple(measures.items())
+        name=rollup.name,
+        dimensions=tuple(dimensions),
+        measures=tuple((measure, column) for column, measure in measures.items()),
     )
 
 
@@ -288,7 +267,7 @@ def resolve_rollups(
             Rollup(
                 name=rollup.name,
                 dimensions=tuple(str(dimension) for dimension, _ in table.dimensions),
-                measures=tuple(str(measure) for measure, _ in table.measures),
+                measures=tuple(dict.fromkeys(str(measure) for measure, _ in table.measures)),
             )
         )
     return tuple(resolved)
@@ -325,58 +304,32 @@ def _dimension(where: str, text: str) -> Dimension:
     return Dimension(_unquoted(match["over"] or match["plain"]), grain)
 
 
-def _measure(where: str, text: str) -> Measure:
-    match = _MEASURE.fullmatch(text)
-    function = match["function"].lower() if match else ""
-    if match is None or function not in _FUNCTIONS:
+def _measure(where: str, text: str) -> tuple[str, Expression | None]:
+    try:
+        return parse_aggregate(text)
+    except UnsupportedExpression as why:
         raise ConfigError(
-            f"{where}: {text!r} is not a measure. Use count(*), or the count, sum, min, max or "
-            "avg of one column."
-        )
-    if match["argument"] == "*":
-        if function != "count":
-            raise ConfigError(f"{where}: {text!r} is invalid. Only count accepts *.")
-        return COUNT
-    return Measure(function, _unquoted(match["argument"]))
+            f"{where}: {text!r} is not a measure: {why}. Use count(*), or an aggregate such as "
+            "sum, avg, min, max or stddev of an expression over the dataset's columns."
+        ) from why
 
 
-def _stored_measures(
-    where: str, text: str, by_name: dict[str, Column]
-) -> list[tuple[Measure, str]]:
-    """Return the aggregates, with their types, that a rollup must store for the measure `text`.
+def _stored_measures(where: str, text: str, by_name: dict[str, Column]) -> tuple[Measure, ...]:
+    """Return the measures that a rollup must store for the declared measure `text`."""
 
-    For example, an average is stored as a sum and a count.
-    """
-    measure = _measure(where, text)
-    if measure.column is None:
-        return [(COUNT, "BIGINT")]
-    column = _find_column(where, measure.column, by_name)
-    count = (Measure("count", column.name), "BIGINT")
-    if measure.function == "count":
-        return [count]
-    if measure.function in {"min", "max"}:
-        if not _is_scalar(column.type):
-            raise _unsupported(where, text, column, "min and max are not supported for that type")
-        return [(Measure(measure.function, column.name), column.type)]
-    if measure.function == "avg" and column.type == "BOOLEAN":
-        raise _unsupported(where, text, column, "it is not a number")
-    total = (Measure("sum", column.name), _sum_type(where, text, column))
-    return [total, count] if measure.function == "avg" else [total]
+    def resolve(node: Expression) -> Expression:
+        if node.table:
+            raise UnsupportedExpression("qualified names and struct fields are not supported")
+        column = _find_column(where, node.value, by_name)
+        return expressions.column(column.name, column.type)
 
-
-def _sum_type(where: str, text: str, column: Column) -> str:
-    """Return the type that DuckDB gives the sum of `column`."""
-    if column.type in INTEGERS or column.type == "BOOLEAN":
-        return "HUGEINT"
-    if column.type in FLOATS:
-        return "DOUBLE"
-    decimal = _DECIMAL.fullmatch(column.type)
-    if decimal is None:
-        why = "its sums may overflow" if "HUGEINT" in column.type else "it is not a number"
-        raise _unsupported(where, text, column, why)
-    if int(decimal[1]) > _MAX_SUMMED_DIGITS:
-        raise _unsupported(where, text, column, "its sums may overflow")
-    return f"DECIMAL(38,{decimal[2]})"
+    function, argument = _measure(where, text)
+    try:
+        measures = stored_measures(function, argument and expressions.typed(argument, resolve))
+        parse_aggregate(str(measures[-1]))  # The canonical spelling must be within the limits too.
+    except UnsupportedExpression as why:
+        raise SchemaUnsupported(f"{where}: Cannot use {text} because {why}.") from why
+    return measures
 
 
 def _check_dimension(where: str, dimension: Dimension, column: Column) -> None:
@@ -387,12 +340,8 @@ def _check_dimension(where: str, dimension: Dimension, column: Column) -> None:
         raise _unsupported(
             where, str(dimension), column, "floating-point columns cannot be dimensions"
         )
-    if not _is_scalar(column.type):
+    if not expressions.is_scalar(column.type):
         raise _unsupported(where, str(dimension), column, "that type cannot be a dimension")
-
-
-def _is_scalar(kind: str) -> bool:
-    return kind in _SCALARS or kind in FLOATS or bool(_DECIMAL.fullmatch(kind) or enum_labels(kind))
 
 
 def _unsupported(where: str, text: str, column: Column, why: str) -> SchemaUnsupported:
@@ -412,9 +361,3 @@ def _find_column(where: str, name: str, by_name: dict[str, Column]) -> Column:
 
 def _unquoted(name: str) -> str:
     return name[1:-1].replace('""', '"') if name.startswith('"') else name
-
-
-def _plain_or_quoted(name: str) -> str:
-    if re.fullmatch(r"[^\W\d]\w*", name):
-        return name
-    return quoted(name)

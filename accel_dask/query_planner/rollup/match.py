@@ -18,17 +18,22 @@ from typing import Final
 
 from sqlglot import exp
 
+from accel_dask.model.datasets.measures import expressions
+from accel_dask.model.datasets.measures.measure import COUNT, Measure, parse_aggregate
+from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression
 from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
+from accel_dask.model.type_names import FLOATS
 from accel_dask.query_planner.bind.nodes import opaque_part, own_nodes
 from accel_dask.query_planner.bind.scopes import Names, SelectScope
-from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate
+from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate, is_grouping
 from accel_dask.query_planner.gate.functions import AGGREGATES
 from accel_dask.query_planner.gate.implicit_names import UNNAMED_FIELD, is_unnamed_field
 from accel_dask.query_planner.gate.names import derived_name
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit, Scan
+from accel_dask.query_planner.rollup.aggregates import AggregateRewrite, total_count
 from accel_dask.query_planner.rollup.periods import TimeUses
 
 _CLAUSES: Final = frozenset(
@@ -45,7 +50,7 @@ _REFUSED: Final = (
     exp.RespectNulls,
 )
 _DUPLICATE_INSENSITIVE: Final = frozenset(
-    ["bit_and", "bit_or", "bool_and", "bool_or", "max", "min"]
+    ["approx_count_distinct", "bit_and", "bit_or", "bool_and", "bool_or", "max", "min"]
 )
 """Aggregates whose result is unaffected by duplicate rows."""
 _OF_DISTINCT: Final = frozenset(["avg", "count", "max", "min", "sum"])
@@ -67,11 +72,19 @@ class Fact:
     columns: dict[str, Column]
     """The table's columns, by lowercase name."""
     dimensions: dict[str, Dimension] = field(default_factory=dict)
-    measures: dict[tuple[str, str], str] = field(default_factory=dict)
-    """The names of the rollup's aggregate columns, by (function, lowercase input column).
+    measures: dict[Measure, Column] = field(default_factory=dict)
+    """The rollup's aggregate columns."""
 
-    For `count(*)`, the input column is ''.
-    """
+    def stored(self, measure: Measure) -> Column | None:
+        return self.measures.get(measure)
+
+    def is_dimension(self, column: Expression) -> bool:
+        dimension = self.dimensions.get(folded(column.value))
+        return dimension is not None and not dimension.grain
+
+    def is_never_null(self, column: Expression) -> bool:
+        known = self.columns[folded(column.value)]
+        return not known.nullable and known.type not in FLOATS  # NaN is loaded as NULL
 
 
 class RollupMatch:
@@ -91,6 +104,8 @@ class RollupMatch:
         self.times: Final = TimeUses(select, scan, text, names)
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
+        self._typed_calls: dict[str, tuple[str, Expression | None]] = {}
+        """The function and the typed argument of each aggregate call, by its SQL text."""
         self._check_shape()
         self._calls = [call for part in self._values() for call in _calls_in(part)]
         if not self._calls and select.args.get("group") is None and self._has_window():
@@ -127,10 +142,7 @@ class RollupMatch:
         return replace(
             self._whole_fact(),
             dimensions={folded(column.name): found for found, column in rollup.dimensions},
-            measures={
-                (measure.function, folded(measure.column or "")): column.name
-                for measure, column in rollup.measures
-            },
+            measures=dict(rollup.measures),
         )
 
     # Checks that do not depend on the rollup
@@ -178,7 +190,7 @@ class RollupMatch:
             raise NoMatch(UNNAMED_FIELD)  # dimensions keep their names, but aggregates do not
         if isinstance(node, exp.Dot):
             raise NoMatch("the query uses dot syntax for something other than a column")
-        if isinstance(node, exp.Func) and not is_aggregate(node):
+        if isinstance(node, exp.Func) and not is_aggregate(node) and not is_grouping(node):
             span = self._text.span(node)
             name = call_name(self._text.text[slice(*span)]) if span else ""
             if name in AGGREGATES or (span is None and isinstance(node, exp.Anonymous)):
@@ -251,62 +263,77 @@ class RollupMatch:
         start, end = self._span(call)
         name = call_name(self._text.text[start:end])
         close = _closing(self._text.text, start + len(name))
-        if isinstance(call, exp.Filter):
-            self._check_inside(call.expression, fact)
-        elif close != end:
+        if close != end and not isinstance(call, exp.Filter):
             raise NoMatch("an aggregate uses syntax that cannot be rewritten")
         if call.find(exp.Query) or close is None:
             raise NoMatch("an aggregate contains a subquery")
         argument = _argument_of(call, name)
+        if isinstance(call, exp.Filter):
+            # The condition is either part of a measure, or is applied to the rollup's rows.
+            if new := self._over_measures(call, end, fact):
+                return Edit(start=start, end=end, replacement=new)
+            self._check_inside(call.expression, fact)
         if isinstance(argument, exp.Distinct):
             if name not in _OF_DISTINCT or argument.args.get("on"):
                 raise NoMatch(f"{name}(DISTINCT ...) needs the individual rows")
             self._check_inside(argument, fact)
             return None
-        suffix = self._text.cut(close, end)
-        new = self._over_measures(name, argument, suffix, fact)
+        new = self._over_measures(call, close, fact)
         if new is None and name in _DUPLICATE_INSENSITIVE and argument is not None:
             self._check_inside(argument, fact)
             return None
         if new is None and name == "count" and argument is not None:
-            new = self._counted(argument, suffix, fact)
+            new = self._counted(argument, self._text.cut(close, end), fact)
         if new is None:
             what = self._text.text[start:close]
             raise NoMatch(f"{what[:60]} is not a measure of the rollup")
         return Edit(start=start, end=end, replacement=new)
 
-    def _over_measures(
-        self, name: str, argument: exp.Expr | None, suffix: str, fact: Fact
-    ) -> str | None:
-        """Return SQL that computes the aggregate `name(argument)` from the rollup's measures.
+    def _over_measures(self, call: exp.Expr, end: int, fact: Fact) -> str | None:
+        """Return SQL that computes `call` from the rollup's measures, or None if it has none.
 
-        For example, `count(*)` becomes the sum of the stored counts. `suffix` is the call's FILTER
-        clause, if any. Return None if the rollup lacks the required measures.
+        The text of the call after the offset `end` is a FILTER clause that is copied unchanged.
         """
-        while isinstance(argument, exp.Paren):
-            argument = argument.this
-        is_all = argument is None or isinstance(argument, exp.Literal | exp.Star)
-        column = "" if is_all else self._own_column(argument, fact)
-        if name == "count":
-            if column and ("count", column) not in fact.measures:
-                known = fact.columns[column]
-                if known.nullable or known.type in {"FLOAT", "DOUBLE"}:  # NaN is loaded as NULL
-                    return None
-                column = ""
-            return None if column is None else self._count(column, suffix, fact)
-        if not column:
+        start, last = self._span(call)
+        rewrite = AggregateRewrite(fact.name, fact)
+        try:
+            function, argument = self._typed_call(call, self._text.text[start:end], fact)
+            sql = rewrite.sql(function, argument, self._text.cut(end, last))
+        except UnsupportedExpression:
             return None
-        if name == "avg":
-            total, count = fact.measures.get(("sum", column)), fact.measures.get(("count", column))
-            if total is None or count is None or fact.columns[column].type == "BOOLEAN":
-                return None
-            # DuckDB uses the same formula when it knows that the sum cannot overflow.
-            return (
-                f"(CAST(sum({self._measure(fact, total)}){suffix} AS DOUBLE) / "
-                f"nullif(CAST(sum({self._measure(fact, count)}){suffix} AS DOUBLE), 0))"
-            )
-        measure = fact.measures.get((name, column))
-        return None if measure is None else f"{name}({self._measure(fact, measure)}){suffix}"
+        if not rewrite.measures and function in _DUPLICATE_INSENSITIVE:
+            return None  # The call can stay as it is.
+        self._record(rewrite)
+        return sql
+
+    def _record(self, rewrite: AggregateRewrite) -> None:
+        """Observe the measures and dimensions that a rewritten aggregate reads."""
+
+    def _typed_call(self, call: exp.Expr, text: str, fact: Fact) -> tuple[str, Expression | None]:
+        """Parse `text`, the SQL of `call`, and resolve its columns.
+
+        Raises:
+            UnsupportedExpression: If it is outside the subset of SQL that measures support.
+        """
+        if text in self._typed_calls:
+            return self._typed_calls[text]
+        written = {
+            ".".join(part.name for part in column.parts): column
+            for column in call.find_all(exp.Column)
+        }
+
+        def resolve(node: Expression) -> Expression:
+            column = written.get(f"{node.table}.{node.value}" if node.table else node.value)
+            found = self._scope.resolve(column) if column is not None else None
+            known = self._scope.column(column) if column is not None else None
+            if found is None or known is None or found[1] != folded(node.value) or not found[0]:
+                raise UnsupportedExpression("a name is not a column of a dataset")
+            table = "" if found[0] == fact.name else found[0]
+            return expressions.column(known.name, known.type, table)
+
+        function, argument = parse_aggregate(text)
+        self._typed_calls[text] = function, argument and expressions.typed(argument, resolve)
+        return self._typed_calls[text]
 
     def _own_column(self, node: exp.Expr | None, fact: Fact) -> str | None:
         """Return the lowercase column name if `node` is a column of the rollup's base table.
@@ -317,10 +344,6 @@ class RollupMatch:
         is_own = found is not None and found[0] == fact.name and found[1] in fact.columns
         return found[1] if found is not None and is_own else None
 
-    def _count(self, column: str, suffix: str, fact: Fact) -> str:
-        measure = self._measure(fact, fact.measures["count", column])
-        return f"coalesce(CAST(sum({measure}){suffix} AS BIGINT), 0)"
-
     def _counted(self, argument: exp.Expr, suffix: str, fact: Fact) -> str:
         """Return SQL that computes `count(argument)` from the row counts that the rollup stores.
 
@@ -329,21 +352,14 @@ class RollupMatch:
         own = self._own_column(argument, fact)
         if own not in fact.dimensions:  # truncating a time value does not change whether it is NULL
             self._check_inside(argument, fact)
-        measure = self._measure(fact, fact.measures["count", ""])
+        rows = f"{quoted(fact.name)}.{quoted(COUNT.column.name)}"
         value = self._text.cut(*self._span(argument))
-        return (
-            f"coalesce(CAST(sum(CASE WHEN ({value}) IS NOT NULL THEN {measure} END){suffix} "
-            "AS BIGINT), 0)"
-        )
+        return total_count(f"CASE WHEN ({value}) IS NOT NULL THEN {rows} END", suffix)
 
     def _check_inside(self, node: exp.Expr, fact: Fact) -> None:
         for inner in own_nodes(node):
             if isinstance(inner, exp.Column):
                 self._check_column(inner, fact)
-
-    @staticmethod
-    def _measure(fact: Fact, name: str) -> str:
-        return f"{quoted(fact.name)}.{quoted(name)}"
 
     # Names
 

@@ -3,28 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from sqlglot import exp
 
 from accel_dask.errors import AccelError
 from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.datasets.measures.measure import COUNT, Measure
+from accel_dask.model.datasets.measures.syntax import Expression
 from accel_dask.model.datasets.rollup import (
-    COUNT,
     Dimension,
-    Measure,
     rollup_table,
 )
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, grains_of, serves
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.type_names import enum_labels
 from accel_dask.query_planner.bind.nodes import own_select
 from accel_dask.query_planner.bind.resolve import resolve
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.gate.parse import parse
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import PlanContext, QueryDraft, Scan
+from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
 
 _MAX_DIMENSIONS = 8
@@ -102,6 +105,8 @@ def _blocks(shape: QueryShape, context: PlanContext) -> Iterable[tuple[DatasetRo
             dimensions, measures = _Requirements(select, scan, text, names).required()
         except NoMatch:
             continue
+        if any(measure.has_constants for measure in measures):
+            continue  # A shape has placeholders instead of the query's constants.
         if dimensions and len(dimensions) <= _MAX_DIMENSIONS:
             yield scan.route, _Block(shape, match, dimensions, measures)
 
@@ -117,7 +122,7 @@ def _of_dataset(route: DatasetRoute, blocks: Sequence[_Block]) -> Iterable[Candi
         rollup = Rollup(
             name=name,
             dimensions=tuple(sorted(map(str, dimensions))),
-            measures=tuple(sorted(map(str, measures))),
+            measures=tuple(sorted(set(map(str, measures)))),
         )
         try:
             table = rollup_table(route.dataset_id, rollup, route.columns)
@@ -165,6 +170,32 @@ class _Uses:
     """
 
 
+class _AnyRollup(Fact):
+    """An imaginary rollup that has whichever measures and dimensions are best for a SELECT.
+
+    A measure adds no rows to a rollup, so it is preferred. The exception is a condition on
+    categories, such as `status = 'paid'`. Its columns become dimensions, so that one rollup serves
+    every constant.
+    """
+
+    __slots__ = ()
+
+    def stored(self, measure: Measure) -> Column | None:
+        node = measure.argument
+        if node is not None and not node.columns:
+            return None
+        if node is not None and node.operator == "CASE":
+            parts = [part for condition in node.operands[:-1:2] for part in condition.walk()]
+            columns = [part for part in parts if part.operator == "COLUMN"]
+            has_pattern = any(part.operator in {"LIKE", "ILIKE"} for part in parts)
+            if not has_pattern and all(map(self.is_dimension, columns)):
+                return None
+        return measure.column
+
+    def is_dimension(self, column: Expression) -> bool:
+        return column.type in {"BOOLEAN", "VARCHAR"} or bool(enum_labels(column.type))
+
+
 class _Requirements(RollupMatch):
     """Collects the dimensions and measures that a rollup must have for a SELECT to use it."""
 
@@ -181,7 +212,7 @@ class _Requirements(RollupMatch):
         """
         columns = {folded(column.name): column for column in self._scan.route.columns}
         raw = {name: Dimension(column.name) for name, column in columns.items()}
-        fact = replace(self._whole_fact(), dimensions=raw)
+        fact = _AnyRollup(self._whole_fact().name, columns, raw)
         self._check_columns(fact)
         for name in self._joined & columns.keys():
             self._record_use(name, {""})
@@ -208,19 +239,18 @@ class _Requirements(RollupMatch):
     def _record_use(self, name: str, grains: set[str]) -> None:
         self._uses.setdefault(name, _Uses()).grains &= grains
 
-    def _over_measures(
-        self, name: str, argument: exp.Expr | None, suffix: str, fact: Fact
-    ) -> str | None:
-        del suffix
-        while isinstance(argument, exp.Paren):
-            argument = argument.this
-        if argument is None or isinstance(argument, exp.Literal | exp.Star):
-            return "" if name == "count" else None
-        own = self._own_column(argument, fact)
-        if own is None or name not in {"count", "sum", "avg", "min", "max"}:
-            return None
-        self._measures.add(Measure(name, fact.columns[own].name))
-        return ""
+    def _over_measures(self, call: exp.Expr, end: int, fact: Fact) -> str | None:
+        if isinstance(call, exp.Filter) and end == self._span(call)[1]:
+            # Periods move, so a time column in a FILTER clause becomes a dimension.
+            owns = (self._own_column(node, fact) for node in call.expression.find_all(exp.Column))
+            if any(own and fact.columns[own].type.startswith(("DATE", "TIME")) for own in owns):
+                return None
+        return super()._over_measures(call, end, fact)
+
+    def _record(self, rewrite: AggregateRewrite) -> None:
+        self._measures |= rewrite.measures
+        for name in rewrite.dimensions:
+            self._record_use(folded(name), {""})
 
 
 def _coarsest(grains: set[str], kind: str) -> str:

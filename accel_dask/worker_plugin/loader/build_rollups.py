@@ -6,7 +6,8 @@ from __future__ import annotations
 import duckdb
 
 from accel_dask.errors import ValidationFailed
-from accel_dask.model.datasets.rollup import Measure, RollupTable
+from accel_dask.model.datasets.measures.measure import Measure
+from accel_dask.model.datasets.rollup import RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
 from accel_dask.model.names import quoted
@@ -14,7 +15,12 @@ from accel_dask.worker_plugin.loader.validate import is_not_null
 
 
 def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> None:
-    """Create the rollup's table from `main.data`, sorted by its dimensions."""
+    """Create the rollup's table from `main.data`, sorted by its dimensions.
+
+    Raises:
+        ValidationFailed: If a measure cannot be computed for some row.
+    """
+    _check_types(connection, table)
     name = quoted(table.table)
     declared = ", ".join(
         f"{quoted(c.name)} {c.type}{' NOT NULL' if is_not_null(c) else ''}" for c in table.columns
@@ -22,7 +28,30 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
     numbers = ", ".join(str(number + 1) for number in range(len(table.dimensions)))
     order = f" ORDER BY {numbers}" if numbers else ""
     connection.execute(f"CREATE OR REPLACE TABLE main.{name} ({declared})")
-    connection.execute(f"INSERT INTO main.{name} {table.select('main.data')}{order}")
+    try:
+        connection.execute(f"INSERT INTO main.{name} {table.select('main.data')}{order}")
+    except (duckdb.DataError, duckdb.InvalidInputException) as error:
+        # DuckDB's message is left out, because it contains values from the rows.
+        raise ValidationFailed(
+            f"Rollup {table.name} cannot be built, because a measure raises "
+            f"{type(error).__name__} for some rows. A measure is computed for every row, including "
+            "those that queries filter out. Guard its expression with CASE, or drop the rollup."
+        ) from None
+
+
+def _check_types(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> None:
+    """Verify that DuckDB gives the measures' arguments the types that the planner assumes."""
+    for number, (measure, _) in enumerate(table.measures, 1):
+        argument = measure.argument
+        if argument is None or argument.operator == "COLUMN" or measure.function == "count":
+            continue
+        (found,) = connection.sql(f"SELECT {measure.argument_sql} FROM main.data").types
+        if found != connection.sqltype(argument.type):
+            raise ValidationFailed(
+                f"Rollup {table.name} cannot be built, because the argument of its measure "
+                f"{number} has the type {found} instead of {argument.type}. Cast the argument to "
+                "the type that you need."
+            )
 
 
 def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: RollupTable) -> int:
@@ -32,7 +61,9 @@ def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: R
         ValidationFailed: If the totals differ.
     """
     name = quoted(table.table)
-    exact = [(m, c) for m, c in table.measures if not (m.function == "sum" and c.type == "DOUBLE")]
+    exact = [
+        (m, c) for m, c in table.measures if c.type != "DOUBLE" or m.function in {"min", "max"}
+    ]
     from_rows = ", ".join(_value(measure) for measure, _ in exact)
     from_groups = ", ".join(_reaggregate(measure, column) for measure, column in exact)
     is_same, data, rollup, rows = connection.execute(
@@ -41,17 +72,17 @@ def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: R
         f"(SELECT row({from_groups}) AS b, count(*) AS n FROM main.{name})"
     ).fetchall()[0]
     if not is_same:
+        # Unlike the measures themselves, the column names contain no constants from queries.
+        names = ", ".join(column.name.partition(":")[2] for _, column in exact)
         raise ValidationFailed(
-            f"Rollup {table.name} of shard {shard} has wrong totals for "
-            f"{', '.join(str(measure) for measure, _ in exact)}: expected {data}, found "
-            f"{rollup}."
+            f"Rollup {table.name} of shard {shard} has wrong totals for {names}: expected {data}, "
+            f"found {rollup}."
         )
     return int(rows)
 
 
 def _value(measure: Measure) -> str:
-    name = "*" if measure.column is None else quoted(measure.column)
-    return f"{measure.function}({name})"
+    return measure.group_sql
 
 
 def _reaggregate(measure: Measure, column: Column) -> str:

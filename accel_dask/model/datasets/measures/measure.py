@@ -1,0 +1,191 @@
+"""Determines which measures a rollup must store for an aggregate, and how they are computed.
+
+For example, `avg(price * quantity)` is stored as a sum and a count, because those can be combined
+over groups and an average cannot.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass, field
+from typing import Final
+
+from accel_dask.model.datasets.measures.expressions import (
+    MAX_DIGITS,
+    OPERATORS,
+    cast,
+    exact_size,
+    is_scalar,
+)
+from accel_dask.model.datasets.measures.syntax import (
+    Expression,
+    UnsupportedExpression,
+    parse_call,
+    plain_or_quoted,
+    sql_of,
+)
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.names import quoted
+from accel_dask.model.type_names import FLOATS
+
+MEAN: Final = "mean_of_variance"
+"""The function of the mean that is stored with a variance. It cannot be declared on its own."""
+VARIANCES: Final = frozenset(
+    ["stddev", "stddev_pop", "stddev_samp", "var_pop", "var_samp", "variance"]
+)
+_STORED: Final = {
+    **{function: (function,) for function in ("count", "sum", "min", "max")},
+    **dict.fromkeys(["avg", "mean"], ("sum", "count")),
+    **dict.fromkeys(["count_if", "countif"], ("sum",)),
+    **dict.fromkeys(VARIANCES, ("count", MEAN, "var_pop")),
+    "bool_and": ("min",),
+    "bool_or": ("max",),
+}
+"""For each supported aggregate, the functions of the measures from which it is computed."""
+_OF_BOOLEANS: Final = frozenset(["bool_and", "bool_or", "count_if", "countif"])
+_PREFIX: Final = "rollup:"
+"""The prefix of measure column names, chosen to avoid collisions with source columns."""
+_MAX_SUMMED_DIGITS: Final = 26
+"""The maximum precision of a decimal column that a rollup can sum. At this precision, even the sum
+of a trillion values cannot overflow.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Measure:
+    """An aggregate of a typed expression, or of all rows if `argument` is None.
+
+    Two measures are equal if they have equal values, even if their spellings or types differ.
+    """
+
+    function: str
+    argument: Expression | None = field(default=None, compare=False)
+    key: str = field(init=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "key", _key(self.function, self.argument))
+
+    def __str__(self) -> str:
+        """Return the canonical declaration that makes a rollup store this measure."""
+        return f"{'var_pop' if self.function == MEAN else self.function}({self._argument_text})"
+
+    @property
+    def _argument_text(self) -> str:
+        return sql_of(self.argument, lambda c: plain_or_quoted(c.value)) if self.argument else "*"
+
+    @property
+    def has_constants(self) -> bool:
+        """Whether the argument contains a number or a string."""
+        nodes = self.argument.walk() if self.argument else ()
+        return any(node.operator in {"NUMBER", "STRING"} for node in nodes)
+
+    @property
+    def type(self) -> str:
+        """The DuckDB type of the aggregate. It is defined only for stored measures."""
+        if self.argument is None or self.function == "count":
+            return "BIGINT"
+        kind = self.argument.type
+        if self.function in {"min", "max"}:
+            return kind
+        if self.function != "sum" or kind in FLOATS:
+            return "DOUBLE"
+        size = exact_size(kind)
+        return f"DECIMAL({MAX_DIGITS},{size[1]})" if size and "DECIMAL" in kind else "HUGEINT"
+
+    @property
+    def column(self) -> Column:
+        """The column of the rollup table that stores the measure."""
+        text = self._argument_text
+        if self.argument is not None and self.argument.operator != "COLUMN":
+            # Column names ignore case, but the strings in an expression do not.
+            text = f"#{hashlib.sha256(text.encode()).hexdigest()[:16]}"
+        name = f"{_PREFIX}{self.function}({text})"
+        return Column(name=name, type=self.type, nullable=self.function != "count")
+
+    @property
+    def argument_sql(self) -> str:
+        return sql_of(self.argument, lambda c: quoted(c.value)) if self.argument else "*"
+
+    @property
+    def group_sql(self) -> str:
+        """The SQL that computes the measure from a group of the dataset's rows."""
+        value = self.argument_sql
+        if self.function != MEAN:
+            return f"CAST({self.function}({value}) AS {self.type})"
+        # The bounds make the mean of equal values exact, so that their variance is exactly 0.
+        value = f"CAST({value} AS DOUBLE)"
+        return f"least(greatest(favg({value}), min({value})), max({value}))"
+
+    @property
+    def row_sql(self) -> str:
+        """The SQL that computes the measure for a group that consists of a single row."""
+        value = self.argument_sql
+        if self.function == "count":
+            value = f"({value}) IS NOT NULL" if self.argument else "1"
+        elif self.function == "var_pop":
+            value = f"CASE WHEN ({value}) IS NOT NULL THEN 0 END"
+        return f"CAST({value} AS {self.type})"
+
+
+def _key(function: str, argument: Expression | None) -> str:
+    if argument is None:
+        return ""
+    if function == "count":
+        while argument.operator == "CAST":  # A cast returns NULL only for NULL.
+            argument = argument.operands[0]
+    elif function == "sum" and argument.type == "BOOLEAN":
+        argument = cast(argument, "INTEGER")
+    elif function in {MEAN, "var_pop"} or (function == "sum" and argument.type == "FLOAT"):
+        argument = cast(argument, "DOUBLE")
+    return argument.key
+
+
+COUNT: Final = Measure("count")
+
+
+def parse_aggregate(text: str) -> tuple[str, Expression | None]:
+    """Parse an aggregate call, and check that it uses only the supported functions.
+
+    Return the function's lowercase name and its untyped argument, which is None for `count(*)`.
+
+    Raises:
+        UnsupportedExpression: If a rollup cannot store the aggregate.
+    """
+    function, argument = parse_call(text)
+    if function not in _STORED:
+        raise UnsupportedExpression(f"the aggregate {function} is not supported")
+    for node in argument.walk() if argument else ():
+        if node.operator not in OPERATORS:
+            raise UnsupportedExpression(f"the function {node.operator} is not supported")
+    return function, argument
+
+
+def stored_measures(function: str, argument: Expression | None) -> tuple[Measure, ...]:
+    """Return the measures from which an aggregate of the typed expression `argument` is computed.
+
+    Raises:
+        UnsupportedExpression: If the aggregate does not support the argument's type.
+    """
+    if argument is None:
+        return (COUNT,)
+    why = _refusal(function, argument)
+    if why:
+        what = f"column {argument.value}" if argument.operator == "COLUMN" else "its argument"
+        raise UnsupportedExpression(f"{what} has the type {argument.type}: {why}")
+    return tuple(Measure(stored, argument) for stored in _STORED[function])
+
+
+def _refusal(function: str, argument: Expression) -> str:
+    kind, size = argument.type, exact_size(argument.type)
+    if function == "count" or (function == "sum" and kind == "BOOLEAN"):
+        return ""
+    if function in {"min", "max"}:
+        return "" if is_scalar(kind) else "min and max are not supported for that type"
+    if function in _OF_BOOLEANS:
+        return "" if kind == "BOOLEAN" else "it is not a condition"
+    if size is None and kind not in FLOATS and kind != "UHUGEINT":
+        return "it is not a number"
+    # The translators cast expressions to the widest type, which says nothing about their values.
+    is_wide = size is not None and size[0] > _MAX_SUMMED_DIGITS and argument.operator == "COLUMN"
+    may_overflow = kind == "UHUGEINT" or (is_wide and function not in VARIANCES)
+    return "its sums may overflow" if may_overflow else ""

@@ -1,0 +1,352 @@
+"""Parses and prints the subset of DuckDB's SQL in which measures are written.
+
+The grammar is an allow-list. It has no subqueries, parameters or table functions, and SQL is always
+printed from the parsed tree, so no other text of a declaration reaches a loader.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from accel_dask.model.names import folded, quoted
+
+MAX_CHARACTERS: Final = 2000
+_MAX_DEPTH: Final = 40
+
+_TOKEN: Final = re.compile(
+    r"""\s*+((?:\d+(?:\.\d+)?(?:[eE][-+]?\d+)?(?![\w.]))|'(?:[^'\0]|'')*+'|"(?:[^"\0]|"")++"
+    |[^\W\d]\w*+(?![$])|::|//|<>|[<>!=]=|-(?!-)|/(?!\*)|[+*%(),.<>=])""",
+    re.VERBOSE,
+)
+_WORD: Final = re.compile(r"[^\W\d]\w*")
+_NUMBER: Final = re.compile(r"[0-9][-+.0-9e]*")
+_RESERVED_LIST: Final = """
+all and as between case cast distinct else end false from ilike in is like not null or order select
+then true when where
+"""
+_RESERVED: Final = frozenset(_RESERVED_LIST.split())
+_COMPARISONS: Final = {"==": "=", "!=": "<>"} | {op: op for op in ("=", "<>", "<", "<=", ">", ">=")}
+_TYPES: Final = {
+    **{
+        name.lower(): name
+        for name in ("BIGINT", "DATE", "HUGEINT", "SMALLINT", "TIMESTAMP", "TINYINT")
+    },
+    **dict.fromkeys(["boolean", "bool"], "BOOLEAN"),
+    **dict.fromkeys(["integer", "int", "int4"], "INTEGER"),
+    **dict.fromkeys(["double", "float8"], "DOUBLE"),
+    **dict.fromkeys(["float", "real"], "FLOAT"),
+    **dict.fromkeys(["decimal", "numeric"], "DECIMAL"),
+    **dict.fromkeys(["varchar", "text"], "VARCHAR"),
+    "int8": "BIGINT",
+    "timestamptz": "TIMESTAMP WITH TIME ZONE",
+}
+LITERALS: Final = frozenset(["NUMBER", "STRING", "BOOLEAN", "NULL"])
+
+
+class UnsupportedExpression(Exception):
+    """Raised if an expression cannot be part of a measure. The message gives the reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class Expression:
+    """A scalar expression over the columns of one row."""
+
+    operator: str
+    """A symbol, a lowercase function name, or an uppercase word such as COLUMN, CASE or NUMBER."""
+    operands: tuple[Expression, ...] = ()
+    """The arguments. For CASE, conditions and results alternate, and the ELSE result is last."""
+    value: str = ""
+    """The name of a column, the SQL of a literal, or the target type of a cast."""
+    table: str = ""
+    """The qualifier of a column."""
+    type: str = ""
+    """The DuckDB type. It is empty until `expressions.typed` sets it."""
+    key: str = ""
+    """A string that is equal for expressions that have equal values. It is set with `type`."""
+
+    def walk(self) -> Iterator[Expression]:
+        """Yield this expression and all expressions inside it."""
+        yield self
+        for operand in self.operands:
+            yield from operand.walk()
+
+    @property
+    def columns(self) -> list[Expression]:
+        return [node for node in self.walk() if node.operator == "COLUMN"]
+
+
+NULL: Final = Expression("NULL", value="NULL")
+
+
+def parse_call(text: str) -> tuple[str, Expression | None]:
+    """Parse an aggregate call, and return its lowercase function name and its argument.
+
+    The argument of `count(*)` is None. A FILTER clause becomes part of the argument, because
+    `f(x) FILTER (WHERE c)` equals `f(CASE WHEN c THEN x END)` for aggregates that ignore NULL.
+
+    Raises:
+        UnsupportedExpression: If the text is not such a call.
+    """
+    if len(text) > MAX_CHARACTERS:
+        raise UnsupportedExpression(f"it is longer than {MAX_CHARACTERS:,} characters")
+    function, argument = _Parser(text).call()
+    if argument is not None and _depth(argument) > _MAX_DEPTH:
+        raise UnsupportedExpression("it is nested too deeply")
+    return function, argument
+
+
+def sql_of(node: Expression, name_of: Callable[[Expression], str]) -> str:
+    """Return the SQL of `node`. `name_of` returns the SQL of a column."""
+    if node.operator == "COLUMN":
+        return name_of(node)
+    if node.operator in LITERALS:
+        return node.value
+    parts = [sql_of(operand, name_of) for operand in node.operands]
+    if node.operator == "CAST":
+        return f"CAST({parts[0]} AS {node.value})"
+    if node.operator == "CASE":
+        arms = "".join(
+            f" WHEN {c} THEN {r}" for c, r in zip(parts[:-1:2], parts[1::2], strict=True)
+        )
+        return f"CASE{arms}{'' if parts[-1] == 'NULL' else f' ELSE {parts[-1]}'} END"
+    if node.operator.islower():
+        return f"{node.operator}({', '.join(parts)})"
+    first, *others = (
+        part if _is_atom(operand) else f"({part})"
+        for operand, part in zip(node.operands, parts, strict=True)
+    )
+    forms = {
+        "NEGATE": f"-{first}",
+        "NOT": f"NOT {first}",
+        "IS NULL": f"{first} IS NULL",
+        "IN": f"{first} IN ({', '.join(others)})",
+        "BETWEEN": f"{first} BETWEEN {' AND '.join(others)}",
+    }
+    return forms.get(node.operator) or f" {node.operator} ".join([first, *others])
+
+
+def plain_or_quoted(name: str) -> str:
+    """Return `name` as it is written in the declaration of a rollup."""
+    return name if _WORD.fullmatch(name) and folded(name) not in _RESERVED else quoted(name)
+
+
+def _is_atom(node: Expression) -> bool:
+    return not node.operands or node.operator in {"CAST", "CASE"} or node.operator.islower()
+
+
+def _depth(node: Expression) -> int:
+    depth, level = 0, [node]
+    while level:
+        depth, level = depth + 1, [operand for one in level for operand in one.operands]
+    return depth
+
+
+class _Parser:
+    """A recursive-descent parser. Predicates cannot be chained without parentheses."""
+
+    def __init__(self, text: str) -> None:
+        self._tokens: list[str] = []
+        at, text = 0, text.rstrip()
+        while at < len(text):
+            token = _TOKEN.match(text, at)
+            if token is None:
+                raise UnsupportedExpression(f"{text[at:].lstrip()[0]!r} is not supported")
+            self._tokens.append(token[1])
+            at = token.end()
+        self._at = 0
+        self._depth = 0
+
+    def call(self) -> tuple[str, Expression | None]:
+        function = folded(self._take())
+        self._expect("(")
+        argument = None
+        if self._peek(1) == ")" and self._peek() in _RESERVED - {"null", "true", "false"}:
+            argument = Expression("COLUMN", value=self._take())
+        elif not self._skip("*") and self._peek() != ")":
+            argument = self._expression()
+        self._expect(")")
+        if argument is None and function != "count":
+            raise UnsupportedExpression("only count accepts *")
+        if self._skip("filter"):
+            self._expect("(")
+            self._skip("where")
+            counted = argument or Expression("NUMBER", value="1")
+            argument = Expression("CASE", (self._expression(), counted, NULL))
+            self._expect(")")
+        self._expect("")
+        return function, argument
+
+    def _expression(self) -> Expression:
+        self._depth += 1
+        if self._depth > _MAX_DEPTH:
+            raise UnsupportedExpression("it is nested too deeply")
+        node = self._chain(("or",), lambda: self._chain(("and",), self._negation))
+        self._depth -= 1
+        return node
+
+    def _chain(self, operators: tuple[str, ...], read: Callable[[], Expression]) -> Expression:
+        node = read()
+        while self._peek() in operators:
+            node = Expression(self._take().upper(), (node, read()))
+        return node
+
+    def _negation(self) -> Expression:
+        return Expression("NOT", (self._predicate(),)) if self._skip("not") else self._predicate()
+
+    def _predicate(self) -> Expression:
+        left = self._sum()
+        if self._peek() in _COMPARISONS:
+            return Expression(_COMPARISONS[self._take()], (left, self._sum()))
+        has_is = self._skip("is")
+        is_negated = self._skip("not")
+        if has_is:
+            self._expect("null")
+            node = Expression("IS NULL", (left,))
+        elif self._skip("between"):
+            low = self._sum()
+            self._expect("and")
+            node = Expression("BETWEEN", (left, low, self._sum()))
+        elif self._skip("in"):
+            node = Expression("IN", (left, *self._arguments()))
+        elif self._peek() in {"like", "ilike"}:
+            node = Expression(self._take().upper(), (left, self._sum()))
+        elif is_negated:
+            raise self._unexpected()
+        else:
+            return left
+        return Expression("NOT", (node,)) if is_negated else node
+
+    def _sum(self) -> Expression:
+        return self._chain(("+", "-"), lambda: self._chain(("*", "/", "//", "%"), self._factor))
+
+    def _factor(self) -> Expression:
+        is_negative = self._skip("-")
+        node = self._operand()
+        while self._skip("::"):
+            node = Expression("CAST", (node,), self._type())
+        if not is_negative:
+            return node
+        if node.operator != "NUMBER":
+            return Expression("NEGATE", (node,))
+        if node.value.startswith("-"):
+            raise UnsupportedExpression("a number has two signs")
+        return Expression("NUMBER", value=f"-{node.value}")
+
+    def _operand(self) -> Expression:
+        word = self._peek()
+        if self._skip("("):
+            node = self._expression()
+            self._expect(")")
+            return node
+        if self._skip("case"):
+            return self._case()
+        if self._skip("cast"):
+            self._expect("(")
+            node = self._expression()
+            self._expect("as")
+            node = Expression("CAST", (node,), self._type())
+            self._expect(")")
+            return node
+        if word in _TYPES and self._peek(1).startswith("'"):
+            kind = self._type()
+            return Expression("CAST", (self._operand(),), kind)
+        if _WORD.fullmatch(word) and word not in _RESERVED and self._peek(1) == "(":
+            return self._function()
+        return self._literal() or self._column()
+
+    def _literal(self) -> Expression | None:
+        word = self._peek()
+        if word.startswith("'"):
+            return Expression("STRING", value=self._take())
+        if _NUMBER.fullmatch(word):
+            return Expression("NUMBER", value=self._take().lower())
+        if word in {"true", "false"}:
+            return Expression("BOOLEAN", value=self._take().lower())
+        return NULL if self._skip("null") else None
+
+    def _function(self) -> Expression:
+        name, arguments = folded(self._take()), self._arguments()
+        if name == "if" and len(arguments) == 3:
+            return Expression("CASE", arguments)
+        return Expression("coalesce" if name == "ifnull" else name, arguments)
+
+    def _column(self) -> Expression:
+        parts = [self._name()]
+        while self._skip("."):
+            parts.append(self._name())
+        return Expression("COLUMN", value=parts[-1], table=".".join(parts[:-1]))
+
+    def _name(self) -> str:
+        word = self._peek()
+        if word.startswith('"'):
+            return self._take()[1:-1].replace('""', '"')
+        if not _WORD.fullmatch(word) or word in _RESERVED:
+            raise self._unexpected()
+        return self._take()
+
+    def _case(self) -> Expression:
+        subject = None if self._peek() == "when" else self._column()
+        operands: list[Expression] = []
+        while self._skip("when"):
+            condition = self._expression()
+            self._expect("then")
+            operands.append(Expression("=", (subject, condition)) if subject else condition)
+            operands.append(self._expression())
+        if not operands:
+            raise self._unexpected()
+        otherwise = self._expression() if self._skip("else") else NULL
+        self._expect("end")
+        return Expression("CASE", (*operands, otherwise))
+
+    def _arguments(self) -> tuple[Expression, ...]:
+        self._expect("(")
+        arguments = [self._expression()]
+        while self._skip(","):
+            arguments.append(self._expression())
+        self._expect(")")
+        return tuple(arguments)
+
+    def _type(self) -> str:
+        if self._peek() not in _TYPES:
+            raise self._unexpected()
+        kind = _TYPES[folded(self._take())]
+        if kind == "DOUBLE":
+            self._skip("precision")
+        elif kind == "TIMESTAMP" and self._skip("with"):
+            self._expect("time")
+            self._expect("zone")
+            return _TYPES["timestamptz"]
+        elif kind == "DECIMAL":
+            sizes = [one.value for one in self._arguments()] if self._peek() == "(" else ["18", "3"]
+            if len(sizes) > 2 or not all(size.isascii() and size.isdigit() for size in sizes):
+                raise UnsupportedExpression("a DECIMAL type has an invalid precision or scale")
+            return f"DECIMAL({int(sizes[0])},{int(sizes[1]) if sizes[1:] else 0})"
+        return kind
+
+    def _peek(self, ahead: int = 0) -> str:
+        at = self._at + ahead
+        return folded(self._tokens[at]) if at < len(self._tokens) else ""
+
+    def _take(self) -> str:
+        if not self._peek():
+            raise self._unexpected()
+        self._at += 1
+        return self._tokens[self._at - 1]
+
+    def _skip(self, word: str) -> bool:
+        is_next = self._peek() == word
+        self._at += is_next
+        return is_next
+
+    def _expect(self, word: str) -> None:
+        if not self._skip(word):
+            raise self._unexpected()
+
+    def _unexpected(self) -> UnsupportedExpression:
+        word = self._peek()
+        return UnsupportedExpression(
+            f"{word!r} is not supported there" if word else "it is cut off"
+        )

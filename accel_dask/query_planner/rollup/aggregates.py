@@ -1,0 +1,161 @@
+"""Rewrites an aggregate of a table's rows as an aggregate of a rollup's rows.
+
+Each aggregate is computed from partial results, such as a sum and a count, for the rows that one
+row of the rollup represents. A partial result is a stored measure if the rollup has one. Otherwise
+it is derived from expressions that are *fixed*, which means that they use only dimensions and the
+columns of joined tables, and therefore have the same value for all of those rows. For example,
+`sum(CASE WHEN p.kind = 1 THEN price END)` needs only the measure `sum(price)`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+
+from accel_dask.model.datasets.measures.expressions import cast, exact_size
+from accel_dask.model.datasets.measures.measure import (
+    COUNT,
+    VARIANCES,
+    Measure,
+    stored_measures,
+)
+from accel_dask.model.datasets.measures.syntax import Expression, UnsupportedExpression, sql_of
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.names import quoted
+
+_ROOTS: Final = frozenset(["stddev", "stddev_pop", "stddev_samp"])
+
+
+class Contents(Protocol):
+    """The measures and dimensions that a rewrite may use."""
+
+    def stored(self, measure: Measure) -> Column | None:
+        """Return the column of the rollup that stores `measure`, or None if there is none."""
+
+    def is_dimension(self, column: Expression) -> bool:
+        """Return whether the rollup has the untruncated values of a column of its dataset."""
+
+    def is_never_null(self, column: Expression) -> bool:
+        """Return whether a column of the rollup's dataset has a value in every row."""
+
+
+@dataclass(slots=True)
+class AggregateRewrite:
+    """Generates the SQL for one aggregate call, and records what that SQL reads."""
+
+    table: str
+    """The name or alias of the rollup's dataset in the SELECT."""
+    contents: Contents
+    measures: set[Measure] = field(default_factory=set)
+    dimensions: set[str] = field(default_factory=set)
+    """The names of the dimensions that are read."""
+
+    def sql(self, function: str, argument: Expression | None, suffix: str) -> str:
+        """Return SQL with the same value and type as `function(argument)`.
+
+        `suffix` is a FILTER clause on fixed expressions, or an empty string.
+
+        Raises:
+            UnsupportedExpression: If the rollup lacks a measure that the aggregate needs.
+        """
+        measures = stored_measures(function, argument)
+        parts = [self._partial(measure) for measure in measures]
+        if function in VARIANCES:
+            variance = _variance(*parts, suffix=suffix, is_sample=not function.endswith("_pop"))
+            return f"sqrt({variance})" if function in _ROOTS else variance
+        if function == "count":
+            return total_count(parts[0], suffix)
+        if len(parts) == 1:
+            return f"{measures[0].function}({parts[0]}){suffix}"
+        # DuckDB uses the same formula for an average when it knows that the sum cannot overflow.
+        total, count = (f"CAST(sum({part}){suffix} AS DOUBLE)" for part in parts)
+        return f"({total} / nullif({count}, 0))"
+
+    def _partial(self, measure: Measure) -> str:
+        """Return SQL for the value of `measure`, in its type, for one row of the rollup."""
+        function, node, kind = measure.function, measure.argument, measure.type
+        is_own = node is None or all(not column.table for column in node.columns)
+        if is_own and (column := self.contents.stored(measure)) is not None:
+            self.measures.add(measure)
+            return _converted(f"{quoted(self.table)}.{quoted(column.name)}", column.type, kind)
+        assert node is not None, "every rollup stores count(*)"
+        if function == "count" and self._is_never_null(node):
+            return self._partial(COUNT)
+        if self._is_fixed(node):
+            return self._of_fixed(function, node, kind)
+        operands = node.operands
+        if node.operator == "CAST" and (inner := Measure(function, operands[0])) == measure:
+            return _converted(self._partial(inner), inner.type, kind)
+        if node.operator == "CASE" and all(map(self._is_fixed, operands[:-1:2])):
+            *results, otherwise = (
+                self._partial(Measure(function, cast(result, node.type)))
+                for result in (*operands[1::2], operands[-1])
+            )
+            arms = zip(map(self._fixed, operands[:-1:2]), results, strict=True)
+            return f"CASE {' '.join(f'WHEN {c} THEN {r}' for c, r in arms)} ELSE {otherwise} END"
+        if node.operator == "*" and exact_size(node.type) and function in {"sum", "count"}:
+            for factor, other in (operands, operands[::-1]):
+                if self._is_fixed(factor):
+                    part, value = self._partial(Measure(function, other)), self._fixed(factor)
+                    if function == "count":
+                        return _unless_null(value, part)
+                    return f"CAST({part} * {value} AS {kind})"
+        raise UnsupportedExpression("it is not a measure of the rollup")
+
+    def _of_fixed(self, function: str, node: Expression, kind: str) -> str:
+        value = self._fixed(node)
+        if function == "count":
+            return _unless_null(value, self._partial(COUNT))
+        if node.key == "NULL":
+            return f"CAST(NULL AS {kind})"
+        if function == "sum":
+            return f"(CAST({value} AS {kind}) * {self._partial(COUNT)})"
+        if function == "var_pop":
+            # The variance is NaN, not 0, if the value is infinite.
+            return f"(CAST({value} AS DOUBLE) - CAST({value} AS DOUBLE))"
+        return _converted(value, node.type, kind)
+
+    def _is_never_null(self, node: Expression) -> bool:
+        if node.operator == "COLUMN":
+            return not node.table and self.contents.is_never_null(node)
+        return node.operator in {"NUMBER", "STRING"}
+
+    def _is_fixed(self, node: Expression) -> bool:
+        return all(column.table or self.contents.is_dimension(column) for column in node.columns)
+
+    def _fixed(self, node: Expression) -> str:
+        self.dimensions.update(column.value for column in node.columns if not column.table)
+        return f"({sql_of(node, lambda c: f'{quoted(c.table or self.table)}.{quoted(c.value)}')})"
+
+
+def total_count(part: str, suffix: str) -> str:
+    """Return SQL that adds up the partial counts `part`. Like `count`, it is 0 for no rows."""
+    return f"coalesce(CAST(sum({part}){suffix} AS BIGINT), 0)"
+
+
+def _converted(sql: str, kind: str, target: str) -> str:
+    return sql if kind == target else f"CAST({sql} AS {target})"
+
+
+def _unless_null(value: str, count: str) -> str:
+    return f"CASE WHEN {value} IS NULL THEN 0 ELSE {count} END"
+
+
+def _variance(count: str, mean: str, variance: str, *, suffix: str, is_sample: bool) -> str:
+    """Return SQL that combines the counts, means and population variances of groups.
+
+    With counts n, means m and the overall mean M, the squared deviations between k groups are
+    `sum(n * (m - M)^2) = k * (covar_pop(n * m, m) - M * covar_pop(n, m))`. DuckDB computes
+    covariances from deviations, so the result is as accurate as its own variance. The textbook
+    formula with sums of squares loses all digits if the mean is 10^8 times the deviation.
+    """
+    rows = f"CAST(sum({count}){suffix} AS DOUBLE)"
+    total = f"{count} * {mean}"
+    between = (
+        f"count({mean}){suffix} * (covar_pop({total}, {mean}){suffix} - "
+        f"sum({total}){suffix} / {rows} * covar_pop({count}, {mean}){suffix})"
+    )
+    squares = f"(sum({count} * {variance}){suffix} + greatest({between}, 0))"
+    if is_sample:
+        return f"CASE WHEN {rows} > 1 THEN {squares} / ({rows} - 1) END"
+    return f"CASE WHEN {rows} > 1 THEN {squares} / {rows} WHEN {rows} = 1 THEN 0 END"

@@ -1,0 +1,244 @@
+"""Aggregates of expressions read a rollup, and return DuckDB's values, names and types."""
+
+# ruff: noqa: E501 - One query per line.
+from __future__ import annotations
+
+import datetime as dt
+import os
+import random
+from collections.abc import Iterator, Sequence
+
+import duckdb
+import pytest
+from planner_spread_world import ACME, SpreadWorld, plain_database, world_of
+from random_measures import ExpressionWriter
+
+from accel_dask.errors import AccelError
+from accel_dask.model.datasets.rollup import parse_rollup, rollup_table
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.principal import Principal
+from accel_dask.sql_dialects.mysql import scope as mysql_scope
+from accel_dask.sql_dialects.mysql.column_types import sql_type
+from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
+from accel_dask.sql_dialects.postgres.settings import initial_settings
+from accel_dask.sql_dialects.postgres.translate.context import Context, Parameters
+from accel_dask.sql_dialects.postgres.translator import PostgresTranslator
+
+pytestmark = pytest.mark.property
+
+WORLDS = int(os.environ.get("ACCEL_ROLLUP_WORLDS", "4"))
+SALES = """
+SELECT i % 5 AS store, ['paid', 'Paid', 'open', NULL][i % 7 % 4 + 1] AS status, i % 3 = 0 AS web,
+    CAST(nullif(i * 13 % 100, 26) * 1.25 AS DECIMAL(12, 2)) AS price,
+    CAST(i % 11 * 0.01 AS DECIMAL(4, 2)) AS discount, CAST(nullif(i % 9, 4) AS INTEGER) AS qty,
+    CASE WHEN i % 5 < 4 THEN i * 7 % 31 / 4 END AS weight, 1e9 + i * 37 % 101 / 64 AS far,
+    0.1::DOUBLE AS tenth, CASE WHEN i = 7 THEN 'inf'::DOUBLE WHEN i % 5 <> 2 THEN i END AS odd
+FROM range(400) t(i)
+"""
+STORES = """
+SELECT i % 4 AS store, 'r' || i % 2 AS region, CAST(nullif(i, 1) * 0.5 AS DECIMAL(3, 1)) AS rate
+FROM range(5) t(i)
+"""
+ROLLUPS = (
+    (
+        "wide: store, status, web; avg(price * (1 - discount)), avg(price), avg(qty), avg(weight), "
+        "sum(price * (1 - discount) * (1 + discount)), sum(weight * qty), max(price * qty), "
+        "count(*) FILTER (WHERE qty > 3), sum(price) FILTER (WHERE qty > 3), count_if(weight > 2), "
+        "sum(CASE WHEN weight > 5 THEN price ELSE 0 END), sum(qty + 1), bool_or(qty = 8), "
+        "stddev(weight), stddev(qty), max(weight), stddev(far), stddev(tenth), stddev(odd)"
+    ),
+    "total: ; sum(discount), min(discount)",
+)
+
+
+@pytest.fixture(scope="module")
+def plain() -> Iterator[duckdb.DuckDBPyConnection]:
+    with plain_database() as database:
+        database.execute(f"CREATE TABLE sales AS {SALES}; CREATE TABLE stores AS {STORES}")
+        yield database
+
+
+def world_with(plain: duckdb.DuckDBPyConnection, rollups: Sequence[str], hosts: int) -> SpreadWorld:
+    sales, stores = (plain.sql(f"FROM {name}").to_arrow_table() for name in ("sales", "stores"))
+    cuts = {"sales": [sales[:150], sales[150:150], sales[150:390], sales[390:]], "stores": [stores]}
+    return world_of(
+        random.Random(2), plain, cuts, {"stores"}, hosts, set(), {"sales": tuple(rollups)}
+    )
+
+
+@pytest.fixture(scope="module")
+def worlds(plain: duckdb.DuckDBPyConnection) -> Iterator[list[SpreadWorld]]:
+    """Yield the tables on one executor and on three."""
+    worlds = [world_with(plain, ROLLUPS, hosts) for hosts in (1, 3)]
+    yield worlds
+    for world in worlds:
+        world.sharded.close()
+
+
+def check(world: SpreadWorld, sql: str, *, tolerance: float = 1e-11) -> bool:
+    """Compare the result with DuckDB's, and return whether a rollup was used."""
+    plan = world.plan(sql)
+    assert "of an error" not in str(plan.rollups)
+    assert "was rejected" not in str(plan.rollups)
+    found, expected = world.relation(plan), world.plain.sql(sql)
+    assert (found.columns, found.types) == (expected.columns, expected.types), sql
+    for row, other in zip(found.fetchall(), expected.fetchall(), strict=True):
+        close = [
+            pytest.approx(value, rel=tolerance, abs=1e-9, nan_ok=True)
+            if isinstance(value, float)
+            else value
+            for value in other
+        ]
+        assert list(row) == close, sql
+    return any(one.rollup for one in plan.datasets)
+
+
+ANSWERED = """
+select sum(price * (1 - discount)), avg(S.Price*(1-S.DISCOUNT)), count((1 - discount) * price) from sales s
+select store, max(price * qty), sum(weight * qty), sum(qty + 1), sum(qty::decimal(20,3)), sum(1 + qty::bigint) from sales group by 1 order by 1
+select count(*) filter (where qty > 3) a, sum(price) filter (where qty > 3) b, count(case when qty > 3 then 1 end) c, count_if(weight > 2), bool_or(qty = 8) from sales
+select sum(case when weight > 5 then price else 0 end) filter (where web) a, sum(price) filter (where qty > 3) b from sales where status = 'paid'
+select store, sum(case when status = 'paid' then price * (1 - discount) when web then 1 else 0 end) a, avg(case status when 'Paid' then qty end) b, count_if(web) c, avg(store) d from sales group by 1 order by 1
+select stddev(weight), stddev_pop(weight), var_samp(qty), var_pop(qty), variance(weight) filter (where web) f, stddev(case when web then weight else 2 end) g from sales
+select store, status, stddev(weight), var_pop(weight), var_pop(odd), stddev(odd) from sales group by all order by all
+select store, web, grouping(store, web), count_if(weight > 2), stddev(qty), avg(price * (1 - discount)) from sales group by rollup (store, web) order by 3, 1, 2
+select store, count(*), count(*) filter (where qty > 3) n, count_if(weight > 2), var_pop(qty), max(price * qty) from sales where store > 99 group by grouping sets ((store), ())
+select count(*), sum(price * (1 - discount)), stddev(weight), count(distinct status), approx_count_distinct(status), sum(store) from sales where store > 99
+select store, count(distinct status), approx_count_distinct(status), stddev(weight) from sales group by 1 order by 1
+select region, sum(price * rate), avg(rate * qty), sum(rate), stddev(weight), var_pop(rate) from sales left join stores using (store) group by 1 order by 1
+select sum(case when region like 'r1%' then price * (1 - discount) else 0 end) / sum(price * (1 - discount)) as share from sales s, stores t where s.store = t.store
+select sum(discount), min(discount), count(*) from sales
+select STATUS from sales group by Status order by SUM(price * (1 - discount)) desc, stddev(weight) limit 3
+select sum(price * (1 - discount)) as "Price" from sales group by store, web having count_if(weight > 2) > 3 order by 1 desc
+select store as qty, sum(qty + 1) as price from sales group by 1 order by sum(price), price, qty
+select distinct sum(qty + 1) from sales group by store order by sum(qty + 1)
+"""
+SCANNED = """
+select sum(price * (1 + discount)) from sales
+select sum(price) filter (where qty > 4) from sales
+select sum(price * (1 - discount)::int) from sales
+select sum(weight * rate) from sales join stores using (store)
+select sum(discount) from sales where web
+select approx_count_distinct(qty) from sales
+select sum(qty + 1) from (select 1 as qty) q, (select store from sales) s
+"""
+
+
+@pytest.mark.parametrize("sql", ANSWERED.strip().splitlines())
+def test_rollup_gives_same_result(worlds: list[SpreadWorld], sql: str) -> None:
+    for world in worlds:
+        assert check(world, sql), world.plan(sql).rollups
+
+
+@pytest.mark.parametrize("sql", SCANNED.strip().splitlines())
+def test_other_measure_reads_the_rows(worlds: list[SpreadWorld], sql: str) -> None:
+    assert not check(worlds[0], sql)
+
+
+def test_variance_is_numerically_stable(worlds: list[SpreadWorld]) -> None:
+    for world in worlds:
+        # The mean is 2e9 times the deviation, so sums of squares would leave no correct digit.
+        assert check(world, "select var_pop(far), stddev(far) from sales", tolerance=1e-6)
+    assert worlds[0].answer("select stddev(tenth) from sales").rows == ["(0.0,)"]
+
+
+def test_variance_is_merged_from_partial_results(worlds: list[SpreadWorld]) -> None:
+    plan = worlds[1].plan("select store, stddev(weight) from sales group by 1")
+    assert "GROUP BY" in plan.fragments[0].inputs[0].parts[0].sql
+
+
+def columns_of(world: SpreadWorld, name: str) -> tuple[Column, ...]:
+    return world.context.routing.datasets[DatasetId(ACME, name)].columns
+
+
+def from_postgres(world: SpreadWorld, sql: str) -> str:
+    principal = Principal(user="ann", tenant=ACME)
+    context = Context(
+        principal=principal,
+        settings=initial_settings(principal),
+        process_id=1,
+        parameters=Parameters([], ()),
+        columns_of=lambda name: columns_of(world, name),
+    )
+    return PostgresTranslator().translate(sql, context).sql
+
+
+def from_mysql(world: SpreadWorld, sql: str) -> str:
+    outputs = tuple(
+        mysql_scope.Output(c.name, c.name, sql_type(c.type)) for c in columns_of(world, "sales")
+    )
+    context = mysql_scope.Context(
+        table=lambda *_: mysql_scope.Relation("sales", outputs),
+        variable=lambda _: None,
+        facts={},
+        now=dt.datetime(2024, 1, 1),  # noqa: DTZ001 - MySQL's clock has no zone
+        parameters={},
+    )
+    return MySqlTranslator().translate(sql, context).sql
+
+
+@pytest.mark.parametrize(
+    "items",
+    [
+        "sum(price * (1 - discount)), avg(price * (1 - discount)), max(price * qty)",
+        "sum(price * (1 - discount) * (1 + discount)), sum(weight * qty), sum(qty + 1), avg(qty)",
+        "sum(CASE WHEN weight > 5 THEN price ELSE 0 END), count(CASE WHEN qty > 3 THEN 1 END)",
+        "sum(CASE WHEN status = 'paid' THEN price ELSE 0 END), avg(CASE WHEN web THEN 1.0 ELSE 0 END)",
+        "stddev_samp(qty), var_pop(weight), count(DISTINCT status)",
+    ],
+)
+def test_translated_queries_match_the_declaration(worlds: list[SpreadWorld], items: str) -> None:
+    for translate in (from_postgres, from_mysql):
+        sql = translate(worlds[0], f"SELECT store, {items} FROM sales GROUP BY 1 ORDER BY 1")
+        assert check(worlds[0], sql), (sql, worlds[0].plan(sql).rollups)
+
+
+def random_aggregate(draw: random.Random, columns: Sequence[Column]) -> str:
+    """Return an aggregate that a rollup of `sales` can store."""
+    conditions = ["status = 'paid'", "web", "status IS NULL", "store IN (1, 3)"]
+    writer = ExpressionWriter(draw, ["price", "discount", "qty", "weight", "store"], conditions)
+    while True:
+        function = draw.choice(["sum", "sum", "avg", "min", "max", "count", "stddev", "var_pop"])
+        sql = f"{function}({writer.number(draw.choice([1, 1, 2]))})"
+        sql = f"count_if({writer.condition(1)})" if draw.random() < 0.1 else sql
+        sql += f" FILTER (WHERE {writer.condition(0)})" if draw.random() < 0.25 else ""
+        try:
+            rollup_table(DatasetId(ACME, "sales"), parse_rollup(f"r: ; {sql}"), columns)
+        except AccelError:
+            continue
+        return sql
+
+
+@pytest.mark.timeout(120 + 10 * WORLDS)
+def test_random_measures(plain: duckdb.DuckDBPyConnection, worlds: list[SpreadWorld]) -> None:
+    """A declared aggregate always reads the rollup, and any other one may."""
+
+    def is_computable(aggregate: str) -> bool:
+        try:
+            plain.execute(f"SELECT {aggregate} FROM sales").fetchall()
+        except duckdb.DataError:
+            return False
+        return True
+
+    derived = 0
+    for seed in range(WORLDS):
+        draw = random.Random(seed)
+        drawn = (random_aggregate(draw, columns_of(worlds[0], "sales")) for _ in range(30))
+        aggregates = list(filter(is_computable, drawn))
+        declared = aggregates[:8]
+        basic = "avg(price), stddev(qty), sum(qty), sum(weight), min(price), max(qty)"
+        rollup = f"r: store, status, web; {basic}, {', '.join(declared)}"
+        world = world_with(plain, [rollup], hosts=1 + seed % 3)
+        for aggregate in aggregates:
+            where = draw.choice(["", "", "WHERE web", "WHERE store = 4", "WHERE store > 99"])
+            keys = draw.choice(["", "status", "store, web"])
+            group = draw.choice([keys, f"ROLLUP ({keys})", f"CUBE ({keys})"])
+            groups = f"GROUP BY {group} ORDER BY grouping({keys}), {keys}" if keys else ""
+            sql = f"SELECT {aggregate} AS v FROM sales {where} {groups}"
+            is_variance = aggregate.startswith(("stddev", "var_pop"))
+            is_used = check(world, sql, tolerance=1e-5 if is_variance else 1e-11)
+            assert is_used or aggregate not in declared, (sql, world.plan(sql).rollups)
+            derived += is_used and aggregate not in declared
+        world.sharded.close()
+    assert derived >= WORLDS
