@@ -35,6 +35,7 @@ from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.serving.replica import Replica
+from accel_dask.model.serving.rollups import EpochRollups
 
 PLAIN, ROLLED = "plain", "rolled"
 ROLLUPS: Final = {
@@ -95,7 +96,9 @@ def start_cluster(scale: float) -> Iterator[tuple[LocalAccelCluster, dict[str, s
 def file_bytes(cluster: LocalAccelCluster, tenant: str) -> int:
     sizes = {one.shard_id: one.file_bytes for one in cluster.view.records(Replica)}
     epochs = [cluster.view.serving_epoch(DatasetId(TenantId(tenant), name)) for name in FACTS]
-    return sum(sizes[shard.shard_id] for epoch in epochs if epoch for shard in epoch.shards)
+    records = cluster.view.records(EpochRollups, tenant)
+    rollups = sum(stored.file_bytes for record in records for stored in record.rollups)
+    return rollups + sum(sizes[s.shard_id] for epoch in epochs if epoch for s in epoch.shards)
 
 
 def measure(

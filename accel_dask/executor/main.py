@@ -20,6 +20,7 @@ from accel_dask.executor.confinement.landlock import restrict_file_access
 from accel_dask.executor.confinement.limits import (
     CONNECTION_STACK_BYTES,
     ENGINE_STACK_BYTES,
+    allow_more_open_files,
     apply_limits,
     join_groups,
     set_stack_size,
@@ -84,6 +85,7 @@ class ExecutorProcess:
         spec = decode(message["spec"].encode(), ExecutorSpec)
         join_groups(spec.join_files)
         _name_process(spec)
+        allow_more_open_files()
         _confine_file_access(spec)
         if is_on(Speedup.SHORT_SWITCHES):
             sys.setswitchinterval(0.0005)

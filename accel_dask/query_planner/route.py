@@ -149,7 +149,7 @@ def _placement(draft: QueryDraft, context: PlanContext) -> _Placement:
         found = {attached: shard.source_bytes for attached, shard in scan.attachments.items()}
         sizes |= {shard: max(size, sizes.get(shard, 0)) for shard, size in found.items()}
         needed[scan.route.dataset_id].update(found)
-        if scan.route.table != DATA_TABLE:  # rollups exist only in shard files
+        if scan.route.table != DATA_TABLE:  # cold executors have no rollup files
             hot_only.update(replace(scan, edges=None).attachments)
     required = frozenset(sizes)
     ordered = in_order(executors_of(context), context.seed)

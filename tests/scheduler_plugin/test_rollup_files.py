@@ -18,6 +18,7 @@ from accel_dask.model.serving.replica import Replica
 from accel_dask.model.serving.rollups import EpochRollups, MissingCause, RollupState, StoredRollup
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.benefit.survey import room_of
+from accel_dask.scheduler_plugin.status.health import problems
 
 DAILY = parse_rollup("daily: day; sum(delay)")
 DELAYS = parse_rollup("delays: delay; count(*)")
@@ -174,6 +175,31 @@ def test_publish_takes_the_memory_of_automatic_rollups_first() -> None:
     change_quota(world, memory_bytes_per_host=EXECUTOR + 4 * MIB)
     wait(world, 10)
     assert readable(world, dataset) == "abc"
+
+
+def test_number_of_files_is_limited_by_executor_memory() -> None:
+    first, second = (
+        make_dataset(automatic_rollups=(DAILY,)),
+        make_dataset(name="z", rollups=(DAILY,)),
+    )
+    world = served(first)
+    world.declare(second)
+    world.publish(second, "cd")
+    change_quota(world, executor_memory_bytes=MIB)  # enough for three files
+    world.settle()
+    assert (readable(world, first), readable(world, second)) == ("", "cd")
+    assert stored(world, first)["daily"].cause is MissingCause.TOO_MANY_FILES
+    change(world, second, rollups=())
+    assert readable(world, first) == "ab"
+
+
+def test_status_reports_missing_declared_rollup() -> None:
+    dataset = make_dataset()
+    world = served(dataset, room=2 * MIB)
+    change(world, dataset, rollups=(DAILY,), automatic_rollups=(DELAYS,))
+    found = [one.problem for one in problems(world.view, world.now_ns) if "rollup" in one.problem]
+    assert len(found) == 1
+    assert "daily" in found[0]
 
 
 def test_cold_shards_make_room_for_rollups() -> None:

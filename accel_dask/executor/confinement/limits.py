@@ -66,6 +66,16 @@ def apply_limits(memory_bytes: int, slack_bytes: int) -> Limits:
     return Limits(wanted, _prefer_as_oom_victim(), _has_autogroup())
 
 
+def allow_more_open_files() -> None:
+    """Raise the limit on open files to its maximum.
+
+    Each attached shard or rollup file stays open, and the usual default limit is only 1,024.
+    """
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with contextlib.suppress(OSError, ValueError):  # A sandbox may forbid the change.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
 def join_groups(files: Iterable[str]) -> None:
     """Move this process into the control groups whose `cgroup.procs` files are given.
 

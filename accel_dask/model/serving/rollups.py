@@ -45,6 +45,8 @@ class MissingCause(StrEnum):
     """The files do not fit in the memory that shards leave free."""
     NOT_SMALLER = "NOT_SMALLER"
     """An automatic rollup has more than half as many rows as its shards."""
+    TOO_MANY_FILES = "TOO_MANY_FILES"
+    """The tenant's other rollups already have as many files as an executor can attach."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,11 +80,11 @@ class StoredRollup:
     """One rollup of one epoch."""
 
     rollup: Rollup
-    """The definition in its canonical spelling, unless it is invalid."""
+    """The definition in its canonical spelling, unless `key` is empty."""
     declared: str = ""
     """A hash of the definition as it is spelled in the dataset's record."""
     key: str = ""
-    """The result of `rollup_key`, or an empty string if the definition is invalid."""
+    """The result of `rollup_key`, or an empty string if no attempt is made to build files."""
     is_automatic: bool = False
     files: tuple[RollupFile, ...] = ()
     """One file for each of the epoch's shards, or none if the whole rollup is left out."""

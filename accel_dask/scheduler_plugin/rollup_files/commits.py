@@ -26,10 +26,9 @@ from accel_dask.model.serving.rollups import (
     StoredRollup,
 )
 from accel_dask.scheduler_plugin.rollup_files.files import RollupFiles, retry_seconds
+from accel_dask.scheduler_plugin.rollup_files.limits import excess_rollups
 from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded
 
-MAX_FILES: Final = 4000
-"""The maximum number of rollup files of one epoch, all of which are listed in one record."""
 _BATCH_SECONDS: Final = 30.0
 """While files are being built for a serving epoch, those that are finished are attached at this
 interval. Attaching replaces the tenant's executors, so it is not done for each file.
@@ -81,7 +80,7 @@ def _next_record(
     known = {stored.key: stored for stored in earlier.rollups if stored.key} if earlier else {}
     files = RollupFiles(round_, epoch, placement)
     rollups: list[StoredRollup] = []
-    for wanted in _wanted(dataset, epoch):
+    for wanted in _wanted(view, dataset, epoch):
         stored = known.get(wanted.key, wanted)
         if is_replaced and wanted.key not in known:
             continue
@@ -107,9 +106,10 @@ def _next_record(
     )
 
 
-def _wanted(dataset: Dataset, epoch: Epoch) -> Iterator[StoredRollup]:
+def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[StoredRollup]:
     """Yield the dataset's rollups, resolved against the epoch's columns and without files."""
     names: set[str] = set()
+    excess = excess_rollups(view, dataset.tenant)
     for number, rollup in enumerate(dataset.all_rollups):
         if folded(rollup.name) in names:
             continue
@@ -117,14 +117,10 @@ def _wanted(dataset: Dataset, epoch: Epoch) -> Iterator[StoredRollup]:
         stored = StoredRollup(
             rollup=rollup, declared=digest(rollup), is_automatic=number >= len(dataset.rollups)
         )
-        if len(names) * len(epoch.shards) <= MAX_FILES:
-            yield _resolved(epoch.dataset_id, stored, epoch.columns)
+        if reason := excess.get((dataset.name, number)):
+            yield _excluded(stored, MissingCause.TOO_MANY_FILES, reason)
         else:
-            yield _invalid(
-                stored,
-                f"an epoch can have {MAX_FILES:,} rollup files, and each rollup needs "
-                f"{len(epoch.shards):,}; raise shard_target_bytes",
-            )
+            yield _resolved(epoch.dataset_id, stored, epoch.columns)
 
 
 @lru_cache(maxsize=4096)
@@ -136,12 +132,14 @@ def _resolved(
         key = rollup_key(rollup_table(dataset, resolved, columns))
     except (ConfigError, SchemaUnsupported) as error:
         # The message quotes the definition, which may contain constants from users' queries.
-        return _invalid(stored, _UNFIT if stored.is_automatic else str(error))
+        return _excluded(
+            stored, MissingCause.INVALID, _UNFIT if stored.is_automatic else str(error)
+        )
     return replace(stored, rollup=resolved, key=key)
 
 
-def _invalid(stored: StoredRollup, reason: str) -> StoredRollup:
-    return replace(stored, failure=RollupFailure(cause=MissingCause.INVALID, reason=reason))
+def _excluded(stored: StoredRollup, cause: MissingCause, reason: str) -> StoredRollup:
+    return replace(stored, failure=RollupFailure(cause=cause, reason=reason))
 
 
 def _is_retry_due(round_: Round, stored: StoredRollup, before: EpochRollups | None) -> bool:

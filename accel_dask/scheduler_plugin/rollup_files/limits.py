@@ -1,0 +1,63 @@
+"""Limits the number of a tenant's rollup files.
+
+However small a file is, it takes memory and startup time in every executor that attaches it. An
+executor that could not start would make all of the tenant's publishes fail.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final
+
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.ids import TenantId
+from accel_dask.model.serving.placement import Placement
+from accel_dask.model.tenant import Tenant
+from accel_dask.model.views.view import derived
+
+_MAX_FILES_PER_EPOCH: Final = 4000
+"""The maximum number of rollup files of one epoch, all of which are listed in one record."""
+_EXECUTOR_BYTES_PER_FILE: Final = 4 * 80 * 1024
+"""An attached file takes 80 KiB, and rollup files may take a quarter of an executor's memory."""
+
+
+@derived(Tenant)
+def excess_rollups(view: ClusterView, tenant: TenantId, /) -> Mapping[tuple[str, int], str]:
+    """Return why rollups are left out, keyed by dataset name and position in `all_rollups`.
+
+    Declared rollups are admitted before automatic ones, and each dataset's first rollup before any
+    dataset's second.
+    """
+    declared = view.tenant(tenant)
+    limit = declared.quota.executor_memory_bytes // _EXECUTOR_BYTES_PER_FILE if declared else 0
+    ranked = sorted(
+        (number >= len(dataset.rollups), number, dataset.name)
+        for dataset in view.records(Dataset, tenant)
+        for number in range(len(dataset.all_rollups))
+    )
+    excess, on_host, in_epoch = {}, 0, Counter[str]()
+    for _, number, name in ranked:
+        placements = list(view.records(Placement, tenant, name))
+        shards = max((len(placement.hosts) for placement in placements), default=0)
+        files = max(map(_most_files_on_a_host, placements), default=0)
+        if in_epoch[name] + shards > _MAX_FILES_PER_EPOCH:
+            excess[name, number] = (
+                f"an epoch can have at most {_MAX_FILES_PER_EPOCH:,} rollup files, and each rollup "
+                "needs one per shard; raise shard_target_bytes"
+            )
+        elif on_host + files > limit:
+            excess[name, number] = (
+                f"an executor can attach at most {limit:,} rollup files, and each rollup needs one "
+                "per shard; raise executor_memory_bytes or shard_target_bytes"
+            )
+        else:
+            on_host += files
+            in_epoch[name] += shards
+    return excess
+
+
+def _most_files_on_a_host(placement: Placement) -> int:
+    """Return an upper bound on the number of files of one rollup that any host stores."""
+    return max(map(len, placement.by_host.values()), default=0) + len(placement.cold_shards)
