@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import replace
 from typing import Any
 
@@ -19,16 +20,22 @@ from accel_dask.errors import ConfigError, InvalidQuery
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.records import commit_records, delete_record, put_record, read_view
 from accel_dask.model.commit import Commit, Put
+from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.epoch import EpochState
-from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
+from accel_dask.model.datasets.rollup import rollup_key, rollup_table
+from accel_dask.model.ids import DatasetId, EpochNumber, TenantId, WorkerId
 from accel_dask.model.principal import Principal
+from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.serving.placement import Serving
-from accel_dask.model.serving.ticket import Ticket
+from accel_dask.model.serving.rollups import EpochRollups, RollupFile, StoredRollup, rollups_path
+from accel_dask.model.serving.ticket import Ticket, shard_database, shard_relation
 from accel_dask.model.tenant import Quota, Tenant
 from accel_dask.query_planner.cache import known_form
 from accel_dask.scheduler_plugin.round import gateways_behind
 from accel_dask.scheduler_plugin.status.health import problems
+from flightsql_gateway.app import GatewayApp
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.upkeep.background import CpuBudget
 from flightsql_gateway.pipeline.upkeep.verification import MATCH, MISMATCH, SKIPPED
@@ -328,3 +335,54 @@ def test_result_of_an_earlier_epoch_is_not_compared_with_new_rows(site: Site) ->
     site.load(2, "t")
     site.switch(2, "t")
     assert site.pipeline.verifier.verify_result(entry) == SKIPPED
+
+
+def serve_with_rollup(site: Site) -> tuple[FakeExecutor, str]:
+    """Serve dataset `v` with a rollup, and return its executor and the rollup's table name."""
+    world, key, epoch = site.world, DatasetId(ACME, "v"), EpochNumber(1)
+    executor = world.serve("acme", {"v": (1, [pa.table({"k": [1, 1, 2], "x": [1, 2, 4]})])})
+    route = site.routing.current().datasets[key]
+    rollup = Rollup(name="by_k", dimensions=("k",), measures=("sum(x)",))
+    table, base = rollup_table(key, rollup, route.columns), route.shards[0].shard_id
+    file = RollupFile(base, (WorkerId("w1"),), (WorkerId("w1"),), rows=2)
+    stored = StoredRollup(rollup=rollup, key=rollup_key(table), files=(file,))
+    (shard,) = stored.by_id
+    name = shard_relation(shard, table.table)
+    executor.database.execute(f"ATTACH ':memory:' AS {shard_database(shard)}")
+    executor.database.execute(f"CREATE TABLE {name} AS {table.select(shard_relation(base))}")
+    executor.attached |= {Attachment("v", epoch, shard)}
+    world.register(executor, generation=2)
+    put_record(world.store, EpochRollups(tenant=ACME, dataset="v", epoch=epoch, rollups=(stored,)))
+    world.wait_applied()
+    return executor, name
+
+
+@pytest.mark.parametrize("sample", ["rollup", "result"])
+def test_wrong_rollup_is_disabled_everywhere_with_its_results(site: Site, sample: str) -> None:
+    executor, table = serve_with_rollup(site)
+    key, verifier, uncached = DatasetId(ACME, "v"), site.pipeline.verifier, Options(use_cache=False)
+    total, first = "SELECT sum(x) FROM v", "SELECT sum(x) FROM v GROUP BY k ORDER BY k"
+    verifier._budget = CpuBudget(1.0, 60.0)
+    assert site.run(total, options=uncached)[1].reuse == "rollup"
+    verifier.step()
+    assert site.metric("verifications", kind="rollup", outcome=MATCH) == 1
+
+    executor.database.execute(f"INSERT INTO {table} FROM {table}")
+    assert [site.run(sql)[0] for sql in (total, first)] == [14, 6]
+    with closing(GatewayApp(GatewaySettings(port=0), site.world.store)) as other:
+        other.start(10)
+        wait_until(lambda: site.pipeline.admission.share(ACME, Quota()) > 1)
+        (verifier._sample_rollup if sample == "rollup" else verifier._sample_result)(ACME)
+        assert site.metric("verifications", kind="rollup", outcome=MISMATCH) == 1
+        results = [site.run(sql) for sql in (total, first)]
+        assert [(value, receipt.reuse) for value, receipt in results] == [(7, "scan"), (3, "scan")]
+        site.world.app._report_now()
+        wait_until(lambda: other.routing.current().datasets[key].disabled_rollups == {"by_k"})
+    assert any("by_k" in found.problem for found in problems(read_view(site.world.store), 0))
+
+    delete_record(site.world.store, rollups_path(key, EpochNumber(1)))
+    site.world.wait_applied()
+    verifier.step()
+    site.world.app._report_now()
+    wait_until(lambda: not site.routing.current().datasets[key].disabled_rollups)
+    assert [site.run(sql)[0] for sql in (total, first)] == [7, 3]

@@ -92,8 +92,15 @@ class Warmer:
         tenant, planner = deferral.tenant, self._queries.planner
         # The plans stay apart until the switch, because they would displace the plans in use.
         plans = planner.draft_cache(tenant)
+        started = time.monotonic()
         try:
-            self.counts[tenant].update(self._warm_all(deferral, plans))
+            self.counts[tenant].update(outcomes := self._warm_all(deferral, plans))
+            log.info(
+                "Warmed the results of tenant %s in %.0f ms: %s.",
+                tenant,
+                (time.monotonic() - started) * 1000,
+                ", ".join(f"{count} {outcome}" for outcome, count in outcomes.items()),
+            )
         except Exception:  # Without warming, queries are merely slower.
             log.exception("Failed to warm the caches of tenant %s.", tenant)
         finally:
