@@ -240,16 +240,14 @@ def scan_relation(
 def _edge_select(edges: Edges, names: Sequence[str], source: str) -> str:
     """Return a SELECT of the rollup's columns `names` from the dataset's rows in `source`.
 
-    Times are not truncated, so that the query's own conditions apply to the individual rows.
+    Each row is a group of its own, which is cheaper than aggregating twice. Times are not
+    truncated, so that the query's own conditions apply to the individual rows.
     """
-    keys = [name for name in names if name not in edges.measures]
-    is_grouped = any(name not in keys and name not in edges.row_measures for name in names)
-    values = edges.measures if is_grouped else edges.row_measures
     items = (
-        quoted(name) if name in keys else f"{values[name]} AS {quoted(name)}" for name in names
+        f"{edges.measures[name]} AS {quoted(name)}" if name in edges.measures else quoted(name)
+        for name in names
     )
-    groups = " GROUP BY ALL HAVING count(*) > 0" if is_grouped else ""
-    return f"SELECT {', '.join(items)} FROM {source}{groups}"  # noqa: S608 - quoted names
+    return f"SELECT {', '.join(items)} FROM {source}"  # noqa: S608 - quoted names
 
 
 def _no_rows(columns: Sequence[Column]) -> str:

@@ -358,9 +358,7 @@ class Edges:
     """The dataset's own route. Its shards have the same indexes as the rollup's."""
     buckets: tuple[EdgeBucket, ...]
     measures: Mapping[str, str]
-    """For each measure column of the rollup, the SQL that aggregates it from the rows."""
-    row_measures: Mapping[str, str]
-    """For the measure columns that allow it, the SQL that computes their value for a single row."""
+    """For each measure column of the rollup, the SQL that computes it for a single row."""
 
     @property
     def shards(self) -> tuple[ShardSummary, ...]:

@@ -180,7 +180,7 @@ def test_random_periods_give_duckdbs_results(worlds: list[SpreadWorld]) -> None:
             [
                 f"SELECT count(*) AS n, sum(x) AS s, count({column}) AS c FROM events WHERE {where}",
                 f"SELECT week({column}) AS w, kind, max(x) AS m, count(x) AS c FROM events WHERE {where} GROUP BY ALL",
-                f"SELECT kind, sum(x) FILTER (WHERE {where}) AS s FROM events WHERE {other} GROUP BY 1",
+                f"SELECT kind, avg(x) FILTER (WHERE {where}) AS s FROM events WHERE {other} GROUP BY 1",
                 f"SELECT {where} AS k, count(*) AS n FROM events GROUP BY 1",
                 f"SELECT DISTINCT kind FROM events WHERE {where}",
             ]
@@ -260,6 +260,16 @@ def test_templates_give_the_planners_plans(
             if number % 12 == 0:
                 _check(world, plan)
         assert len(planned) < ROUNDS * (0.3 if world is worlds[0] else 1)
+
+
+def test_cached_match_is_not_reused_for_shards_of_another_era(grains: SpreadWorld) -> None:
+    shards = grains.context.routing.datasets[EVENTS].shards
+    stats = (ColumnStats(name="ts", lower="1960-01-01 00:00:00", upper="2025-03-31 00:00:00"),)
+    world = _with_route(grains, shards=(replace(shards[0], stats=stats), *shards[1:]))
+    form = "SELECT epoch_us(ts) // 3600000000 AS k, count(*) AS n FROM events WHERE ts >= '{}' GROUP BY 1"
+    cache = PlanCache()
+    for day, rollup in ("2025-04-02", "r3"), ("1950-01-01", ""), ("2025-04-03", "r3"):
+        assert cache.plan(form.format(day), world.context).datasets[0].rollup == rollup
 
 
 BUCKETS: Final = """

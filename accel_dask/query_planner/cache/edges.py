@@ -8,9 +8,10 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
+from accel_dask.query_planner.bind.nodes import has_only
 from accel_dask.query_planner.cache.pruning import Values
 from accel_dask.query_planner.plan import Limit, Period, Scan, ValuePlace
-from accel_dask.query_planner.prune.constants import Constant, constant_of
+from accel_dask.query_planner.prune.constants import Constant, cast_constant, constant_of
 from accel_dask.query_planner.rollup.periods import cut_of
 from accel_dask.sql_text.forms import DUCKDB
 
@@ -60,8 +61,14 @@ class FormEdges:
         return self._copies[id(node)]
 
     def _constant(self, node: exp.Expr, values: Values) -> Constant | None:
+        slots = self._slots[id(node)]
+        literal = node.this if isinstance(node, exp.Cast) and has_only(node, "this", "to") else node
+        if literal.is_string and isinstance(literal, exp.Literal) and slots[0] is not None:
+            # This is the usual case, and copying the node would double the time of a fill.
+            string = Constant("string", DUCKDB.value(values[slots[0]]))
+            return cast_constant(string, node.to) if isinstance(node, exp.Cast) else string
         own = node.copy()
-        for literal, slot in zip(own.find_all(exp.Literal), self._slots[id(node)], strict=True):
+        for literal, slot in zip(own.find_all(exp.Literal), slots, strict=True):
             if slot is not None:
                 literal.set("this", DUCKDB.value(values[slot]))
         return constant_of(own)

@@ -56,7 +56,7 @@ _DUPLICATE_INSENSITIVE: Final = frozenset(
 _OF_DISTINCT: Final = frozenset(["avg", "count", "max", "min", "sum"])
 _MODIFIERS: Final = (exp.Order, exp.Ordered, exp.Limit, exp.HavingMax)
 _ARGUMENTS: Final = frozenset(["this", "expressions", "big_int"])
-_RANDOM: Final = re.compile(r"\b(random|gen_random_uuid|uuid|uuidv4|uuidv7)\b", re.IGNORECASE)
+_RANDOM: Final = re.compile(r'\b(random|gen_random_uuid|uuid|uuidv[47])"?\s*\(', re.IGNORECASE)
 
 
 class NoMatch(Exception):

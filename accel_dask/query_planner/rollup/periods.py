@@ -37,6 +37,7 @@ from accel_dask.query_planner.rollup.grains import SECOND, BucketProof, TimeRang
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
 """The time that a shard without statistics is assumed to cover."""
+_ERA: Final = 1461 * DAY_MICROSECONDS
 _EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
 _IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
     exp.GTE: (True, False),
@@ -91,6 +92,16 @@ class TimeUses:
         self._aliases = names.bindings.item_names
         self._proofs: dict[tuple[str, str], BucketProof] = {}
         self._limits: dict[int, tuple[Limit, ...] | None] = {}
+        self._column_limits: dict[str, tuple[Limit, ...]] = {}
+        self._ranges: dict[int, TimeRange | None] = {}
+        """The bounds on which the proofs rely, by the index of the column."""
+
+    def adopt(self, scan: Scan) -> bool:
+        """Switch to other shards of the table, and return whether all proofs hold for them too."""
+        if any(_era(scan, column) != known for column, known in self._ranges.items()):
+            return False
+        self._scan = scan
+        return True
 
     def allows(self, column: exp.Column, grain: str) -> bool:
         """Return whether a rollup with the grain `grain` can serve this use of `column`."""
@@ -102,12 +113,14 @@ class TimeUses:
 
     def period(self, name: str, grain: str) -> Period:
         """Return the limits that the SELECT compares the column `name` with."""
-        limits = tuple(
-            limit
-            for node in own_nodes(self._select)
-            if isinstance(node, exp.Column) and self._scope.resolve(node) == self._key(name)
-            for limit in self._limits_of(node) or ()
-        )
+        if name not in self._column_limits:
+            self._column_limits[name] = tuple(
+                limit
+                for node in own_nodes(self._select)
+                if isinstance(node, exp.Column) and self._scope.resolve(node) == self._key(name)
+                for limit in self._limits_of(node) or ()
+            )
+        limits = self._column_limits[name]
         return Period(self._scan.route, self._index(name), self._scan.shards, grain, limits)
 
     def rows_per_day(self, name: str) -> int:
@@ -127,9 +140,8 @@ class TimeUses:
     def _needs_no_edge(self, column: exp.Column, grain: str) -> bool:
         key = folded(column.name), grain
         if key not in self._proofs:
-            route = self._scan.route
-            shards = self._scan.shards or range(len(route.shards))  # not pruned yet
-            times = time_range(route, self._index(column.name), shards)
+            index = self._index(column.name)
+            times = self._ranges[index] = _era(self._scan, index)
             is_column = partial(self._is_column, column.name)
             self._proofs[key] = BucketProof(grain, self._text, is_column, times)
         return _is_aligned_with_today(column, grain) or self._proofs[key].covers(column)
@@ -276,6 +288,16 @@ def time_range(route: DatasetRoute, column: int, shards: Iterable[int]) -> TimeR
     bounds = [one for i in shards if lowers[i] is not HIGHEST for one in (lowers[i], uppers[i])]
     known = [bound for bound in bounds if isinstance(bound, int)]
     return (min(known), max(known)) if known and len(known) == len(bounds) else None
+
+
+def _era(scan: Scan, column: int) -> TimeRange | None:
+    """Return the bounds of a time column in the scan's shards, rounded outward to four years.
+
+    The rounding lets statements that read other shards share their proofs. A scan that has not
+    been pruned yet counts as reading all shards.
+    """
+    times = time_range(scan.route, column, scan.shards or range(len(scan.route.shards)))
+    return times and (times[0] // _ERA * _ERA, (times[1] // _ERA + 1) * _ERA)
 
 
 def _is_days(node: exp.Expr) -> bool:

@@ -34,7 +34,8 @@ from accel_dask.query_planner.plan import (
     Scan,
 )
 from accel_dask.query_planner.rewrite import rewritten
-from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
+from accel_dask.query_planner.rollup.known_matches import KnownMatch, known_match
+from accel_dask.query_planner.rollup.match import NoMatch
 from accel_dask.query_planner.rollup.periods import Cut, cut_of, rows_in
 from accel_dask.query_planner.rollup.stored import is_resident, rollup_route
 from accel_dask.query_planner.verdict import rows_of
@@ -72,7 +73,7 @@ class _Periods:
     def examined(self) -> tuple[Period, ...]:
         return tuple(period for period, _, _ in self._known.values() if period.limits)
 
-    def edges(self, match: RollupMatch, scan: Scan, table: RollupTable) -> tuple[Edges | None, int]:
+    def edges(self, match: KnownMatch, scan: Scan, table: RollupTable) -> tuple[Edges | None, int]:
         """Return the rows that `scan` must read beside `table`, and their estimated number.
 
         Raises:
@@ -99,17 +100,10 @@ class _Periods:
         if rows >= (rows_of(scan) or math.inf):
             raise NoMatch("the time buckets that the period cuts contain all of the rows")
         names = [column.name for _, column in table.measures]
-        edges = Edges(
-            route=scan.route,
-            buckets=tuple(buckets),
-            measures=dict(zip(names, table.value_sql, strict=True)),
-            row_measures={},
-        )
-        return edges, rows
+        measures = dict(zip(names, table.row_sql, strict=True))
+        return Edges(route=scan.route, buckets=tuple(buckets), measures=measures), rows
 
-    def _cut(
-        self, match: RollupMatch, scan: Scan, name: str, grain: str
-    ) -> tuple[Period, Cut, int]:
+    def _cut(self, match: KnownMatch, scan: Scan, name: str, grain: str) -> tuple[Period, Cut, int]:
         """Return a period, its cut, and the `EdgeBucket.number` of its first edge."""
         key = id(scan), name, grain
         if key not in self._known:
@@ -201,7 +195,7 @@ def _best(
     The first element is None if no rollup can be used.
     """
     try:
-        match = RollupMatch(select, scan, text, Names(draft))
+        match = known_match(select, scan, text, draft)
         return _smallest(match, scan, periods, context)
     except (NoMatch, RecursionError) as reason:
         return None, str(reason)
@@ -217,7 +211,7 @@ def _best(
 
 
 def _smallest(
-    match: RollupMatch, scan: Scan, periods: _Periods, context: PlanContext
+    match: KnownMatch, scan: Scan, periods: _Periods, context: PlanContext
 ) -> tuple[_Chosen | None, str]:
     rollups: list[_Chosen] = []
     why_not: list[str] = []
@@ -233,7 +227,7 @@ def _smallest(
                 raise NoMatch("the rollup is missing from a shard or is not smaller than the table")
             if not is_resident(replace(scan, route=route), context):
                 raise NoMatch("not all of its shards are in memory")
-            edits = tuple(match.edits(table))
+            edits = match.edits(table)
             edges, edge_rows = periods.edges(match, scan, table)
         except NoMatch as reason:
             why_not.append(f"{declared.name}: {reason}")
