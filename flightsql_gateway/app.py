@@ -66,7 +66,7 @@ class GatewayApp:
         self._web = web or WebSettings()
         self._store = store
         self._tenants = tenants = TenantStates()
-        self._observations = Observations((self._observe,))
+        self._observations = Observations((self._observe,), tenants)
         self._receipts = Receipts(self._observations.flush, tenants)
         self._statistics = LoadStatistics(
             self._observations.running, tenants, self._observations.flush, self._cache_usage
@@ -170,6 +170,7 @@ class GatewayApp:
             self._fallback,
             self.pipeline.transactions,
             heat=self._observations.heat,
+            needs=self._observations.needs,
             urls=self.urls,
             lease_seconds=self._settings.lease_seconds,
             routing=self.routing,

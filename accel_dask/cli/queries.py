@@ -233,7 +233,6 @@ def suggest(
     from accel_dask.cli.suggest import fetch_suggestions, full_datasets
     from accel_dask.metastore.records import read_view
     from accel_dask.model.datasets.rollup import MAX_ROLLUPS
-    from accel_dask.model.routing import build_routing
 
     with connection.cluster_store(config) as store:
         view = read_view(store)
@@ -251,7 +250,7 @@ def suggest(
     suggestions = fetch_suggestions(view, tenant, (user, token), dataset)
     full = [
         full_dataset
-        for full_dataset in full_datasets(build_routing(view), tenant)
+        for full_dataset in full_datasets(view, tenant)
         if dataset in {None, full_dataset}
     ]
     for key in full:
@@ -262,11 +261,9 @@ def suggest(
     if not suggestions and not full:
         console.print("No suggestions: no query in the history would benefit from a new rollup.")
     for suggestion in suggestions:
-        candidate = suggestion.candidate
         console.print(
-            f"{candidate.dataset}: {suggestion.rows:,} rows -> about {suggestion.rollup_rows:,}. "
-            f"Covers {candidate.queries:,} queries ({len(candidate.covered_shapes)} shapes) "
-            f"that took {candidate.total_ms / 1000:.1f} s, and would save up to "
-            f"{suggestion.saved_ms / 1000:.1f} s."
+            f"{suggestion.dataset}: {suggestion.rows:,} rows -> about {suggestion.rollup_rows:,}. "
+            f"Covers {suggestion.queries:,} queries that took {suggestion.total_ms / 1000:.1f} s, "
+            f"and would save up to {suggestion.saved_ms / 1000:.1f} s."
         )
         console.print(f"  {suggestion.command}")

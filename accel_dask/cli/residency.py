@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -16,6 +16,9 @@ from accel_dask.scheduler_plugin.status_records import (
     ResidencyReport,
     to_json,
 )
+
+if TYPE_CHECKING:
+    from accel_dask.scheduler_plugin.advisor.explain import RollupReport
 
 RESIDENCY_EXAMPLES = examples(
     "accel-dask residency",
@@ -45,14 +48,15 @@ def residency(
     as_json: JsonOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Show which shards are in memory, and why.
+    """Show which shards and automatic rollups are in memory, and why.
 
-    Applies to datasets with cold=allow, whose shards are loaded and evicted according to the query
-    time that they save. Also estimates the gain from more memory.
+    Shards are listed for datasets with cold=allow, whose shards are loaded and evicted according to
+    the query time that they save. Also estimates the gain from more memory.
     """
     from accel_dask.admin import find_dataset
-    from accel_dask.metastore.heat import read_ledgers
+    from accel_dask.metastore.heat import read_ledgers, read_rollup_ledgers
     from accel_dask.metastore.records import read_view
+    from accel_dask.scheduler_plugin.advisor.explain import explain_rollups
     from accel_dask.scheduler_plugin.benefit.explain import explain
 
     tenant, _, dataset = name.partition(".")
@@ -60,6 +64,11 @@ def residency(
     with connection.cluster_store(config) as store:
         view = read_view(store)
         ledgers = [one for one in read_ledgers(store) if tenant in {"", one.dataset_id.tenant}]
+        rollup_ledgers = [
+            one
+            for one in read_rollup_ledgers(store)
+            if tenant in {"", one.dataset_id.tenant} and dataset in {"", one.dataset_id.name}
+        ]
     if dataset:
         find_dataset(view, DatasetId(TenantId(tenant), dataset))
     elif tenant and view.tenant(TenantId(tenant)) is None:
@@ -69,11 +78,15 @@ def residency(
     report = explain(ledgers, time.time_ns(), more_bytes)
     if dataset:
         report = report.for_dataset(dataset)
+    rollups = explain_rollups(rollup_ledgers, time.time_ns())
     if as_json:
-        print_json(to_json(report))
-    elif report.residency:
+        print_json(to_json(report) | to_json(rollups))
+        return
+    if report.residency:
         _print(report, more, has_shards=bool(dataset))
-    else:
+    if rollup_ledgers:
+        _print_rollups(rollups)
+    elif not report.residency:
         console.print(
             f"No residency data for {name or 'any dataset'}. Data appears shortly after "
             "publishing a dataset that has cold=allow and no hot_shards."
@@ -93,3 +106,41 @@ def _print(report: ResidencyReport, more: str, *, has_shards: bool) -> None:
         console.print()
         console.print(status_table(table, rows))
         console.print(f" {_BENEFIT}")
+
+
+def _print_rollups(report: RollupReport) -> None:
+    from accel_dask.cli.status_tables import status_table
+    from accel_dask.scheduler_plugin.advisor.explain import AutomaticRollupRow, RollupDecisionRow
+    from accel_dask.scheduler_plugin.status.tables import (
+        LONG,
+        NAME,
+        NUMBER,
+        Column,
+        StatusTable,
+        age,
+        mib,
+    )
+
+    rollups: tuple[Column[AutomaticRollupRow], ...] = (
+        Column("dataset", lambda row: row.dataset, NAME),
+        Column("rollup", lambda row: row.rollup, NAME),
+        Column("dimensions", lambda row: ", ".join(row.dimensions), LONG),
+        Column("measures", lambda row: str(row.measures), NUMBER),
+        Column("rows", lambda row: f"{row.fraction:.2%}", NUMBER),
+        Column("size", lambda row: mib(row.bytes) if row.is_built else "building", NAME),
+        Column("saved s", lambda row: f"{row.saved_seconds:,.1f}", NUMBER),
+    )
+    decisions: tuple[Column[RollupDecisionRow], ...] = (
+        Column("dataset", lambda row: row.dataset, NAME),
+        Column("rollup", lambda row: row.rollup, NAME),
+        Column("ago", lambda row: age(row.since_seconds), NUMBER),
+        Column("decision", lambda row: row.because, LONG),
+    )
+    table = StatusTable("Automatic rollups", lambda _: (), rollups)
+    console.print(status_table(table, report.automatic_rollups))
+    for dataset, note in report.rollup_notes.items():
+        console.print(f" {dataset}: {note}")
+    if report.rollup_decisions:
+        console.print()
+        history = StatusTable("Recent rollup decisions", lambda _: (), decisions)
+        console.print(status_table(history, report.rollup_decisions))

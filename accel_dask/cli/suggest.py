@@ -1,64 +1,69 @@
-"""Find the rollups that would speed up past queries, and estimate the time that each saves."""
+"""Find the rollups that would speed up past queries, and estimate the time that each saves.
+
+The rollups are designed in the same way as automatic rollups, but without their limits on memory
+and their minimum savings.
+"""
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import ExitStack, closing
-from dataclasses import dataclass, replace
-from datetime import datetime
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass
 from typing import Any, Final
 
 from accel_dask.client.transport import FlightTransport
 from accel_dask.errors import AccelError, ExecutorUnavailable
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, describe_rollup, rollup_table
+from accel_dask.model.datasets.dataset import Dataset, Rollup
+from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, describe_rollup
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Gateway
-from accel_dask.model.names import quoted
-from accel_dask.model.routing import DatasetRoute, RoutingTable, build_routing
-from accel_dask.query_planner.plan import CATALOG, PlanContext
-from accel_dask.query_planner.rollup.suggestions import Candidate, QueryShape, candidates
+from accel_dask.model.names import folded
+from accel_dask.model.rollup_needs import Demand, content_of
+from accel_dask.model.routing import build_routing
+from accel_dask.query_planner.plan import PlanContext
+from accel_dask.query_planner.rollup.suggestions import needs_of
+from accel_dask.scheduler_plugin.advisor.design import Available, Limits, in_order, propose
+from accel_dask.scheduler_plugin.advisor.sizes import Sizes, sizes_of
 from accel_dask.wire.flight_client import trusted_certificates
 
 log = logging.getLogger(__name__)
 
-ScalarQuery = Callable[[str], Any]
-"""Runs a query and returns its single value."""
+_MAX_FRACTION: Final = 0.5
+"""A rollup must have at most this fraction of the dataset's rows to be worth its memory."""
 
-_GRAIN_SECONDS: Final = {
-    "minute": 60,
-    "hour": 3600,
-    "day": 86_400,
-    "week": 604_800,
-    "month": 2_629_800,
-    "quarter": 7_889_400,
-    "year": 31_557_600,
-}
-_MIN_REDUCTION: Final = 2
-"""A rollup must reduce the row count by at least this factor to be worth its memory."""
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueryShape:
+    """A group of queries that differ only in their literals, with their count and total time."""
+
+    sql: str
+    """One of the queries."""
+    queries: int
+    total_ms: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Suggestion:
-    """A candidate rollup with its estimated size."""
+    """A rollup that past queries could have used, with its estimated size and benefit."""
 
-    candidate: Candidate
+    dataset: DatasetId
+    rollup: Rollup
     rows: int
-    """Number of rows in the dataset."""
+    """The number of rows in the dataset."""
     rollup_rows: int
-    """Estimated number of rows in the rollup, summed over all shards."""
-
-    @property
-    def saved_ms(self) -> float:
-        """Estimated query time saved, assuming that time is proportional to the rows scanned."""
-        return self.candidate.total_ms * (1 - self.rollup_rows / max(self.rows, 1))
+    """The estimated number of rows in the rollup, summed over all shards."""
+    queries: int
+    """The number of queries that would have read the rollup. `total_ms` is their total time."""
+    total_ms: float
+    saved_ms: float
 
     @property
     def command(self) -> str:
-        message = describe_rollup(self.candidate.rollup).replace("'", "'\\''")
-        return f"accel-dask dataset rollup {self.candidate.dataset} '{message}'"
+        message = describe_rollup(self.rollup).replace("'", "'\\''")
+        return f"accel-dask dataset rollup {self.dataset} '{message}'"
 
 
 def fetch_suggestions(
@@ -84,7 +89,7 @@ def fetch_suggestions(
                 "No gateway is reachable. Run `accel-dask status` for details."
             )
         shapes = collect_history(found.action("accel.history", {}) for found in gateways)
-        return suggest(shapes, tenant, build_routing(view), gateways[0].value, dataset)
+    return suggest(shapes, tenant, view, dataset)
 
 
 def collect_history(histories: Iterable[Iterable[Mapping[str, Any]]]) -> tuple[QueryShape, ...]:
@@ -95,11 +100,9 @@ def collect_history(histories: Iterable[Iterable[Mapping[str, Any]]]) -> tuple[Q
             others = entry["queries"] - entry["from_rollups"]
             if others <= 0:
                 continue
-            known = totals.setdefault(
-                entry["shape"], QueryShape(sql=entry["shape"], queries=0, total_ms=0.0)
-            )
-            totals[entry["shape"]] = replace(
-                known,
+            known = totals.get(entry["shape"]) or QueryShape(sql="", queries=0, total_ms=0.0)
+            totals[entry["shape"]] = QueryShape(
+                sql=entry.get("sample") or entry["shape"],
                 queries=known.queries + others,
                 total_ms=known.total_ms + entry["total_ms"] * others / entry["queries"],
             )
@@ -107,110 +110,70 @@ def collect_history(histories: Iterable[Iterable[Mapping[str, Any]]]) -> tuple[Q
 
 
 def suggest(
-    shapes: Sequence[QueryShape],
-    tenant: TenantId,
-    routing: RoutingTable,
-    run_query: ScalarQuery,
-    dataset: DatasetId | None = None,
+    shapes: Sequence[QueryShape], tenant: TenantId, view: ClusterView, only: DatasetId | None = None
 ) -> tuple[Suggestion, ...]:
     """Return the suggested rollups, starting with the one that saves the most time.
 
     The suggestions never take a dataset over its maximum number of rollups. If several rollups
-    could serve a query, only the first rollup is credited with the time saved on that query.
+    could serve a query, each is credited only with the time that it saves in addition.
     """
-    context = PlanContext(tenant=tenant, routing=routing)
-    measured = []
-    for candidate in candidates(shapes, context):
-        if dataset is not None and candidate.dataset != dataset:
-            continue
-        found = _measure(candidate, routing.datasets[candidate.dataset], run_query)
-        if found is not None and found.rollup_rows * _MIN_REDUCTION <= found.rows:
-            measured.append(found)
-    return tuple(_select(measured, routing))
+    routing = build_routing(view)
+    context = PlanContext(tenant=tenant, routing=routing, quota=routing.quota_of(tenant))
+    demands: dict[DatasetId, list[Demand]] = {}
+    for shape in shapes:
+        for name, need, share in needs_of(shape.sql, context):
+            demand = Demand(need, shape.queries, share * shape.total_ms / shape.queries)
+            demands.setdefault(name, []).append(demand)
+    found: list[Suggestion] = []
+    for name, own in demands.items():
+        dataset, epoch = view.dataset(name), view.serving_epoch(name)
+        if dataset and epoch and only in {None, name}:
+            found += _of_dataset(dataset, own, sizes_of(view, epoch))
+    return tuple(sorted(found, key=lambda one: -one.saved_ms))
 
 
-def full_datasets(routing: RoutingTable, tenant: TenantId) -> tuple[DatasetId, ...]:
-    """Return the datasets of `tenant` that have the maximum number of rollups."""
-    return tuple(
-        route.dataset_id for route in routing.datasets_of(tenant) if not _room_for_rollups(route)
-    )
+def full_datasets(view: ClusterView, tenant: TenantId) -> tuple[DatasetId, ...]:
+    """Return the datasets of `tenant` that have the maximum number of declared rollups."""
+    datasets = view.records(Dataset, tenant)
+    return tuple(one.dataset_id for one in datasets if len(one.rollups) >= MAX_ROLLUPS)
 
 
-def _room_for_rollups(route: DatasetRoute) -> int:
-    return max(0, MAX_ROLLUPS - len(route.rollups))
-
-
-def _select(measured: list[Suggestion], routing: RoutingTable) -> Iterable[Suggestion]:
-    covered: set[tuple[DatasetId, str]] = set()
-    room = {key: _room_for_rollups(route) for key, route in routing.datasets.items()}
-    while measured:
-        measured = [
-            left
-            for suggestion in measured
-            if room[suggestion.candidate.dataset]
-            and (left := _without(suggestion, covered)).candidate.covered_shapes
-            and left.saved_ms > 0
-        ]
-        best = max(measured, key=lambda one: one.saved_ms, default=None)
-        if best is None:
+def _of_dataset(dataset: Dataset, demands: Sequence[Demand], sizes: Sizes) -> Iterator[Suggestion]:
+    available = []
+    for rollup in dataset.all_rollups:
+        with suppress(AccelError):  # The rollup does not fit the dataset's columns.
+            content = content_of(dataset.dataset_id, rollup, sizes.columns)
+            available.append(Available(content, sizes.fraction(content.dimensions)))
+    taken = {folded(rollup.name) for rollup in dataset.all_rollups}
+    limits = Limits(fraction=_MAX_FRACTION, bytes=math.inf, slot_bytes=sizes.rows)
+    for _ in range(MAX_ROLLUPS - len(dataset.rollups)):
+        proposal = propose(demands, available, sizes, limits)
+        if proposal is None:
             return
-        yield best
-        measured.remove(best)
-        room[best.candidate.dataset] -= 1
-        covered |= {(best.candidate.dataset, shape.sql) for shape in best.candidate.covered_shapes}
+        content = proposal.content
+        available.append(Available(content, proposal.fraction))
+        name = _name(content.dimensions, taken)
+        taken.add(folded(name))
+        yield Suggestion(
+            dataset=dataset.dataset_id,
+            rollup=Rollup(
+                name=name,
+                dimensions=in_order(content.dimensions, sizes),
+                measures=tuple(sorted(content.measures)),
+            ),
+            rows=sizes.rows,
+            rollup_rows=round(proposal.fraction * sizes.rows),
+            queries=round(proposal.queries),
+            total_ms=sum(demand.queries * demand.scan_ms for demand in proposal.helped),
+            saved_ms=proposal.saved_ms,
+        )
 
 
-def _without(one: Suggestion, covered: set[tuple[DatasetId, str]]) -> Suggestion:
-    candidate = one.candidate
-    left = tuple(s for s in candidate.covered_shapes if (candidate.dataset, s.sql) not in covered)
-    return replace(one, candidate=replace(candidate, covered_shapes=left))
-
-
-def _measure(
-    candidate: Candidate, route: DatasetRoute, run_query: ScalarQuery
-) -> Suggestion | None:
-    """Estimate the number of rows in a candidate rollup by querying its dataset.
-
-    Return None if one of the queries fails.
-    """
-    table = rollup_table(candidate.dataset, candidate.rollup, route.columns)
-    keys = ", ".join(_sql(dimension) for dimension, _ in table.dimensions)
-    name = f"{CATALOG}.{candidate.dataset.tenant}.{quoted(candidate.dataset.name)}"
-    try:
-        rows = int(run_query(f"SELECT count(*) FROM {name}"))  # noqa: S608 - quoted names
-        distinct = f"SELECT count(*) FROM (SELECT DISTINCT {keys} FROM {name}) AS groups"  # noqa: S608
-        groups = int(run_query(distinct))
-    except AccelError:
-        return None
-    overlap = min(_overlap(dimension, route) for dimension, _ in table.dimensions)
-    return Suggestion(
-        candidate=candidate, rows=rows, rollup_rows=min(rows, math.ceil(groups * overlap))
-    )
-
-
-def _sql(dimension: Dimension) -> str:
-    name = quoted(dimension.column)
-    return f"date_trunc('{dimension.grain}', {name})" if dimension.grain else name
-
-
-def _overlap(dimension: Dimension, route: DatasetRoute) -> float:
-    """Estimate the average number of shards in which each value of a rollup dimension occurs.
-
-    The estimate uses the minimum and maximum of the dimension's column in each shard.
-    """
-    count = max(len(route.shards), 1)
-    ranges = []
-    for shard in route.shards:
-        bounds = next((s for s in shard.stats if s.name == dimension.column), None)
-        if bounds is None or bounds.lower is None or bounds.upper is None:
-            return count
-        try:
-            low, high = (datetime.fromisoformat(text) for text in (bounds.lower, bounds.upper))
-        except ValueError:
-            return count  # The column is not a date or timestamp.
-        ranges.append((low.timestamp(), high.timestamp()))
-    unit = _GRAIN_SECONDS.get(dimension.grain, 86_400)
-    if not ranges:
-        return count
-    whole = (max(high for _, high in ranges) - min(low for low, _ in ranges)) / unit + 1
-    return min(count, max(1.0, sum((high - low) / unit + 1 for low, high in ranges) / whole))
+def _name(dimensions: frozenset[Dimension], taken: set[str]) -> str:
+    parts = sorted(f"{one.grain}_{one.column}" if one.grain else one.column for one in dimensions)
+    words = "_".join(["by", *parts]) if parts else "totals"
+    plain = "".join(c if c.isascii() and c.isalnum() else "_" for c in words)[:50]
+    name, number = plain, 2
+    while folded(name) in taken:
+        name, number = f"{plain}_{number}", number + 1
+    return name

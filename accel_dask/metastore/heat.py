@@ -1,7 +1,10 @@
-"""Stores shard read statistics: the gateways' heat reports and the master's ledgers.
+"""Stores statistics about queries: the gateways' reports and the master's ledgers.
+
+There are two kinds of each: one for the shards that queries read (heat), and one for the rollups
+that they need.
 
 Their keys are outside the prefix of the cluster's records, so a `Mirror` does not receive them.
-There is at most one key per live gateway and one per dataset.
+Each kind has at most one key per live gateway and one per dataset.
 """
 
 from __future__ import annotations
@@ -10,7 +13,9 @@ import logging
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import TypeVar
+from typing import Final, TypeVar
+
+import msgspec
 
 from accel_dask.errors import CommitConflict, InvariantViolated
 from accel_dask.metastore.base import (
@@ -23,16 +28,29 @@ from accel_dask.metastore.base import (
     StateStore,
     Transaction,
 )
-from accel_dask.metastore.keys import HEAT, LEDGERS, heat_key, ledger_key
+from accel_dask.metastore.keys import (
+    HEAT,
+    LEDGERS,
+    NEEDS,
+    ROLLUP_LEDGERS,
+    heat_key,
+    ledger_key,
+    needs_key,
+    rollup_ledger_key,
+)
 from accel_dask.metastore.leadership import is_leader
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.heat import DatasetLedger, HeatReport
 from accel_dask.model.ids import DatasetId, GatewayId
 from accel_dask.model.member import FencingToken
+from accel_dask.model.rollup_needs import NeedsReport, RollupLedger
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
+
+_UNSORTED: Final = msgspec.json.Encoder()
+"""An encoder that, unlike `encode`, accepts sets whose elements have no order."""
 
 
 def send_reports(
@@ -43,22 +61,12 @@ def send_reports(
     Raises:
         CommitConflict: If the master has not yet collected the gateway's previous reports.
     """
-    key = heat_key(gateway)
-    # Check first, because even a rejected transaction is written to etcd's log.
-    if store.read(key, keys_only=True).items:
-        raise CommitConflict(
-            "The master has not yet collected the previous heat report (shard read statistics) "
-            f"of gateway {gateway}."
-        )
-    put = PutOp(key, zlib.compress(encode(reports), 1), lease_id)
-    store.commit(Transaction(compares=(CreateRevisionIs(key, 0),), ops=(put,)))
+    _send(store, heat_key(gateway), reports, lease_id)
 
 
 def take_reports(store: StateStore, token: FencingToken) -> list[HeatReport]:
     """Return the stored reports and delete them, so that no report is counted twice."""
-    items = store.read(HEAT).items
-    _as_leader(store, token, [DeleteOp(item.key) for item in items])
-    return [report for reports in _decoded(items, list[HeatReport]) for report in reports]
+    return [report for one in _take(store, token, HEAT, list[HeatReport]) for report in one]
 
 
 def read_ledgers(store: StateStore) -> list[DatasetLedger]:
@@ -83,6 +91,47 @@ def write_ledger(store: StateStore, token: FencingToken, ledger: DatasetLedger) 
 
 def delete_ledger(store: StateStore, token: FencingToken, dataset: DatasetId) -> None:
     _as_leader(store, token, [DeleteOp(ledger_key(dataset))])
+
+
+def send_needs(
+    store: StateStore, gateway: GatewayId, reports: Sequence[NeedsReport], lease_id: int
+) -> None:
+    """Store a gateway's reports on the rollups that queries need, in the way of `send_reports`."""
+    _send(store, needs_key(gateway), reports, lease_id)
+
+
+def take_needs(store: StateStore, token: FencingToken) -> list[NeedsReport]:
+    """Return the stored reports on the rollups that queries need, and delete them."""
+    return [report for one in _take(store, token, NEEDS, list[NeedsReport]) for report in one]
+
+
+def read_rollup_ledgers(store: StateStore) -> list[RollupLedger]:
+    """Return the ledgers of the automatic rollups of all datasets, as last stored."""
+    return list(_decoded(store.read(ROLLUP_LEDGERS).items, RollupLedger))
+
+
+def write_rollup_ledger(store: StateStore, token: FencingToken, ledger: RollupLedger) -> None:
+    """Store the ledger of a dataset's automatic rollups, for operators and the next leader."""
+    put = PutOp(rollup_ledger_key(ledger.dataset_id), zlib.compress(_UNSORTED.encode(ledger)))
+    _as_leader(store, token, [put])
+
+
+def delete_rollup_ledger(store: StateStore, token: FencingToken, dataset: DatasetId) -> None:
+    _as_leader(store, token, [DeleteOp(rollup_ledger_key(dataset))])
+
+
+def _send(store: StateStore, key: str, reports: Sequence[object], lease_id: int) -> None:
+    # Check first, because even a rejected transaction is written to etcd's log.
+    if store.read(key, keys_only=True).items:
+        raise CommitConflict(f"The master has not yet collected the previous report at {key}.")
+    put = PutOp(key, zlib.compress(_UNSORTED.encode(reports), 1), lease_id)
+    store.commit(Transaction(compares=(CreateRevisionIs(key, 0),), ops=(put,)))
+
+
+def _take(store: StateStore, token: FencingToken, prefix: str, kind: type[T]) -> Iterator[T]:
+    items = store.read(prefix).items
+    _as_leader(store, token, [DeleteOp(item.key) for item in items])
+    return _decoded(items, kind)
 
 
 def _as_leader(store: StateStore, token: FencingToken, ops: Sequence[Op]) -> None:

@@ -14,6 +14,8 @@ watched without reading any blobs.
 BLOBS: Final = "blob/"
 HEAT: Final = "heat/"
 LEDGERS: Final = "ledger/"
+NEEDS: Final = "needs/"
+ROLLUP_LEDGERS: Final = "rollup_ledger/"
 
 _EMPTY_SEGMENT: Final = "%"
 """The placeholder for an empty path segment in a key. It is unambiguous, because percent-escaping
@@ -63,6 +65,14 @@ def heat_key(gateway: GatewayId) -> str:
 
 def ledger_key(dataset: DatasetId) -> str:
     return LEDGERS + "/".join(map(_escape, dataset))
+
+
+def needs_key(gateway: GatewayId) -> str:
+    return NEEDS + _escape(gateway)
+
+
+def rollup_ledger_key(dataset: DatasetId) -> str:
+    return ROLLUP_LEDGERS + "/".join(map(_escape, dataset))
 
 
 def _escape(segment: str) -> str:

@@ -40,6 +40,7 @@ from accel_dask.model.datasets.epoch import EpochState, ShardSummary
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
 from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import META_PATH, FencingToken, Leader
+from accel_dask.scheduler_plugin.advisor.advisor import Advisor
 from accel_dask.scheduler_plugin.ages import ChangeTimes
 from accel_dask.scheduler_plugin.benefit.balancer import Balancer
 from accel_dask.scheduler_plugin.epochs.cleanup import needed_digests
@@ -127,6 +128,7 @@ class Controller:
             store, settings.master, self._jobs, open_source, self._makes_room, self._could_evict
         )
         self.balancer = Balancer(store, self._jobs)
+        self._advisor = Advisor(store)
         self._merging = Merging(store, self._jobs)
         self._history = HistoryCheck(store)
         self._mirror = Mirror(store, on_change=lambda _: self._wake.set())
@@ -248,6 +250,8 @@ class Controller:
                 any(map(self._apply, self.balancer.commits(round_)))
             if note := self._history.commit(round_):
                 self._apply(note)
+            if not self._is_behind(round_) and not self._is_uncertain:
+                any(map(self._apply, self._advisor.commits(round_)))
 
     def _makes_room(self, round_: Round, planned: PlannedPublish) -> bool:
         return self.balancer.makes_room(
@@ -288,6 +292,7 @@ class Controller:
         self._wanted = WantedLoads()
         self._publishing.end_term()
         self.balancer = Balancer(self._store, self._jobs)
+        self._advisor = Advisor(self._store)
         self._plans.clear()
         self._loads.want(())
 

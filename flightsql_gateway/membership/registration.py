@@ -17,7 +17,7 @@ from typing import Final
 
 from accel_dask.errors import AccelError, StoreUnavailable
 from accel_dask.metastore.base import Lease, StateStore
-from accel_dask.metastore.heat import send_reports
+from accel_dask.metastore.heat import send_needs, send_reports
 from accel_dask.metastore.records import put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch, EpochState
@@ -27,6 +27,7 @@ from accel_dask.model.serving.placement import Serving
 from accel_dask.system.liveness import LivenessMarker
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.observability.load_statistics import LoadStatistics
+from flightsql_gateway.observability.needs import NeedCounter
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.fallback.governor import Fallback
@@ -52,6 +53,7 @@ class Registration:
         transactions: Transactions,
         *,
         heat: HeatCounter,
+        needs: NeedCounter,
         urls: Mapping[WireProtocol, str],
         lease_seconds: float,
         routing: RoutingCache,
@@ -71,6 +73,8 @@ class Registration:
         self._fallback = fallback
         self._transactions = transactions
         self._heat = heat
+        self._needs = needs
+        self._current_routes = routing.current
         self._urls = urls
         self._lease_seconds = lease_seconds
         self._gets_on = routing.is_progressing
@@ -184,6 +188,11 @@ class Registration:
             self._written = applied
         send = partial(send_reports, self._store, self.gateway, lease_id=lease.lease_id)
         self._heat.report(time.monotonic(), send)
+        self._needs.report(
+            time.monotonic(),
+            self._current_routes,
+            partial(send_needs, self._store, self.gateway, lease_id=lease.lease_id),
+        )
 
 
 def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:

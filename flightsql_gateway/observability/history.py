@@ -37,6 +37,8 @@ class ShapeTotals:
     total_ms: float = 0.0
     from_rollups: int = 0
     """The number of queries that read a rollup."""
+    sample: str = ""
+    """The most recent statement. Unlike `shape`, it has the constants that a measure may need."""
 
 
 _Shapes = dict[str, ShapeTotals]
@@ -106,3 +108,4 @@ class History:
                 entry.queries += repeats
                 entry.total_ms += total_ms * repeats
                 entry.from_rollups += is_rollup * repeats
+                entry.sample = sql

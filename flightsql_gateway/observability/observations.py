@@ -12,7 +12,9 @@ from typing import Final, Protocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.serving.activity import QuerySample
 from flightsql_gateway.observability.heat import HeatCounter
+from flightsql_gateway.observability.needs import NeedCounter
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.tenant_state import TenantStates
 
 log = logging.getLogger(__name__)
 
@@ -29,8 +31,11 @@ class ActiveQuery(Protocol):
 class Observations:
     """Passes receipts to observers in the order in which queries finished. Thread-safe."""
 
-    def __init__(self, observers: tuple[Observer, ...]) -> None:
+    def __init__(
+        self, observers: tuple[Observer, ...], tenants: TenantStates | None = None
+    ) -> None:
         self.heat: Final = HeatCounter()
+        self.needs: Final = NeedCounter(tenants)
         self._observers = observers
         self._pending: deque[tuple[Principal, Callable[[], Receipt]]] = deque()
         self._flushing = threading.Lock()

@@ -147,6 +147,8 @@ class QueryRecord:
         if plan is not None:
             executor, measured = (stream.executor, stream.measured) if stream else (None, None)
             self._observations.heat.ran(plan, executor, measured)
+            if measured and self.query.options.use_rollups and self.query.options.shard is None:
+                self._observations.needs.ran(plan, measured.total_cpu_ms)
         return self.receipt()
 
     def receipt(self) -> Receipt:

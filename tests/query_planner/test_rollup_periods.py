@@ -17,7 +17,6 @@ import pytest
 from planner_spread_world import ACME, SpreadWorld, cooled, world_of
 from query_results import without_rewrites
 
-from accel_dask.model.datasets.rollup import describe_rollup
 from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.datasets.time_grains import GRAINS
 from accel_dask.model.ids import DatasetId
@@ -26,7 +25,7 @@ from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.cache import known_form
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.plan import QueryPlan
-from accel_dask.query_planner.rollup.suggestions import QueryShape, candidates
+from accel_dask.query_planner.rollup.suggestions import needs_of
 from accel_dask.sql_dialects.mysql import scope as mysql_scope
 from accel_dask.sql_dialects.mysql.column_types import sql_type
 from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
@@ -399,5 +398,5 @@ def test_period_requires_a_bucket(
     )
     world = _with_route(grains, shards=shards, rollups=())
     sql = f"SELECT {key} AS k, sum(x) AS s FROM events WHERE {where} GROUP BY 1"
-    (found,) = candidates([QueryShape(sql=sql, queries=1, total_ms=1)], world.context)
-    assert dimension in describe_rollup(found.rollup)
+    (found,) = needs_of(sql, world.context)
+    assert dimension in ": " + ", ".join(sorted(map(str, found.need.dimensions)))

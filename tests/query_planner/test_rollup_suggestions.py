@@ -3,11 +3,14 @@
 # ruff: noqa: E501 - SQL, one a line
 from __future__ import annotations
 
-import pytest
+from dataclasses import asdict, replace
 
-from accel_dask.cli.suggest import collect_history, full_datasets, suggest
+import pytest
+from simulated_world import World, make_dataset, shard_task
+
+from accel_dask.cli.suggest import QueryShape, Suggestion, collect_history, full_datasets, suggest
 from accel_dask.errors import ConfigError
-from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.rollup import (
     MAX_ROLLUPS,
     describe_rollup,
@@ -15,11 +18,10 @@ from accel_dask.model.datasets.rollup import (
     read_rollups,
 )
 from accel_dask.model.datasets.snapshot import Column, ColumnStats
-from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
-from accel_dask.model.routing import DatasetRoute, RoutingTable
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.serving.replica import Replica
 from accel_dask.query_planner.gate.shapes import shape_of
-from accel_dask.query_planner.plan import PlanContext
-from accel_dask.query_planner.rollup.suggestions import Candidate, QueryShape, candidates
+from accel_dask.scheduler_plugin.advisor.design import CONSTANT_MS
 from flightsql_gateway.observability.history import History
 
 ACME = TenantId("acme")
@@ -79,129 +81,94 @@ def test_the_history_adds_up_by_shape_and_tenant() -> None:
     assert history.shapes(TenantId("nobody")) == ()
 
 
-def routing(*rollups: str, days: bool = True) -> RoutingTable:
-    columns = [("ts", "TIMESTAMP"), ("carrier", "VARCHAR"), ("origin", "VARCHAR")]
-    columns += [("delay", "DOUBLE"), ("price", "DECIMAL(12,2)"), ("day", "DATE")]
-    shards = tuple(
-        ShardSummary(
-            shard_id=ShardId(f"{number:032x}"),
-            rows=1000,
-            source_bytes=1000,
-            stats=(
-                ColumnStats(
-                    name="ts",
-                    lower=f"2024-0{number + 1}-01 00:00:00",
-                    upper=f"2024-0{number + 1}-28 12:00:00",
-                ),
-            )
-            if days
-            else (),
-        )
-        for number in range(4)
+def cluster(*rollups: str) -> ClusterView:
+    """Return a cluster that serves 4,000 flights, in one shard for each of four months."""
+    columns = [("ts", "TIMESTAMP", 1000), ("carrier", "VARCHAR", 16), ("origin", "VARCHAR", 3)]
+    columns += [("delay", "DOUBLE", 500), ("price", "DECIMAL(12,2)", 990), ("day", "DATE", 28)]
+    world, dataset = World(check_each=False).begin(), make_dataset()
+    world.declare(dataset)
+    world.publish(dataset, [shard_task(name, rows=1000) for name in "1234"])
+    world.settle()
+    epoch = world.view.serving_epoch(FLIGHTS)
+    assert epoch is not None
+    world.write(
+        replace(dataset, rollups=tuple(map(parse_rollup, rollups))),
+        replace(epoch, columns=tuple(Column(name=name, type=kind) for name, kind, _ in columns)),
     )
-    route = DatasetRoute(
-        dataset_id=FLIGHTS,
-        epoch=EpochNumber(1),
-        snapshot_id=None,
-        columns=tuple(Column(name=name, type=kind) for name, kind in columns),
-        shards=shards,
-        executors=(),
-        rollups=tuple(map(parse_rollup, rollups)),
-    )
-    return RoutingTable(1, {FLIGHTS: route}, {}, {}, b"")
+    for replica in tuple(world.view.records(Replica)):
+        month = f"2024-0{replica.shard_id}"
+        stats = ColumnStats(name="ts", lower=f"{month}-01 00:00:00", upper=f"{month}-28 00:00:00")
+        counts = tuple(count for _, _, count in columns)
+        world.write(replace(replica, rows=1000, stats=(stats,), distinct_values=counts))
+    return world.view
 
 
-def shapes_of(*queries: str) -> list[QueryShape]:
-    return [
-        QueryShape(sql=shape_of(sql) or "", queries=10, total_ms=100.0 + n)
-        for n, sql in enumerate(queries)
-    ]
-
-
-def found_for(*queries: str, known: tuple[str, ...] = ()) -> list[Candidate]:
-    context = PlanContext(tenant=ACME, routing=routing(*known))
-    return list(candidates(shapes_of(*queries), context))
+def found_for(*queries: str, known: tuple[str, ...] = ()) -> tuple[Suggestion, ...]:
+    shapes = [QueryShape(sql=sql, queries=10, total_ms=100.0 + n) for n, sql in enumerate(queries)]
+    return suggest(shapes, ACME, cluster(*known))
 
 
 def test_similar_queries_share_coarsest_rollup() -> None:
     (one,) = found_for(
-        "select date_trunc('day', ts) d, carrier, count(*) n from flights "
+        "select date_trunc('day', ts) d, origin, count(*) n from flights "
         "where ts >= '2024-01-05' and ts < '2024-02-01' group by all",
-        "select carrier, date_trunc('day', ts) d, avg(price) p from flights group by all",
+        "select origin, date_trunc('day', ts) d, avg(price) p from flights group by all",
     )
     assert describe_rollup(one.rollup) == (
-        "by_carrier_day_ts: carrier, date_trunc('day', ts); count(*), count(price), sum(price)"
+        "by_day_ts_origin: date_trunc('day', ts), origin; count(*), count(price), sum(price)"
     )
     assert one.queries == 20
-    assert one.total_ms == 201.0
+    assert one.total_ms == pytest.approx(201.0)
 
 
 def test_finer_rollup_covers_coarser_queries() -> None:
-    found = found_for(
+    (one,) = found_for(
         "select year(ts), count(*) n from flights group by 1",
         "select date_trunc('month', ts) m, origin, sum(delay) from flights group by 1, 2",
     )
-    by_name = {one.rollup.name: one for one in found}
-    assert set(by_name) == {"by_year_ts", "by_month_ts_origin"}
-    assert by_name["by_month_ts_origin"].queries == 20
-    assert by_name["by_year_ts"].queries == 10
+    assert (one.rollup.name, one.queries) == ("by_month_ts_origin", 20)
 
 
 def test_unmatchable_and_covered_queries_are_omitted() -> None:
     assert not found_for("select * from flights", "select ts, delay from flights where delay > 5")
     assert not found_for("select median(delay) from flights where carrier = 'x'")
-    assert not found_for("select carrier, sum(price * (1 - delay)) from flights group by 1")
     assert not found_for("select delay, count(*) from flights group by 1")
-    assert not found_for(
-        "select x from elsewhere", "not sql at all", "select count(*) from flights"
-    )
+    assert not found_for("select x from elsewhere", "not sql at all")
     known = ("known: carrier, origin; count(*), sum(price)",)
     query = "select carrier, sum(price) from flights group by 1"
     assert found_for(query)
     assert not found_for(query, known=known)
 
 
-def test_the_gain_is_measured_and_the_best_comes_first() -> None:
-    def count_rows(sql: str) -> int:
-        questions.append(sql)
-        if "DISTINCT" not in sql:
-            return 4000
-        return {"carrier": 16, "origin": 3900}["carrier" if '"carrier"' in sql else "origin"]
-
-    questions: list[str] = []
-    shapes = shapes_of(
-        "select carrier, count(*) from flights group by 1",
-        "select origin, count(*) from flights group by 1",
-    )
-    (one,) = suggest(shapes, ACME, routing(), count_rows)
-    assert one.candidate.rollup.name == "by_carrier"
+def test_the_gain_is_estimated_and_large_rollups_are_omitted() -> None:
+    queries = [f"select {key}, count(*) from flights group by 1" for key in ("carrier", "price")]
+    (one,) = found_for(*queries)
     assert (one.rows, one.rollup_rows) == (4000, 64)  # in each of four shards
-    assert one.saved_ms == pytest.approx(100 * (1 - 64 / 4000))
+    assert one.saved_ms == pytest.approx((100 - 10 * CONSTANT_MS) * (1 - 64 / 4000))
     assert one.command == ("accel-dask dataset rollup acme.flights 'by_carrier: carrier; count(*)'")
-    assert (
-        'SELECT count(*) FROM (SELECT DISTINCT "carrier" FROM accel.acme."flights") AS groups'
-        in (questions)
-    )
-    daily = shapes_of(
+    (one,) = found_for(
         "select date_trunc('month', ts), carrier, count(*) from flights group by 1, 2"
     )
-    (one,) = suggest(daily, ACME, routing(), count_rows)
-    assert 16 <= one.rollup_rows <= 26  # each shard covers one month
-    assert suggest(daily, ACME, routing(), count_rows, DatasetId(ACME, "others")) == ()
+    assert 64 <= one.rollup_rows <= 128  # each shard covers one month
+    shapes = [QueryShape(sql=queries[0], queries=10, total_ms=100.0)]
+    assert suggest(shapes, ACME, cluster(), DatasetId(ACME, "others")) == ()
+
+
+def test_suggested_measure_has_the_constants_of_the_query() -> None:
+    history = History()
+    history.add(ACME, "select origin, sum(price * 7) from flights group by 1", 9.0, is_rollup=False)
+    shapes = collect_history([map(asdict, history.shapes(ACME))])
+    (one,) = suggest(shapes, ACME, cluster())
+    assert "7" in str(one.rollup.measures)
 
 
 def test_no_more_rollups_are_proposed_than_a_dataset_can_have() -> None:
-    keys = ("carrier", "origin", "day")
-    shapes = shapes_of(*(f"select {key}, count(*) from flights group by 1" for key in keys))
-
-    def count_rows(sql: str) -> int:
-        return 10 if "DISTINCT" in sql else 1_000_000
-
+    keys = ("carrier, origin", "day, origin", "date_trunc('day', ts), origin")
+    queries = [f"select {key}, count(*) from flights group by all" for key in keys]
     known = tuple(f"r{n}: date_trunc('hour', ts); count(*)" for n in range(MAX_ROLLUPS))
-    proposed = [len(suggest(shapes, ACME, routing(*known[:n]), count_rows)) for n in (0, 6, 7, 8)]
-    assert proposed == [3, 2, 1, 0]
-    assert full_datasets(routing(*known[:7]), ACME) == ()
-    assert full_datasets(routing(*known), ACME) == (FLIGHTS,)
+    assert [len(found_for(*queries, known=known[:n])) for n in (0, 6, 7, 8)] == [3, 2, 1, 0]
+    assert full_datasets(cluster(*known[:7]), ACME) == ()
+    assert full_datasets(cluster(*known), ACME) == (FLIGHTS,)
 
 
 def test_the_history_of_all_gateways_is_added_up() -> None:

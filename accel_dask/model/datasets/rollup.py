@@ -42,7 +42,8 @@ MAX_ROLLUPS: Final = 8
 """The maximum number of rollups per dataset. There is a limit because each rollup adds one file
 per shard, which every new executor must attach.
 """
-_MAX_PARTS: Final = 32
+MAX_PARTS: Final = 32
+"""The maximum number of dimensions and measures of one rollup."""
 _NAME: Final = r'(?:"(?:[^"]|"")+"|[^\W\d]\w*)'
 _DIMENSION: Final = re.compile(
     r"\s*(?:(?:date_trunc\s*\(\s*'(?P<grain>\w+)|time_bucket\s*\(\s*interval\s*'(?P<width>\d+ \w+))"
@@ -202,9 +203,9 @@ def check_rollups(dataset: DatasetId, rollups: Sequence[Rollup]) -> None:
             )
         if not rollup.measures:
             raise ConfigError(f"{where}: At least one measure is required.")
-        if len(rollup.dimensions) + len(rollup.measures) > _MAX_PARTS:
+        if len(rollup.dimensions) + len(rollup.measures) > MAX_PARTS:
             raise ConfigError(
-                f"{where}: A rollup can have at most {_MAX_PARTS} dimensions and measures in total."
+                f"{where}: A rollup can have at most {MAX_PARTS} dimensions and measures in total."
             )
         columns = Counter(folded(_dimension(where, text).column) for text in rollup.dimensions)
         duplicate = next((name for name, count in columns.items() if count > 1), None)

@@ -1,9 +1,12 @@
-"""Derives candidate rollups from a tenant's queries. `accel-dask suggest` then evaluates them."""
+"""Derives from a query the dimensions and measures that a rollup must have to serve it.
+
+Automatic rollups and `accel-dask suggest` are both based on these needs.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from sqlglot import exp
 
@@ -13,150 +16,73 @@ from accel_dask.model.datasets.measures.measure import COUNT, Measure
 from accel_dask.model.datasets.measures.syntax import Expression
 from accel_dask.model.datasets.rollup import (
     Dimension,
-    rollup_table,
+    check_rollups,
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.datasets.time_grains import GRAINS, grains_of, serves
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
-from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.rollup_needs import Need, content_of
 from accel_dask.model.type_names import enum_labels
 from accel_dask.query_planner.bind.nodes import own_select
 from accel_dask.query_planner.bind.resolve import resolve
 from accel_dask.query_planner.bind.scopes import Names
+from accel_dask.query_planner.enum_order import keep_enum_order
 from accel_dask.query_planner.gate.parse import parse
-from accel_dask.query_planner.physical import SplicedText
+from accel_dask.query_planner.physical import SplicedText, numbered_marks
 from accel_dask.query_planner.plan import PlanContext, QueryDraft, Scan
+from accel_dask.query_planner.prune.prune import prune
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
+from accel_dask.query_planner.session import replace_session_values
 
-_MAX_DIMENSIONS = 8
 _MAX_EDGE_ROWS = 50_000
 """The most rows in a day for which a column that is filtered by a period gets daily buckets."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class QueryShape:
-    """A group of queries that differ only in their literals, with their count and total time."""
-
-    sql: str
-    queries: int
-    total_ms: float
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Candidate:
-    """A rollup that some of the tenant's queries could use."""
+class FoundNeed(NamedTuple):
+    """What one SELECT of a statement needs from a rollup of one dataset."""
 
     dataset: DatasetId
-    rollup: Rollup
-    covered_shapes: tuple[QueryShape, ...]
-
-    @property
-    def total_ms(self) -> float:
-        return sum(shape.total_ms for shape in self.covered_shapes)
-
-    @property
-    def queries(self) -> int:
-        return sum(shape.queries for shape in self.covered_shapes)
+    need: Need
+    share: float
+    """The fraction of the statement's scanned rows that this SELECT reads from the dataset."""
 
 
-@dataclass
-class _Block:
-    """One SELECT of a recorded query, and the dimensions and measures that it requires."""
+def needs_of(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
+    """Return a need for each table in `sql` that a rollup could replace.
 
-    shape: QueryShape
-    match: RollupMatch
-    dimensions: frozenset[Dimension]
-    measures: frozenset[Measure]
-
-
-def candidates(shapes: Iterable[QueryShape], context: PlanContext) -> tuple[Candidate, ...]:
-    """Return new rollups that the queries in `shapes` could use.
-
-    The rollup whose queries have the highest total run time comes first.
+    The result is empty if the statement is no longer valid, for example because its dataset was
+    dropped.
     """
-    blocks: dict[DatasetId, list[_Block]] = {}
-    for shape in shapes:
-        for route, block in _blocks(shape, context):
-            blocks.setdefault(route.dataset_id, []).append(block)
-    candidates_found = [
-        candidate
-        for dataset, dataset_blocks in blocks.items()
-        for candidate in _of_dataset(context.routing.datasets[dataset], dataset_blocks)
-    ]
-    return tuple(sorted(candidates_found, key=lambda one: -one.total_ms))
-
-
-def _blocks(shape: QueryShape, context: PlanContext) -> Iterable[tuple[DatasetRoute, _Block]]:
+    draft = QueryDraft(sql=sql)
     try:
-        draft = resolve(parse(QueryDraft(sql=shape.sql), context), context)
+        for step in (parse, resolve, keep_enum_order, prune, replace_session_values):
+            draft = step(draft, context)
     except AccelError:
-        return  # the dataset no longer exists, or the statement is no longer valid
+        return ()
     assert draft.parsed is not None
-    text = SplicedText(draft.parsed, ())
-    names = Names(draft)
-    for scan in draft.scans:
-        select = own_select(scan.reference.node)
+    text, names = SplicedText(draft.parsed, numbered_marks(draft.parsed)), Names(draft)
+    # Pruning is ignored, because the result also stands for statements with other periods.
+    rows = [max(1, sum(shard.rows or 0 for shard in scan.route.shards)) for scan in draft.scans]
+    found = []
+    for scan, own_rows in zip(draft.scans, rows, strict=True):
+        select, dataset = own_select(scan.reference.node), scan.route.dataset_id
         if select is None:
             continue
         try:
-            match = RollupMatch(select, scan, text, names)
             dimensions, measures = _Requirements(select, scan, text, names).required()
-        except NoMatch:
-            continue
-        if any(measure.has_constants for measure in measures):
-            continue  # A shape has placeholders instead of the query's constants.
-        if dimensions and len(dimensions) <= _MAX_DIMENSIONS:
-            yield scan.route, _Block(shape, match, dimensions, measures)
-
-
-def _of_dataset(route: DatasetRoute, blocks: Sequence[_Block]) -> Iterable[Candidate]:
-    declared = [rollup_table(route.dataset_id, one, route.columns) for one in route.rollups]
-    open_blocks = [b for b in blocks if not any(b.match.matches(table) for table in declared)]
-    taken = {folded(rollup.name) for rollup in route.rollups}
-    for dimensions in dict.fromkeys(block.dimensions for block in open_blocks):
-        inside = [b for b in open_blocks if _covers(dimensions, b.dimensions)]
-        measures = frozenset[Measure]().union(*(block.measures for block in inside), {COUNT})
-        name = _name(dimensions, taken)
-        rollup = Rollup(
-            name=name,
-            dimensions=tuple(sorted(map(str, dimensions))),
-            measures=tuple(sorted(set(map(str, measures)))),
-        )
-        try:
-            table = rollup_table(route.dataset_id, rollup, route.columns)
-        except AccelError:
-            continue
-        covered_shapes = {id(b.shape): b.shape for b in inside if b.match.matches(table)}
-        if covered_shapes:
-            taken.add(name)
-            yield Candidate(
-                dataset=route.dataset_id,
-                rollup=rollup,
-                covered_shapes=tuple(covered_shapes.values()),
+            rollup = Rollup(
+                name="needed",
+                dimensions=tuple(map(str, dimensions)),
+                measures=tuple(map(str, {COUNT, *measures})),
             )
-
-
-def _covers(dimensions: frozenset[Dimension], others: frozenset[Dimension]) -> bool:
-    """Return whether every column in `others` is also in `dimensions`.
-
-    Time grains are ignored here. The caller checks them with `RollupMatch.matches`.
-    """
-    columns = {dimension.column for dimension in dimensions}
-    return all(dimension.column in columns for dimension in others)
-
-
-def _name(dimensions: frozenset[Dimension], taken: set[str]) -> str:
-    parts = sorted(
-        f"{dimension.grain}_{dimension.column}" if dimension.grain else dimension.column
-        for dimension in dimensions
-    )
-    plain = "".join(c if c.isascii() and c.isalnum() else "_" for c in "_".join(["by", *parts]))
-    name, number = plain[:50], 2
-    while folded(name) in taken:
-        name, number = f"{plain[:50]}_{number}", number + 1
-    return name
+            check_rollups(dataset, [rollup])
+            need = content_of(dataset, rollup, scan.route.columns)
+        except (NoMatch, AccelError, RecursionError):
+            continue
+        found.append(FoundNeed(dataset, need, own_rows / sum(rows)))
+    return tuple(found)
 
 
 @dataclass

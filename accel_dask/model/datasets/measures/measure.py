@@ -74,12 +74,6 @@ class Measure:
         return sql_of(self.argument, lambda c: plain_or_quoted(c.value)) if self.argument else "*"
 
     @property
-    def has_constants(self) -> bool:
-        """Whether the argument contains a number or a string."""
-        nodes = self.argument.walk() if self.argument else ()
-        return any(node.operator in {"NUMBER", "STRING"} for node in nodes)
-
-    @property
     def type(self) -> str:
         """The DuckDB type of the aggregate. It is defined only for stored measures."""
         if self.argument is None or self.function == "count":

@@ -1,0 +1,4 @@
+"""Creates and drops automatic rollups according to the queries that gateways report.
+
+Start reading at `advisor`.
+"""

@@ -1,0 +1,141 @@
+"""Predicts the size of a rollup from shard statistics and from the rollups that were built.
+
+The functions in this module have no side effects.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.datasets.rollup import Dimension
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
+from accel_dask.model.rollup_needs import serves_all
+from accel_dask.model.serving.replica import Replica
+
+_SAMPLED_SHARDS: Final = 16
+_FILE_BYTES: Final = 64 * 1024
+"""The approximate size of a rollup file without rows."""
+_DIMENSION_BYTES: Final = 2
+_MEASURE_BYTES: Final = 8
+
+
+@dataclass(frozen=True, slots=True)
+class ShardProfile:
+    """The statistics of one shard that determine the size of its rollups."""
+
+    rows: int
+    distinct: Mapping[str, int]
+    """The number of distinct values of each column for which it is known."""
+    seconds: Mapping[str, float]
+    """For each time column, the time between its earliest and its latest value."""
+
+    def values(self, dimension: Dimension) -> float:
+        """Return the number of distinct values of `dimension` in the shard."""
+        distinct = self.distinct.get(dimension.column, self.rows)
+        seconds = self.seconds.get(dimension.column)
+        if not dimension.grain or seconds is None:
+            return distinct
+        return min(distinct, seconds / GRAIN_SECONDS[dimension.grain] + 1)
+
+
+class Sizes:
+    """Estimates the size of any rollup of one dataset.
+
+    Dimensions are assumed to be independent and uniformly distributed, which overestimates the
+    size. The measured size of a built rollup corrects the estimates for similar rollups.
+    """
+
+    def __init__(
+        self,
+        columns: Sequence[Column],
+        rows: int,
+        shards: int,
+        profiles: Sequence[ShardProfile],
+        measured: Iterable[tuple[frozenset[Dimension], float]] = (),
+    ) -> None:
+        """Create an estimator.
+
+        Args:
+            profiles: The statistics of a sample of the dataset's shards.
+            measured: The dimensions of built rollups, each with its actual `fraction`.
+        """
+        self.columns: Final = tuple(columns)
+        self.rows: Final = rows
+        self.shards: Final = shards
+        self.profiles: Final = tuple(profile for profile in profiles if profile.rows)
+        self._measured = sorted(measured, key=lambda one: -len(one[0]))
+        self._fractions: dict[frozenset[Dimension], float] = {}
+
+    def knowing(self, measured: Iterable[tuple[frozenset[Dimension], float]]) -> Sizes:
+        """Return an estimator for the same dataset that uses the given measurements."""
+        return Sizes(self.columns, self.rows, self.shards, self.profiles, measured)
+
+    def fraction(self, dimensions: frozenset[Dimension]) -> float:
+        """Return the rows of a rollup with `dimensions`, divided by the dataset's rows."""
+        if dimensions not in self._fractions:
+            self._fractions[dimensions] = self._corrected(dimensions) if self.profiles else 1.0
+        return self._fractions[dimensions]
+
+    def bytes(self, fraction: float, dimensions: int, measures: int) -> int:
+        """Return the size of one copy of a rollup, given its numbers of columns."""
+        width = _DIMENSION_BYTES * dimensions + _MEASURE_BYTES * measures
+        return round(fraction * self.rows * width) + _FILE_BYTES * self.shards
+
+    def _corrected(self, dimensions: frozenset[Dimension]) -> float:
+        narrower = [one for one in self._measured if serves_all(dimensions, one[0])]
+        wider = [actual for other, actual in self._measured if serves_all(other, dimensions)]
+        factor = narrower[0][1] / self._independent(narrower[0][0], 1.0) if narrower else 1.0
+        estimate = max([self._independent(dimensions, factor), *(one[1] for one in narrower)])
+        return min([estimate, *wider])
+
+    def _independent(self, dimensions: frozenset[Dimension], factor: float) -> float:
+        groups = 0.0
+        for shard in self.profiles:
+            possible = max(1.0, factor * math.prod(float(shard.values(d)) for d in dimensions))
+            # This is the expected number of groups that receive at least one of the rows.
+            occupied = -possible * math.expm1(-shard.rows / possible)
+            groups += shard.rows if possible >= shard.rows else occupied
+        return groups / sum(shard.rows for shard in self.profiles)
+
+
+def sizes_of(view: ClusterView, epoch: Epoch) -> Sizes:
+    """Return an estimator that uses the statistics of the epoch's shards that are in memory."""
+    loaded = [found[0] for s in epoch.shards if (found := view.ready_replicas(s.shard_id))]
+    sample = loaded[:: max(1, math.ceil(len(loaded) / _SAMPLED_SHARDS))]
+    return Sizes(
+        epoch.columns,
+        sum(shard.rows or 0 for shard in epoch.shards),
+        len(epoch.shards),
+        [_profile(replica, epoch.columns) for replica in sample],
+    )
+
+
+def is_time(column: Column) -> bool:
+    """Return whether `column` contains dates or timestamps."""
+    return column.type.startswith(("DATE", "TIMESTAMP"))
+
+
+def _profile(replica: Replica, columns: Sequence[Column]) -> ShardProfile:
+    counts = dict(zip((c.name for c in columns), replica.distinct_values, strict=False))
+    counts |= {column.name: 2 for column in columns if column.type == "BOOLEAN"}
+    distinct = {name: count for name, count in counts.items() if count}
+    times, seconds = {column.name for column in columns if is_time(column)}, {}
+    for stats in replica.stats:
+        if stats.null_count == replica.rows:
+            distinct[stats.name] = 1
+        elif stats.null_count and stats.name in distinct:
+            distinct[stats.name] += 1
+        if stats.name in times and stats.lower and stats.upper:
+            try:
+                span = datetime.fromisoformat(stats.upper) - datetime.fromisoformat(stats.lower)
+            except ValueError:
+                continue  # A bound is infinite or outside the years 1 to 9999.
+            seconds[stats.name] = span.total_seconds()
+    return ShardProfile(replica.rows, distinct, seconds)

@@ -1,0 +1,240 @@
+"""Finds out which rollups would have helped the queries that this gateway has executed.
+
+The master uses the reports to choose automatic rollups. A finished query only appends itself to a
+queue. The registration thread analyzes a sample of the queue within a fixed share of CPU time.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import re
+import time
+from collections import deque
+from collections.abc import Callable, Hashable, Iterator
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from accel_dask.errors import CommitConflict, StoreError
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.rollup_needs import AUTOMATIC_PREFIX, MIN_ROWS, Need, NeedCount, NeedsReport
+from accel_dask.model.routing import RoutingTable
+from accel_dask.query_planner.log_privacy import without_text
+from accel_dask.query_planner.plan import PlanContext, QueryPlan
+from accel_dask.query_planner.rollup.suggestions import FoundNeed, needs_of
+from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.sql_text.forms import DUCKDB, MAX_LENGTH
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
+
+log = logging.getLogger(__name__)
+
+CPU_SHARE: Final = 0.02
+"""The fraction of time that the analysis may use, for all tenants together."""
+BURST_SECONDS: Final = 0.3
+"""The CPU time that the analysis can save up while the gateway is idle."""
+_SLICE_SECONDS: Final = 0.1
+"""The CPU time of one round. It bounds the delay of the gateway's next registration."""
+MAX_REPORTED: Final = 512
+"""The maximum number of needs in one round of reports."""
+_MAX_QUEUED: Final = 128
+_MAX_NEED_BYTES: Final = 1000
+"""The maximum length of a need's SQL. It keeps reports and ledgers within one etcd transaction."""
+_STALE_SECONDS: Final = 600.0
+"""The age at which reports that the master has not collected are discarded."""
+_CACHE: Final = CacheBudget(entries=2048, bytes=2 * 1024 * 1024)
+_CLAUSE: Final = re.compile(
+    r"\b(?:filter\s*\(\s*where|(where|limit|offset)|select|group|having|order|qualify)\b",
+    re.IGNORECASE,
+)
+
+
+class _Run(NamedTuple):
+    sql: str
+    cpu_ms: float
+    rollups: tuple[tuple[DatasetId, str], ...]
+    """The datasets for which the query read rollups, each with `UsedDataset.rollup`."""
+
+
+@dataclass(slots=True)
+class _Queue:
+    """The most recent queries of one kind, and the number of queries that they stand for."""
+
+    runs: deque[_Run] = field(default_factory=lambda: deque(maxlen=_MAX_QUEUED))
+    count: int = 0
+
+    def take(self) -> tuple[list[_Run], float]:
+        """Empty the queue, and return its queries and the number that each one stands for."""
+        runs = [self.runs.popleft() for _ in range(len(self.runs))]
+        count, self.count = self.count, 0
+        return runs, max(1.0, count / max(1, len(runs)))
+
+
+@dataclass(slots=True)
+class _TenantQueries:
+    scans: _Queue = field(default_factory=_Queue)
+    """The queries that read no rollup. They have their own queue, so that a high rate of fast
+    queries cannot displace them.
+    """
+    others: _Queue = field(default_factory=_Queue)
+    columns: object = None
+    """The columns of the tenant's datasets for which `needs` is valid."""
+    needs: BoundedCache[Hashable, tuple[FoundNeed, ...]] = field(
+        default_factory=lambda: BoundedCache(_CACHE)
+    )
+
+
+class NeedCounter:
+    """The needs of the queries that one gateway has executed.
+
+    Any thread may call `ran`. Only one thread may call `report`.
+    """
+
+    def __init__(
+        self, tenants: TenantStates | None = None, cpu_time: Callable[[], float] = time.thread_time
+    ) -> None:
+        self._tenants = TenantLocal(tenants, lambda _: _TenantQueries())
+        self._cpu_time = cpu_time
+        self._credit = BURST_SECONDS
+        self._credited_at = self._counted_at = 0.0
+        self._counts: dict[tuple[DatasetId, Need], NeedCount] = {}
+        self._read: dict[DatasetId, set[str]] = {}
+
+    def ran(self, plan: QueryPlan, cpu_ms: float) -> None:
+        """Record a query that executors have run to completion."""
+        rollups = tuple((used.dataset_id, used.rollup) for used in plan.datasets if used.rollup)
+        if (rollups or (plan.verdict.scan_rows or 0) >= MIN_ROWS) and len(plan.sql) <= MAX_LENGTH:
+            queries = self._tenants[plan.tenant]
+            queue = queries.others if rollups else queries.scans
+            queue.runs.append(_Run(plan.sql, cpu_ms, rollups))
+            queue.count += 1
+
+    def report(
+        self,
+        now: float,
+        routing: Callable[[], RoutingTable],
+        send: Callable[[list[NeedsReport]], None],
+    ) -> None:
+        """Analyze the recorded queries and report their needs by calling `send`, if there are any.
+
+        `now` is the monotonic time in seconds. No queries are analyzed while the master has not
+        accepted the previous reports.
+        """
+        if not (self._counts or self._read) or now - self._counted_at > _STALE_SECONDS:
+            self._counts, self._read, self._counted_at = {}, {}, now
+            self._analyze(now, routing)
+        if not (self._counts or self._read):
+            return
+        try:
+            send(self._reports())
+        except CommitConflict:
+            return
+        except StoreError as error:  # The reports may have arrived and must not count twice.
+            log.warning("Dropped a report on the rollups that queries need: %s", error)
+        self._counts, self._read = {}, {}
+
+    def _analyze(self, now: float, routing: Callable[[], RoutingTable]) -> None:
+        """Count the needs of the queued queries. Tenants take turns until the time is used up."""
+        self._credit = min(BURST_SECONDS, self._credit + (now - self._credited_at) * CPU_SHARE)
+        self._credited_at, started = now, self._cpu_time()
+        until = started + min(self._credit, _SLICE_SECONDS)
+        steps = deque(
+            self._steps(tenant, queries, routing())
+            for tenant, queries in self._tenants.items()
+            if queries.scans.runs or queries.others.runs
+        )
+        random.shuffle(steps)
+        while steps and self._cpu_time() < until:
+            if next(steps[0], False):
+                steps.rotate(-1)
+            else:
+                steps.popleft()
+        self._credit -= self._cpu_time() - started
+
+    def _steps(
+        self, tenant: TenantId, queries: _TenantQueries, routing: RoutingTable
+    ) -> Iterator[bool]:
+        """Count the needs of one tenant's queries, and yield True after each expensive step."""
+        columns = [(route.dataset_id, route.columns) for route in routing.datasets_of(tenant)]
+        if columns != queries.columns:
+            queries.columns, queries.needs = columns, BoundedCache(_CACHE)
+        unknown: list[tuple[Hashable, list[_Run], float]] = []
+        for queue in (queries.scans, queries.others):
+            runs, weight = queue.take()
+            groups: dict[Hashable, list[_Run]] = {}
+            for run in runs:
+                groups.setdefault(need_key(run.sql), []).append(run)
+                for dataset, names in run.rollups:
+                    if read := [n for n in names.split(", ") if n.startswith(AUTOMATIC_PREFIX)]:
+                        self._read.setdefault(dataset, set()).update(read)
+            for key, group in groups.items():
+                if (needs := queries.needs.get(key)) is None:
+                    unknown.append((key, group, weight))
+                else:
+                    self._count(needs, group, weight)
+            yield True
+        random.shuffle(unknown)  # If time runs out, the analyzed queries are a fair sample.
+        context = PlanContext(tenant=tenant, routing=routing, quota=routing.quota_of(tenant))
+        for key, group, weight in unknown:
+            needs = _reportable_needs(group[-1].sql, context)
+            queries.needs.put(key, needs, len(group[-1].sql) + _MAX_NEED_BYTES * len(needs))
+            self._count(needs, group, weight)
+            yield True
+
+    def _count(self, needs: tuple[FoundNeed, ...], runs: list[_Run], weight: float) -> None:
+        # A statement that occurs once in the sample may never repeat, so it counts only once.
+        weight = weight if len(runs) > 1 else 1.0
+        for dataset, need, share in needs:
+            scans = [run.cpu_ms for run in runs if all(dataset != one for one, _ in run.rollups)]
+            known = self._counts.get((dataset, need)) or NeedCount(need, 0.0, 0.0, 0.0)
+            self._counts[dataset, need] = NeedCount(
+                need,
+                known.queries + weight * len(runs),
+                known.scans + weight * len(scans),
+                known.scan_cpu_ms + weight * share * sum(scans),
+            )
+
+    def _reports(self) -> list[NeedsReport]:
+        counts: dict[DatasetId, list[NeedCount]] = {dataset: [] for dataset in self._read}
+        for (dataset, _), count in self._counts.items():
+            counts.setdefault(dataset, []).append(count)
+        each = max(1, MAX_REPORTED // len(counts))
+        return [
+            NeedsReport(
+                dataset_id=dataset,
+                counts=tuple(sorted(own, key=lambda c: (-c.scan_cpu_ms, -c.queries))[:each]),
+                read=frozenset(self._read.get(dataset, ())),
+            )
+            for dataset, own in list(counts.items())[:MAX_REPORTED]
+        ]
+
+
+def need_key(sql: str) -> Hashable:
+    """Return a key that is equal for statements that have the same needs.
+
+    The key ignores the literals in WHERE and LIMIT clauses. It includes all other literals, because
+    they can be part of a measure or give the width of a time bucket.
+    """
+    form = DUCKDB.form(sql)
+    kept, is_ignored = [], False
+    for before, literal in zip(form.key[::2], form.literals, strict=False):
+        if clauses := _CLAUSE.findall(before):
+            is_ignored = bool(clauses[-1])
+        if not is_ignored:
+            kept.append(literal)
+    return form.key, tuple(kept)
+
+
+def _reportable_needs(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
+    try:
+        needs = needs_of(sql, context)
+    except Exception as error:  # A bug in the analysis must not affect the gateway's registration.
+        log.exception("Cannot analyze a query for rollups.", exc_info=without_text(error))
+        return ()
+    return tuple(
+        found
+        for found in needs
+        if sum(shard.rows or 0 for shard in context.routing.datasets[found.dataset].shards)
+        >= MIN_ROWS
+        and len("".join([*map(str, found.need.dimensions), *found.need.measures]).encode())
+        <= _MAX_NEED_BYTES
+    )

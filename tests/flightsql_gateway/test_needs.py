@@ -1,0 +1,97 @@
+"""How a gateway counts and reports the rollups that its queries need."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import count
+
+from accel_dask.errors import CommitConflict
+from accel_dask.model.datasets.epoch import ShardSummary
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
+from accel_dask.model.rollup_needs import NeedCount, NeedsReport
+from accel_dask.model.routing import DatasetRoute, RoutingTable
+from accel_dask.model.tenant import Quota
+from accel_dask.query_planner.plan import QueryPlan, UsedDataset, Verdict
+from flightsql_gateway.observability.needs import BURST_SECONDS, CPU_SHARE, NeedCounter, need_key
+
+ACME, RIVAL = (DatasetId(TenantId(tenant), "sales") for tenant in ("acme", "rival"))
+ROWS = 1_000_000
+ROUTE = DatasetRoute(
+    dataset_id=ACME,
+    epoch=EpochNumber(1),
+    snapshot_id=None,
+    columns=tuple(Column(name=name, type="INTEGER") for name in ("store", "kind", "price")),
+    shards=(ShardSummary(shard_id=ShardId("a"), rows=ROWS, source_bytes=1),),
+    executors=(),
+)
+ROUTING = RoutingTable(1, {ACME: ROUTE, RIVAL: replace(ROUTE, dataset_id=RIVAL)}, {}, {}, b"")
+
+
+def plan(sql: str, dataset: DatasetId = ACME, rollup: str = "", rows: int = ROWS) -> QueryPlan:
+    used = UsedDataset(
+        dataset_id=dataset, epoch=EpochNumber(1), snapshot_id=None, shards=1, total_shards=1,
+        rollup=rollup,
+    )  # fmt: skip
+    verdict = Verdict(shape="", scan_rows=rows, scan_bytes=1, result_rows=1)
+    return QueryPlan(
+        tenant=dataset.tenant, sql=sql, datasets=(used,), fragments=(), limits=Quota(),
+        verdict=verdict, reasons=(), routes=(),
+    )  # fmt: skip
+
+
+def reported(counter: NeedCounter, now: float = 0.0) -> list[NeedsReport]:
+    reports: list[NeedsReport] = []
+    counter.report(now, lambda: ROUTING, reports.extend)
+    return reports
+
+
+def test_queries_with_other_filter_values_have_one_need() -> None:
+    counter = NeedCounter(cpu_time=float)
+    for n in range(10):
+        sql = f"SELECT store, avg(price) FROM sales WHERE kind = {n} GROUP BY 1 LIMIT {n}"
+        counter.ran(plan(sql, rollup="auto_1" if n < 4 else ""), 20)
+    counter.ran(plan("SELECT price FROM sales"), 20)
+    counter.ran(plan("SELECT max(price) FROM sales", rows=1000), 20)
+    (report,) = reported(counter)
+    (found,) = report.counts
+    assert found == NeedCount(found.need, queries=10, scans=6, scan_cpu_ms=120)
+    assert sorted(map(str, found.need.dimensions)) == ["kind", "store"]
+    assert found.need.measures == {"count(*)", "count(price)", "sum(price)"}
+    assert report.read == {"auto_1"}
+    assert reported(counter) == []
+
+
+def test_constants_of_measures_and_buckets_distinguish_needs() -> None:
+    sql = (
+        "SELECT ts // {}, sum(price * {}) FILTER (WHERE kind = {}) FROM sales WHERE store = {} "
+        "GROUP BY 1 HAVING max(price + {}) > 0"
+    )
+    usual = need_key(sql.format(*[1] * 5))
+    changed = [need_key(sql.format(*(1 + (n == at) for n in range(5)))) for at in range(5)]
+    assert [key != usual for key in changed] == [True, True, True, False, True]
+
+
+def test_analysis_stays_within_its_share_and_tenants_take_turns() -> None:
+    step_seconds, ticks = 0.005, count()
+    counter = NeedCounter(cpu_time=lambda: next(ticks) * step_seconds)
+    analyzed = {ACME: 0.0, RIVAL: 0.0}
+    for second in range(0, 20, 2):
+        for n in range(1000):
+            counter.ran(plan(f"SELECT count(*) AS n{second}_{n} FROM sales GROUP BY store"), 20)
+        counter.ran(plan("SELECT count(*) FROM sales GROUP BY store", RIVAL), 20)
+        for report in reported(counter, second):
+            analyzed[report.dataset_id] += sum(found.queries for found in report.counts)
+    assert 0 < analyzed[ACME] * step_seconds <= BURST_SECONDS + 20 * CPU_SHARE
+    assert analyzed[RIVAL] >= 9
+
+
+def test_nothing_is_analyzed_while_the_master_does_not_collect() -> None:
+    def refuse(_: object) -> None:
+        raise CommitConflict("The previous report is still there.")
+
+    counter = NeedCounter(cpu_time=float)
+    for _ in range(3):
+        counter.ran(plan("SELECT count(*) FROM sales GROUP BY store"), 20)
+        counter.report(0.0, lambda: ROUTING, refuse)
+    assert [reported(counter)[0].counts[0].queries for _ in range(2)] == [1, 2]

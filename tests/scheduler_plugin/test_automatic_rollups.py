@@ -1,0 +1,275 @@
+"""The master's decisions about automatic rollups, with simulated builds and time."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Iterable
+from dataclasses import replace
+
+import duckdb
+import pytest
+from simulated_world import SECOND, make_dataset
+
+from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.datasets.rollup import MAX_ROLLUPS, Dimension, check_rollups, parse_rollup
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.rollup_needs import Need, NeedCount, NeedsReport, RollupLedger, content_of
+from accel_dask.model.serving.rollups import MissingCause
+from accel_dask.model.tenant import MIB
+from accel_dask.scheduler_plugin.advisor import policy
+from accel_dask.scheduler_plugin.advisor.design import covers
+from accel_dask.scheduler_plugin.advisor.explain import explain_rollups
+from accel_dask.scheduler_plugin.advisor.sizes import ShardProfile, Sizes
+
+SALES = make_dataset(name="sales")
+ROWS = 6_000_000
+DISTINCT = {"channel": 4, "status": 3, "country": 12, "store": 50, "product": 1000}
+DISTINCT |= {"customer": 500_000} | {f"c{n}": 2 + n for n in range(40)}
+COLUMNS = (
+    Column(name="ts", type="TIMESTAMP"),
+    *(Column(name=name, type="INTEGER") for name in (*DISTINCT, "price", "quantity")),
+)
+DAY = "date_trunc('day', ts)"
+HOUR = 3600
+
+
+def need(dimensions: str, measures: str = "count(*)") -> Need:
+    return content_of(SALES.dataset_id, parse_rollup(f"n: {dimensions}; {measures}"), COLUMNS)
+
+
+def sizes(rows: int = ROWS, columns: tuple[Column, ...] = COLUMNS) -> Sizes:
+    return Sizes(columns, rows, 1, [ShardProfile(rows, DISTINCT, {"ts": 365 * 86_400})])
+
+
+TILES = (
+    need(DAY, "sum(price)"),
+    need(DAY, "avg(quantity)"),
+    need(f"{DAY}, channel"),
+    need(f"{DAY}, country, status", "sum(price)"),
+    need(f"{DAY}, store", "sum(price)"),
+    need(f"{DAY}, product", "sum(quantity)"),
+    need("date_trunc('month', ts), channel", "max(price)"),
+    need("date_trunc('hour', ts)"),
+    need("country"),
+)
+
+
+class Site:
+    """One dataset whose rollups are built within one step, and have the estimated size."""
+
+    def __init__(self, rows: int = ROWS) -> None:
+        self.facts = policy.Facts(
+            dataset=SALES, is_enabled=True, sizes=sizes(rows), budget_bytes=150 * MIB
+        )
+        self.ledger = RollupLedger(dataset_id=SALES.dataset_id)
+        self.now_ns = 0
+        self.builds: list[Rollup] = []
+        self.size_error = 1.0
+        self.cause: MissingCause | None = None
+        self.reads_rollups = True
+
+    @property
+    def rollups(self) -> tuple[Rollup, ...]:
+        return tuple(one.rollup for one in self.ledger.chosen)
+
+    def serving(self, wanted: Need) -> list[str]:
+        contents = {one.name: self.facts.content(one) for one in self.rollups}
+        return [
+            name
+            for name, content in contents.items()
+            if name in self.facts.built and content and covers(content, wanted)
+        ]
+
+    def run(
+        self, needs: Iterable[Need] = (), steps: int = 1, seconds: int = 2, cpu_ms: float = 40
+    ) -> None:
+        """Report five queries for each of `needs` in each step."""
+        needs = list(needs)
+        for _ in range(steps):
+            self.now_ns += seconds * SECOND
+            read = {one: self.serving(one) if self.reads_rollups else [] for one in needs}
+            report = NeedsReport(
+                dataset_id=SALES.dataset_id,
+                counts=tuple(
+                    NeedCount(one, 5, 0, 0) if read[one] else NeedCount(one, 5, 5, 5 * cpu_ms)
+                    for one in needs
+                ),
+                read=frozenset(name for names in read.values() for name in names),
+            )
+            before = self.rollups
+            ledger = policy.with_reports(self.ledger, [report], self.facts, self.now_ns)
+            self.ledger = policy.decide(ledger, self.facts)
+            self.builds += [one for one in self.rollups if one not in before]
+            self._build()
+
+    def _build(self) -> None:
+        dataset = replace(self.facts.dataset, automatic_rollups=self.rollups)
+        check_rollups(dataset.dataset_id, dataset.all_rollups)
+        built = {
+            one.rollup.name: self.facts.built.get(one.rollup.name)
+            or (min(1.0, one.fraction * self.size_error), one.bytes)
+            for one in self.ledger.chosen
+        }
+        missing = dict.fromkeys(built, self.cause) if self.cause else {}
+        self.facts = replace(
+            self.facts, dataset=dataset, built={} if missing else built, missing=missing
+        )
+
+
+def test_dashboard_gets_few_rollups_and_then_nothing_changes() -> None:
+    site = Site()
+    too_fine = need(f"{DAY}, customer")
+    site.run([*TILES, too_fine], steps=5)
+    assert all(site.serving(tile) for tile in TILES)
+    assert not site.serving(too_fine)
+    assert len(site.rollups) < len(TILES) - 2
+    assert all("ts" in one.dimensions[0] for one in site.rollups if "ts" in str(one.dimensions))
+    site.run([*TILES, too_fine], steps=30, seconds=20)
+    settled = site.ledger.decisions
+    site.run([*TILES, too_fine], steps=50, seconds=HOUR // 2)
+    assert site.ledger.decisions == settled
+    assert all(site.serving(tile) for tile in TILES)
+
+
+def test_rollups_survive_a_pause_and_are_dropped_when_no_longer_used() -> None:
+    site = Site()
+    site.run(TILES, steps=60, seconds=10)
+    kept = set(site.rollups)
+    site.run(seconds=HOUR)
+    assert set(site.rollups) == kept
+    site.run(seconds=48 * HOUR)
+    assert (site.rollups, site.ledger.demands) == ((), ())
+    site.run(TILES, steps=5)
+    assert all(site.serving(tile) for tile in TILES)
+
+
+def test_small_datasets_and_cheap_or_rare_queries_get_no_rollups() -> None:
+    small, cheap, rare = Site(rows=50_000), Site(), Site()
+    small.run(TILES, steps=50)
+    cheap.run(TILES, steps=200, cpu_ms=1.5)
+    rare.run(TILES[:1], cpu_ms=10_000)
+    assert small.builds == cheap.builds == rare.builds == []
+
+
+def test_ten_thousand_shapes_cause_bounded_building() -> None:
+    site, rng, seen = Site(), random.Random(1), set[Need]()
+    while len(seen) < 10_000:
+        # The popular columns keep changing, so each new rollup looks worthwhile.
+        columns = rng.sample(sorted(DISTINCT), 12)
+        batch = {
+            Need(frozenset(map(Dimension, rng.sample(columns, 4))), frozenset({"count(*)"}))
+            for _ in range(300)
+        }
+        seen |= batch
+        site.run(batch, seconds=30)
+        assert len(site.ledger.demands) <= policy.MAX_DEMANDS
+        assert len(site.rollups) <= MAX_ROLLUPS
+        assert sum(one.bytes for one in site.ledger.chosen) <= site.facts.budget_bytes
+    limit = policy.MAX_BUILDS + site.now_ns // policy.BUILD_INTERVAL_NS
+    assert policy.MAX_BUILDS <= len(site.builds) <= limit
+
+
+def test_new_measure_replaces_the_rollup() -> None:
+    site = Site()
+    first, second = need("store", "sum(price)"), need("store", "max(quantity)")
+    site.run([first], steps=5)
+    site.run([first, second], steps=10, seconds=10)
+    assert len(site.builds) == 2
+    assert site.serving(first) == site.serving(second) == [one.name for one in site.rollups]
+
+
+def test_rollup_that_turns_out_too_large_is_not_tried_again_or_widened() -> None:
+    site = Site()
+    site.size_error = 10
+    site.run([need(f"{DAY}, product")], steps=10)
+    site.run([need(f"{DAY}, product, status"), need(f"{DAY}, product", "sum(price)")], steps=10)
+    assert (len(site.builds), site.rollups) == (1, ())
+
+
+@pytest.mark.parametrize("cause", [MissingCause.FAILED, MissingCause.MEMORY, None])
+def test_rollup_that_fails_or_is_never_read_is_retried_only_after_hours(
+    cause: MissingCause | None,
+) -> None:
+    site = Site()
+    site.cause, site.reads_rollups = cause, False
+    site.run(TILES[:1], steps=50)
+    assert (len(site.builds), site.rollups) == (1, ())
+    site.run(seconds=7 * HOUR)
+    site.run(TILES[:1], steps=10)
+    assert len(site.builds) == 2
+
+
+def test_publish_that_needs_the_memory_drops_nothing() -> None:
+    site = Site()
+    site.run(TILES, steps=10)
+    kept = site.rollups
+    site.cause = MissingCause.MEMORY
+    site.facts = replace(site.facts, budget_bytes=0, is_changing=True)
+    site.run(TILES, steps=3)
+    assert site.rollups == kept
+
+
+def test_rollups_stay_within_their_memory() -> None:
+    site = Site()
+    site.facts = replace(site.facts, budget_bytes=MIB)
+    site.run(TILES, steps=20)
+    assert 0 < sum(one.bytes for one in site.ledger.chosen) <= MIB
+    site.facts = replace(site.facts, budget_bytes=0)
+    site.run(TILES)
+    assert site.rollups == ()
+
+
+def test_schema_change_drops_invalid_rollups_and_needs() -> None:
+    site = Site()
+    tiles = need("store", "sum(price)"), need("store", "sum(quantity)")
+    site.run(tiles, steps=5)
+    columns = tuple(column for column in COLUMNS if column.name != "price")
+    site.facts = replace(site.facts, sizes=sizes(columns=columns))
+    site.run(tiles[1:], steps=3)
+    assert [one.measures for one in site.rollups] == [("count(*)", "sum(quantity)")]
+
+
+def test_declared_rollups_take_precedence() -> None:
+    site = Site()
+    site.run(TILES, steps=10)
+    declared = tuple(parse_rollup(f"r{n}: c{n}; count(*)") for n in range(MAX_ROLLUPS - 1))
+    site.facts = replace(site.facts, dataset=replace(SALES, rollups=declared))
+    site.run(TILES)
+    assert len(site.rollups) == 1
+    other = Site()
+    other.facts = replace(other.facts, dataset=replace(SALES, rollups=declared))
+    other.run([need("c1")], steps=20)
+    assert other.builds == []
+
+
+def test_explanation_contains_no_constants_of_queries() -> None:
+    site = Site()
+    site.run([need("store", "sum(price * 987654)")], steps=5)
+    report = explain_rollups([site.ledger], site.now_ns)
+    assert "987654" in str(site.rollups)
+    assert [row.rollup for row in report.rollup_decisions] == [site.rollups[0].name]
+    assert "987654" not in str(report)
+
+
+def test_estimates_are_close_and_learn_correlations() -> None:
+    with duckdb.connect() as plain:
+        plain.execute(
+            "CREATE TABLE t AS SELECT hash(i) % 40 AS city, city // 4 AS region, "
+            "hash(-i) % 100 AS a, hash(i + 0.5) % 7 AS b FROM range(100000) r(i)"
+        )
+
+        def actual(names: str) -> float:
+            return len(plain.sql(f"SELECT DISTINCT {names} FROM t")) / 100_000
+
+        def of(names: str) -> frozenset[Dimension]:
+            return frozenset(map(Dimension, names.split(", ")))
+
+        profile = ShardProfile(100_000, {"city": 40, "region": 10, "a": 100, "b": 7}, {})
+        model = Sizes((), 100_000, 1, [profile])
+        for names in ("city", "city, a", "city, a, b"):
+            assert math.isclose(model.fraction(of(names)), actual(names), rel_tol=0.05)
+        wide = "city, region, a"
+        assert model.fraction(of(wide)) > 5 * actual(wide)
+        taught = model.knowing([(of("city, region"), actual("city, region"))])
+        assert math.isclose(taught.fraction(of(wide)), actual(wide), rel_tol=0.05)
