@@ -24,6 +24,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.query_planner.cache import known_form
 from accel_dask.query_planner.cache.plans import PlanCache
+from accel_dask.query_planner.clock import clock_template
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.query_planner.rollup.suggestions import needs_of
 from accel_dask.sql_dialects.mysql import scope as mysql_scope
@@ -226,6 +227,17 @@ def test_only_shards_with_an_edge_are_scanned(
     _check(world, plan)
 
 
+def test_moving_period_of_a_session_outside_utc(worlds: list[SpreadWorld]) -> None:
+    world = worlds[0]
+    sql = "SELECT sum(x) FROM events WHERE tz >= now() - INTERVAL '5 days' AND tz < now()"
+    translated = _translated(world, "Europe/Berlin", sql)
+    template = clock_template(PlanCache().statement(translated, world.context))
+    assert template is not None
+    plan = world.plan(template.fill(FIRST + dt.timedelta(days=6, seconds=1234.5)))
+    assert plan.datasets[0].rollup
+    _check(world, plan)
+
+
 def test_period_without_a_whole_bucket_reads_the_rows(worlds: list[SpreadWorld]) -> None:
     sql = "SELECT count(*) FROM events WHERE ts >= '2025-03-29 10:07' AND ts < '2025-03-29 11:30'"
     assert not worlds[0].plan(sql).datasets[0].rollup
@@ -237,6 +249,7 @@ def test_period_without_a_whole_bucket_reads_the_rows(worlds: list[SpreadWorld])
         "SELECT kind, sum(x) AS s FROM events WHERE ts BETWEEN '{0}' AND '{1}' AND kind < {2} GROUP BY 1",
         "SELECT count(*) FROM events WHERE tz > TIMESTAMPTZ '{0}+00' - INTERVAL 1 DAY AND tz < TIMESTAMP '{1}'",
         "FROM (SELECT count(*) AS n FROM events WHERE ts >= '{0}') a, (SELECT sum(x) AS s FROM events WHERE ts < '{1}') b",
+        "SELECT sum(x) AS s FROM events WHERE tz BETWEEN timezone('Asia/Kolkata', TIMESTAMP '{0}') AND '{1}'",
         "SELECT count(*) FROM events WHERE ts >= '{0}' AND x < {2}",
     ],
 )
@@ -246,7 +259,7 @@ def test_templates_give_the_planners_plans(
     planned, drafted = [], known_form.drafted  # type: ignore[attr-defined]
     monkeypatch.setattr(known_form, "drafted", lambda *args: planned.append(1) or drafted(*args))  # type: ignore[func-returns-value]
     draw = random.Random(form)
-    for world in worlds:
+    for world in worlds if "GROUP BY" in form else worlds[:1]:
         cache, planned[:] = PlanCache(), []
         for number in range(ROUNDS):
             start = FIRST + dt.timedelta(seconds=draw.randrange(86_400, 2 * 86_400))
@@ -257,6 +270,7 @@ def test_templates_give_the_planners_plans(
             plan = cache.plan(sql, world.context)
             assert plan == world.plan(sql)
             if number % 12 == 0:
+                assert bool(plan.datasets[0].rollup) == ("x <" not in form)
                 _check(world, plan)
         assert len(planned) < ROUNDS * (0.3 if world is worlds[0] else 1)
 

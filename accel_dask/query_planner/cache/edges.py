@@ -10,10 +10,12 @@ from sqlglot import exp
 
 from accel_dask.query_planner.bind.nodes import has_only
 from accel_dask.query_planner.cache.pruning import Values
-from accel_dask.query_planner.plan import Limit, Period, Scan, ValuePlace
+from accel_dask.query_planner.physical import SplicedText
+from accel_dask.query_planner.plan import Edit, Limit, ParsedQuery, Period, Scan
 from accel_dask.query_planner.prune.constants import Constant, cast_constant, constant_of
-from accel_dask.query_planner.rollup.periods import cut_of
+from accel_dask.query_planner.rollup.periods import cut_of, limit_sql
 from accel_dask.sql_text.forms import DUCKDB
+from accel_dask.sql_text.templates import SqlTemplate, marker
 
 
 class EdgeValues(NamedTuple):
@@ -21,65 +23,88 @@ class EdgeValues(NamedTuple):
 
     layout: Hashable
     """Everything about the edges that the planner's decisions depend on."""
-    literals: list[str]
-    """The start and the end of each edge, in the order of `EdgeBucket.number`."""
+    bounds: list[str]
+    """The SQL for the start and the end of each edge, in the order of `EdgeBucket.number`."""
+
+
+class _CopiedLimit(NamedTuple):
+    """A limit's expression, independent of the syntax tree that the form's statements share."""
+
+    node: exp.Expr
+    slots: list[int | None]
+    """The index in `Values` of each literal in `node`, or None if the literal is fixed."""
+    sql: SqlTemplate
+
+    def constant(self, values: Values) -> Constant | None:
+        """Return the limit's value for the literals `values`, or None if it is not recognized."""
+        node, slots = self.node, self.slots
+        literal = node.this if isinstance(node, exp.Cast) and has_only(node, "this", "to") else node
+        if literal.is_string and slots[0] is not None:
+            # This is the usual case, and copying the node would double the time of a fill.
+            string = Constant("string", DUCKDB.value(values[slots[0]]))
+            return cast_constant(string, node.to) if isinstance(node, exp.Cast) else string
+        node = node.copy()
+        for literal, slot in zip(node.find_all(exp.Literal), slots, strict=True):
+            if slot is not None:
+                literal.set("this", DUCKDB.value(values[slot]))
+        return constant_of(node)
 
 
 class FormEdges:
     """The periods of a statement form, for one choice of shards. Thread-safe."""
 
-    def __init__(self, periods: Sequence[Period], places: Sequence[ValuePlace]) -> None:
-        """Copy the limits of `periods` out of the form's syntax tree, which the caller must own."""
-        self._numbers: Final = {id(place.node): number for number, place in enumerate(places)}
-        self._copies: Final[dict[int, exp.Expr]] = {}
-        self._slots: Final[dict[int, list[int | None]]] = {}
-        """For each copied expression, the index in `Values` of each of its literals, if any."""
+    def __init__(self, periods: Sequence[Period], parsed: ParsedQuery) -> None:
+        """Copy the limits of `periods` from `parsed`, whose syntax tree the caller must own."""
+        places = list(enumerate(parsed.places))
+        numbers = {id(place.node): number for number, place in places}
+        edits = [Edit(start=one.start, end=one.end, replacement=marker(n)) for n, one in places]
+        text = SplicedText(parsed, edits)
+        nodes = {id(limit.node): limit.node for period in periods for limit in period.limits}
+        copies = {
+            key: _CopiedLimit(
+                node.copy(),
+                [numbers.get(id(literal)) for literal in node.find_all(exp.Literal)],
+                SqlTemplate.parse(limit_sql(text, node)),
+            )
+            for key, node in nodes.items()
+        }
+
+        def copied(limit: Limit) -> Limit:
+            partner = limit.partner and copies[id(limit.partner)].node
+            return limit._replace(node=copies[id(limit.node)].node, partner=partner)
+
+        self._limits: Final = {id(copy.node): copy for copy in copies.values()}
         self._periods: Final = [
-            replace(period, limits=tuple(map(self._copied, period.limits))) for period in periods
+            replace(period, limits=tuple(map(copied, period.limits))) for period in periods
         ]
 
-    def of(self, values: Values) -> EdgeValues | None:
-        """Return the edges for the literals `values`, or None if only DuckDB can compute them."""
-        constants = {id(node): self._constant(node, values) for node in self._copies.values()}
-        layout, literals = [], []
+    def of(self, values: Values) -> EdgeValues:
+        """Return the edges for the literals `values`."""
+        limits = self._limits
+        constants = {key: limit.constant(values) for key, limit in limits.items()}
+        layout, bounds = [], []
         for period in self._periods:
-            cut = cut_of(period, None, lambda node: constants[id(node)])
-            if cut is None:
-                return None
-            layout.append((cut.is_short, *[edge.shards for edge in cut.edges]))
-            literals += [literal for edge in cut.edges for literal in (edge.start, edge.end)]
-        return EdgeValues(tuple(layout), literals)
-
-    def _copied(self, limit: Limit) -> Limit:
-        partner = limit.partner and self._copy(limit.partner)
-        return limit._replace(node=self._copy(limit.node), partner=partner)
-
-    def _copy(self, node: exp.Expr) -> exp.Expr:
-        if id(node) not in self._copies:
-            copy = self._copies[id(node)] = node.copy()
-            self._slots[id(copy)] = [self._numbers.get(id(n)) for n in node.find_all(exp.Literal)]
-        return self._copies[id(node)]
-
-    def _constant(self, node: exp.Expr, values: Values) -> Constant | None:
-        slots = self._slots[id(node)]
-        literal = node.this if isinstance(node, exp.Cast) and has_only(node, "this", "to") else node
-        if literal.is_string and isinstance(literal, exp.Literal) and slots[0] is not None:
-            # This is the usual case, and copying the node would double the time of a fill.
-            string = Constant("string", DUCKDB.value(values[slots[0]]))
-            return cast_constant(string, node.to) if isinstance(node, exp.Cast) else string
-        own = node.copy()
-        for literal, slot in zip(own.find_all(exp.Literal), slots, strict=True):
-            if slot is not None:
-                literal.set("this", DUCKDB.value(values[slot]))
-        return constant_of(own)
+            cut = cut_of(
+                period,
+                lambda node: limits[id(node)].sql.fill(values),
+                lambda node: constants[id(node)],
+            )
+            layout.append((cut.is_short, *[(edge.shards, edge.is_literal) for edge in cut.edges]))
+            bounds += [bound for edge in cut.edges for bound in (edge.start, edge.end)]
+        return EdgeValues(tuple(layout), bounds)
 
 
-def with_edge_literals(scan: Scan, literals: Sequence[str]) -> Scan:
-    """Return `scan` with the bounds of its edges replaced; see `EdgeValues.literals`."""
+def has_parameters(periods: Sequence[Period]) -> bool:
+    """Return whether a limit contains a parameter, whose number a template could not adjust."""
+    return any(limit.node.find(exp.Placeholder) for period in periods for limit in period.limits)
+
+
+def with_edge_bounds(scan: Scan, bounds: Sequence[str]) -> Scan:
+    """Return `scan` with the bounds of its edges replaced; see `EdgeValues.bounds`."""
     if scan.edges is None:
         return scan
     buckets = tuple(
-        replace(bucket, start=literals[2 * bucket.number], end=literals[2 * bucket.number + 1])
+        replace(bucket, start=bounds[2 * bucket.number], end=bounds[2 * bucket.number + 1])
         for bucket in scan.edges.buckets
     )
     return replace(scan, edges=replace(scan.edges, buckets=buckets))

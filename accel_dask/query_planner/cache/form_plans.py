@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.bind.scopes import Names
-from accel_dask.query_planner.cache.edges import FormEdges, with_edge_literals
+from accel_dask.query_planner.cache.edges import FormEdges, has_parameters, with_edge_bounds
 from accel_dask.query_planner.cache.pruning import FormPruning, ShardMasks, Values
 from accel_dask.query_planner.distribute.split import split
 from accel_dask.query_planner.gate.places import with_values
@@ -195,8 +195,9 @@ class FormPlans:
             seed = context.seed or sql
             key: _Key = (self._id, masks, None, None)
             entry = self._templates.get(key)
-            if isinstance(entry, FormEdges) and (edges := entry.of(values)):
-                key, values = (self._id, masks, edges.layout, None), [*values, *edges.literals]
+            if isinstance(entry, FormEdges):
+                edges = entry.of(values)
+                key, values = (self._id, masks, edges.layout, None), [*values, *edges.bounds]
                 entry = self._templates.get(key)
             if isinstance(entry, _Distributed):
                 entry = self._templates.get((*key[:3], _distribution(entry, values, seed)))
@@ -241,11 +242,12 @@ class FormPlans:
             return
         key: _Key = (self._id, masks, None, None)
         if draft.periods:
-            form_edges = FormEdges(draft.periods, original.parsed.places)
-            if (edges := form_edges.of(values)) is None:
+            if has_parameters(draft.periods):
                 return
+            form_edges = FormEdges(draft.periods, original.parsed)
+            edges = form_edges.of(values)
             self._templates.put(key, form_edges, _PLAN_BYTES * len(draft.periods))
-            key, values = (self._id, masks, edges.layout, None), [*values, *edges.literals]
+            key, values = (self._id, masks, edges.layout, None), [*values, *edges.bounds]
         if draft.spread is not None:
             entry = _Distributed(executors_of(context))
             self._templates.put(key, entry)
@@ -333,7 +335,7 @@ def _split_with(
     try:
         parsed = with_values(draft.parsed, markers[:count])
         scans = tuple(
-            replace(with_edge_literals(scan, markers[count:]), reference=reference)
+            replace(with_edge_bounds(scan, markers[count:]), reference=reference)
             for scan, reference in zip(draft.scans, parsed.tables, strict=True)
         )
         marked = replace(draft, parsed=parsed, scans=scans, reasons=(), fragments=())

@@ -31,10 +31,11 @@ _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
 
 In other clauses, a literal may determine a column name, or its value may need to be validated.
 """
-_CAST_TYPES: Final = frozenset([
-    exp.DType.BIGINT, exp.DType.DATE, exp.DType.DOUBLE, exp.DType.TIMESTAMP,
-    exp.DType.TIMESTAMPNTZ, exp.DType.TIMESTAMPTZ, exp.DType.UUID,
-])  # fmt: skip
+_TIME_TYPES: Final = frozenset(
+    [exp.DType.DATE, exp.DType.TIMESTAMP, exp.DType.TIMESTAMPNTZ, exp.DType.TIMESTAMPTZ]
+)
+_CAST_TYPES: Final = _TIME_TYPES | {exp.DType.BIGINT, exp.DType.DOUBLE, exp.DType.UUID}
+_TIME_FUNCTIONS: Final = (exp.AtTimeZone, exp.Case, exp.DateTrunc, exp.If, exp.TimestampTrunc)
 _WIDE_SPACE: Final = re.compile(r"[\t\r\n\f]|  ")
 _STRING_OR_SPACE: Final = re.compile(r"('[^']*')|\s+")
 
@@ -194,9 +195,13 @@ def is_value(literal: exp.Expr) -> bool:
     """Return whether `literal` can be replaced with another value without parsing again.
 
     It must be an operand in a condition, and must not be inside a function call or another
-    construct whose parsing or validation may depend on the value.
+    construct whose parsing or validation may depend on the value. The functions with which clients
+    compute the limits of a period accept any date or timestamp.
     """
     node: exp.Expr = literal
+    cast = literal.parent
+    is_time = isinstance(cast, exp.Cast) and cast.to.this in _TIME_TYPES
+    is_time = is_time or not isinstance(literal, exp.Literal)  # such as a call of now()
     has_condition = False
     while (parent := node.parent) is not None:
         if isinstance(parent, exp.Select):
@@ -207,7 +212,14 @@ def is_value(literal: exp.Expr) -> bool:
                 return False
         elif isinstance(parent, _CONDITIONS):
             has_condition = True
+        elif is_time and _is_time_function(parent):
+            pass
         elif not isinstance(parent, _AROUND_SELECTS) or not has_condition:
             return False
         node = parent
     return has_condition
+
+
+def _is_time_function(node: exp.Expr) -> bool:
+    is_zone = isinstance(node, exp.Anonymous) and node.name.lower() == "timezone"
+    return is_zone or isinstance(node, _TIME_FUNCTIONS)

@@ -22,7 +22,7 @@ from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.bind.sources import kind_of
-from accel_dask.query_planner.physical import SplicedText, parameter_edits
+from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Limit, Period, Scan
 from accel_dask.query_planner.prune.bounds import truncated
 from accel_dask.query_planner.prune.constants import (
@@ -79,6 +79,8 @@ class Cut(NamedTuple):
 
 
 Evaluate = Callable[[exp.Expr], Constant | None]
+Spell = Callable[[exp.Expr], str]
+"""A function that returns the SQL of a limit."""
 
 
 class TimeUses:
@@ -156,13 +158,11 @@ class TimeUses:
         return folded(self._scan.reference.node.alias_or_name), folded(name)
 
 
-def cut_of(
-    period: Period, text: SplicedText | None, evaluate: Evaluate = constant_of
-) -> Cut | None:
+def cut_of(period: Period, spell: Spell, evaluate: Evaluate = constant_of) -> Cut:
     """Return the buckets that the limits cut.
 
-    A limit that `evaluate` does not recognize, such as a parameter, is copied from `text`. If
-    `text` is None, the result is then None.
+    A limit that `evaluate` does not recognize, such as a parameter, is left to DuckDB. Its edge
+    can then be in any shard.
     """
     edges: dict[str, Edge] = {}
     starts, ends = [], []
@@ -175,9 +175,7 @@ def cut_of(
                 edge = Edge(_literal(start), _literal(end), shards, is_literal=True)
                 edges[edge.start] = edge
         except (ValueError, OverflowError):
-            if text is None:
-                return None
-            edge = _computed(period, limit, text)
+            edge = _computed(period, limit, spell)
             edges[edge.start] = edge
             continue
         if limit.is_lower:
@@ -221,11 +219,9 @@ def _overlapping(period: Period, start: int, end: int) -> tuple[int, ...]:
     return tuple(i for i in period.shards if lowers[i] < end and uppers[i] >= start)  # type: ignore[operator]
 
 
-def _computed(period: Period, limit: Limit, text: SplicedText) -> Edge:
+def _computed(period: Period, limit: Limit, spell: Spell) -> Edge:
     """Return the bucket of `limit` as expressions that DuckDB evaluates."""
-    marked = SplicedText(text.parsed, parameter_edits(text.parsed))
-    spans = [marked.operand_span(node) for node in (limit.node, limit.partner) if node is not None]
-    value, *partner = (marked.cut(*span) for span in spans if span is not None)
+    value, *partner = (spell(node) for node in (limit.node, limit.partner) if node is not None)
     kind = period.route.columns[period.column].type
     if partner:  # BETWEEN converts its three operands to one type, and so does coalesce
         value = f"coalesce({value}, CAST(NULL AS {kind}), {partner[0]})"
@@ -280,6 +276,13 @@ def _is_aligned_with_today(column: exp.Column, grain: str) -> bool:
     if isinstance(limit, exp.Sub | exp.Add) and _is_days(limit.expression):
         limit = limit.this
     return grain in UNIFORM_GRAINS and isinstance(limit, exp.CurrentDate) and has_only(limit)
+
+
+def limit_sql(text: SplicedText, node: exp.Expr) -> str:
+    """Return the SQL of the limit `node`, with the edits of `text` applied."""
+    span = text.operand_span(node)
+    assert span is not None
+    return text.cut(*span)
 
 
 def time_range(route: DatasetRoute, column: int, shards: Iterable[int]) -> TimeRange | None:

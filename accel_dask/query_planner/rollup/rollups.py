@@ -10,7 +10,7 @@ import logging
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final
 
 from sqlglot import exp
@@ -23,11 +23,12 @@ from accel_dask.query_planner.bind.nodes import own_select
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.set_orders import order_edits
 from accel_dask.query_planner.log_privacy import without_text
-from accel_dask.query_planner.physical import SplicedText, numbered_marks
+from accel_dask.query_planner.physical import SplicedText, numbered_marks, parameter_edits
 from accel_dask.query_planner.plan import (
     EdgeBucket,
     Edges,
     Edit,
+    ParsedQuery,
     Period,
     PlanContext,
     QueryDraft,
@@ -36,7 +37,7 @@ from accel_dask.query_planner.plan import (
 from accel_dask.query_planner.rewrite import rewritten
 from accel_dask.query_planner.rollup.known_matches import KnownMatch, known_match
 from accel_dask.query_planner.rollup.match import NoMatch
-from accel_dask.query_planner.rollup.periods import Cut, cut_of, rows_in
+from accel_dask.query_planner.rollup.periods import Cut, cut_of, limit_sql, rows_in
 from accel_dask.query_planner.rollup.stored import is_resident, rollup_route
 from accel_dask.query_planner.verdict import rows_of
 from accel_dask.sql_text.literals import without_literals
@@ -64,8 +65,8 @@ class _Chosen:
 class _Periods:
     """Finds the edges of a statement's periods, once for each scan, column and grain."""
 
-    def __init__(self, text: SplicedText) -> None:
-        self._text = text
+    def __init__(self, parsed: ParsedQuery) -> None:
+        self._spell = partial(limit_sql, SplicedText(parsed, parameter_edits(parsed)))
         self._known: dict[tuple[int, str, str], tuple[Period, Cut, int]] = {}
         self._edge_count = 0
 
@@ -108,8 +109,7 @@ class _Periods:
         key = id(scan), name, grain
         if key not in self._known:
             period = match.times.period(name, grain)
-            cut = cut_of(period, self._text)
-            assert cut is not None
+            cut = cut_of(period, self._spell)
             self._known[key] = period, cut, self._edge_count
             self._edge_count += len(cut.edges)
         return self._known[key]
@@ -125,7 +125,7 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         return draft
     assert draft.parsed is not None
     text = SplicedText(draft.parsed, numbered_marks(draft.parsed))
-    periods = _Periods(text)
+    periods = _Periods(draft.parsed)
     chosen: list[_Chosen] = []
     notes: list[str] = []
     rewritten_selects: set[int] = set()
