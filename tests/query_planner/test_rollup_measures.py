@@ -10,14 +10,18 @@ from collections.abc import Iterator, Sequence
 
 import duckdb
 import pytest
-from planner_spread_world import ACME, SpreadWorld, plain_database, world_of
+from client_world import LocalTransport
+from planner_spread_world import ACME, SpreadWorld, plain_database, spread_world, world_of
 from random_measures import ExpressionWriter
 
+from accel_dask.client.session import Session
 from accel_dask.errors import AccelError
 from accel_dask.model.datasets.rollup import parse_rollup, rollup_table
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
+from accel_dask.query_planner.cache.plans import PlanCache
+from accel_dask.query_planner.rollup.suggestions import needs_of
 from accel_dask.sql_dialects.mysql import scope as mysql_scope
 from accel_dask.sql_dialects.mysql.column_types import sql_type
 from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
@@ -148,6 +152,53 @@ def test_variance_is_merged_from_partial_results(worlds: list[SpreadWorld]) -> N
     assert "GROUP BY" in plan.fragments[0].inputs[0].parts[0].sql
 
 
+def test_cached_plan_is_not_reused_for_other_constants_in_a_measure(
+    worlds: list[SpreadWorld],
+) -> None:
+    sql = (
+        "select count(*) filter (where qty > {}) a, sum(case when status = '{}' then price end) b "
+        "from sales where store < {}"
+    )
+    for world in worlds:
+        cache = PlanCache()
+        cases = [(3, "paid", 1), (3, "paid", 2), (3, "paid", 3), (4, "paid", 3), (3, "open", 3)]
+        for values in cases:
+            plan = cache.plan(sql.format(*values), world.context)
+            assert bool(plan.datasets[0].rollup) == (values[0] == 3)
+            assert world.run(plan) == world.expected(sql.format(*values))
+
+
+@pytest.mark.parametrize("sql", ANSWERED.strip().splitlines()[:13])
+def test_rollup_derived_from_a_query_serves_it(
+    plain: duckdb.DuckDBPyConnection, worlds: list[SpreadWorld], sql: str
+) -> None:
+    (need,) = (n.need for n in needs_of(sql, worlds[0].context) if n.dataset.name == "sales")
+    assert {dimension.column for dimension in need.dimensions} <= {"store", "status", "web"}
+    rollup = f"r: {', '.join(map(str, need.dimensions))}; {', '.join(need.measures)}"
+    world = world_with(plain, [rollup], hosts=1)
+    with world.sharded:
+        assert check(world, sql), world.plan(sql).rollups
+
+
+@pytest.mark.parametrize(
+    ("aggregate", "dimensions"),
+    [
+        ("sum(case when name = 'n1' then price end)", set()),
+        ('count(*) filter (where "at" is null or gap > 3)', set()),
+        ("sum(case when day >= '2013-01-03' then price end)", {"day"}),
+        ("count(*) filter (where \"at\" >= '2013-01-02')", {"at"}),
+        ("count(distinct name)", {"name"}),
+    ],
+)
+def test_only_periods_and_distinct_values_become_dimensions(
+    plain: duckdb.DuckDBPyConnection, aggregate: str, dimensions: set[str]
+) -> None:
+    world = spread_world(3, plain)
+    with world.sharded:
+        (found,) = needs_of(f"select {aggregate} as v from flights", world.context)
+    assert {dimension.column for dimension in found.need.dimensions} == dimensions
+
+
 def columns_of(world: SpreadWorld, name: str) -> tuple[Column, ...]:
     return world.context.routing.datasets[DatasetId(ACME, name)].columns
 
@@ -176,6 +227,17 @@ def from_mysql(world: SpreadWorld, sql: str) -> str:
         parameters={},
     )
     return MySqlTranslator().translate(sql, context).sql
+
+
+def test_client_queries_match_the_declaration(worlds: list[SpreadWorld]) -> None:
+    transport = LocalTransport()
+    with transport.database:
+        transport.put("sales", worlds[0].plain.sql("FROM sales").to_arrow_table(), loaded=True)
+        sales = Session(transport).table("sales")
+        sales = sales.assign(net=sales.price * (1 - sales.discount), load=sales.weight * sales.qty)
+        groups = sales.groupby("store")
+        groups.agg(a=("net", "sum"), b=("load", "sum"), c=("weight", "std")).compute()
+    assert check(worlds[0], transport.sent[-1]), transport.sent[-1]
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,16 @@ T = TypeVar("T")
 _DIMENSIONS = ["carrier", "day", '"at"', "name", "flag", "note", "small", "big", "fee"]
 _NUMBERS = ["x", "delay", "gap", "price", "small", "fee"]
 _VALUES = [*_NUMBERS, "name", "note", "day", '"at"', "big", "odd", "carrier"]
+_FORMULAS = [
+    "sum(price * (1 - fee))",
+    "avg(x * small + gap)",
+    "max(fee * gap)",
+    "sum(CASE WHEN delay > 2 THEN price ELSE 0 END)",
+    "count_if(gap > 9)",
+    "count(CASE WHEN flag THEN gap END)",
+    "var_pop(delay)",
+    "stddev(gap)",
+]
 _DAY_GRAINS = ["", "", "week", "month", "quarter"]
 _TIME_GRAINS = ["", "minute", "hour", "day", "day", "week", "month"]
 _LITERALS = {
@@ -62,6 +72,7 @@ class Writer:
         for function in ("sum", "avg", "min", "max", "count"):
             arguments = _NUMBERS if function in {"sum", "avg"} else _VALUES
             measures += [f"{function}({name})" for name in self.some(arguments, 0, 3)]
+        measures += self.some(_FORMULAS, 1, 4)
         self.known.append((names, measures))
         return f"r{number}: {', '.join(dimensions)}; {', '.join(measures)}"
 

@@ -41,7 +41,7 @@ def rollup(
     the background, without reloading the dataset.
 
     A dimension is a column or an expression such as date_trunc('day', column).
-    A measure is count(*), or the count, sum, min, max or avg of a column.
+    A measure is count(*), or an aggregate of an expression, such as sum(price * (1 - discount)).
     """
     dataset_id = parse_dataset_id(dataset)
     add = [

@@ -99,27 +99,26 @@ class _Uses:
 class _AnyRollup(Fact):
     """An imaginary rollup that has whichever measures and dimensions are best for a SELECT.
 
-    A measure adds no rows to a rollup, so it is preferred. The exception is a condition on
-    categories, such as `status = 'paid'`. Its columns become dimensions, so that one rollup serves
-    every constant.
+    A measure adds no rows to a rollup, so it is preferred to a dimension. The exception is a
+    comparison of a time with a constant, because that constant changes from query to query.
     """
 
     __slots__ = ()
 
     def stored(self, measure: Measure) -> Column | None:
         node = measure.argument
-        if node is not None and not node.columns:
+        if node is not None and (not node.columns or any(map(_is_period, node.walk()))):
             return None
-        if node is not None and node.operator == "CASE":
-            parts = [part for condition in node.operands[:-1:2] for part in condition.walk()]
-            columns = [part for part in parts if part.operator == "COLUMN"]
-            has_pattern = any(part.operator in {"LIKE", "ILIKE"} for part in parts)
-            if not has_pattern and all(map(self.is_dimension, columns)):
-                return None
         return measure.column
 
     def is_dimension(self, column: Expression) -> bool:
-        return column.type in {"BOOLEAN", "VARCHAR"} or bool(enum_labels(column.type))
+        return column.type in {"BOOLEAN", "DATE", "VARCHAR"} or bool(enum_labels(column.type))
+
+
+def _is_period(node: Expression) -> bool:
+    """Return whether `node` compares a time with a constant."""
+    has_time = any(operand.type.startswith(("DATE", "TIMESTAMP")) for operand in node.operands)
+    return node.type == "BOOLEAN" and has_time and not all(one.columns for one in node.operands)
 
 
 class _Requirements(RollupMatch):
@@ -164,14 +163,6 @@ class _Requirements(RollupMatch):
 
     def _record_use(self, name: str, grains: set[str]) -> None:
         self._uses.setdefault(name, _Uses()).grains &= grains
-
-    def _over_measures(self, call: exp.Expr, end: int, fact: Fact) -> str | None:
-        if isinstance(call, exp.Filter) and end == self._span(call)[1]:
-            # Periods move, so a time column in a FILTER clause becomes a dimension.
-            owns = (self._own_column(node, fact) for node in call.expression.find_all(exp.Column))
-            if any(own and fact.columns[own].type.startswith(("DATE", "TIME")) for own in owns):
-                return None
-        return super()._over_measures(call, end, fact)
 
     def _record(self, rewrite: AggregateRewrite) -> None:
         self._measures |= rewrite.measures

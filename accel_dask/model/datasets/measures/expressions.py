@@ -136,7 +136,7 @@ def _literal(node: Expression) -> Expression:
     if fraction:
         kind = f"DECIMAL({len(whole + fraction)},{len(fraction)})"
     else:
-        kind = next(k for k in ("INTEGER", "BIGINT", "HUGEINT") if int(node.value) in _RANGES[k])
+        kind = next(k for k in ("INTEGER", "BIGINT", "HUGEINT") if int(whole) in _RANGES[k])
     digits = f"{int(whole)}.{fraction}".rstrip("0").rstrip(".")
     sign = "-" if Decimal(node.value) < 0 else ""
     return replace(node, type=kind, key=sign + digits)
