@@ -279,7 +279,7 @@ _FORTY: Final = ", ".join(map(str, range(40)))
         ("FROM hops, range(x)", "WHERE d BETWEEN"),
         ("FROM range((SELECT max(x) FROM hops))", "WHERE d BETWEEN"),
         ("FROM range((random() * 9)::INT)", "current_date"),
-        ("SELECT list_transform([1], lambda i: range(i))", "lambdas"),
+        ("SELECT list_transform([1], lambda i: range(i))", "lambda"),
         ("SELECT range(1001)", "1,001.*1,000.*FROM range"),
         ("SELECT range(?)", "FROM range"),
         ("SELECT unnest(range(100001))", "100,001.*100,000.*FROM range"),

@@ -173,5 +173,5 @@ def test_key_with_too_many_levels_raises_key_error(session: Session) -> None:
 def test_unknown_label_raises_key_error(session: Session, local: pd.DataFrame, step: str) -> None:
     with pytest.raises(KeyError):
         evaluate(step, local, pd)
-    with pytest.raises(UnknownLabel, match=r"index '\w+'"):
+    with pytest.raises(UnknownLabel, match=r"index.* '\w+'"):
         evaluate(step, session.table("t"), apd)
