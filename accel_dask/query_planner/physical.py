@@ -18,6 +18,7 @@ from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.model.serving.ticket import EpochToken, shard_relation
 from accel_dask.query_planner.plan import (
+    EdgeBucket,
     Edges,
     Edit,
     FragmentKind,
@@ -221,20 +222,29 @@ def scan_relation(
     names, wanted = [column.name for column in columns or scan.route.columns], set(shards)
     selects = []
     for index in scan.shards:
-        # One condition for all edges of a shard is cheaper than one table reference for each edge.
-        is_edge = " OR ".join(
-            f"{quoted(one.column)} >= {one.start} AND {quoted(one.column)} < {one.end}"
-            for one in scan.edges.buckets
-            if index in one.shards
-        )
+        buckets = [bucket for bucket in scan.edges.buckets if index in bucket.shards]
         if (shard := scan.route.shards[index].shard_id) in wanted:
             source = shard_relation(shard, scan.route.table)
-            source += f" WHERE ({is_edge}) IS NOT TRUE" if is_edge else ""
+            if others := " AND ".join(filter(None, map(_outside, buckets))):
+                source += f" WHERE {others}"
             selects.append(f"SELECT {', '.join(map(quoted, names))} FROM {source}")  # noqa: S608 - quoted names
-        if is_edge and (shard := scan.edges.route.shards[index].shard_id) in wanted:
-            source = f"{shard_relation(shard)} WHERE {is_edge}"
+        if buckets and (shard := scan.edges.route.shards[index].shard_id) in wanted:
+            # One condition for all edges is cheaper than one table reference for each edge.
+            source = f"{shard_relation(shard)} WHERE {' OR '.join(map(_inside, buckets))}"
             selects.append(_edge_select(scan.edges, names, source))
     return f"({' UNION ALL '.join(selects) or _no_rows(columns or scan.route.columns)})"
+
+
+def _inside(bucket: EdgeBucket) -> str:
+    column = quoted(bucket.column)
+    return f"{column} >= {bucket.start} AND {column} < {bucket.end}"
+
+
+def _outside(bucket: EdgeBucket) -> str:
+    """Return the condition that removes `bucket` from a rollup, or '' if the query does that."""
+    if bucket.is_lower is None:
+        return f"({_inside(bucket)}) IS NOT TRUE"
+    return "" if bucket.is_lower else f"{quoted(bucket.column)} < {bucket.start}"
 
 
 def _edge_select(edges: Edges, names: Sequence[str], source: str) -> str:

@@ -346,6 +346,10 @@ class EdgeBucket:
     """
     shards: tuple[int, ...]
     """The indexes of the shards that may have rows in the bucket."""
+    is_lower: bool | None
+    """True if the query's WHERE clause rejects the start of the bucket, False if it rejects all
+    times after the bucket, and None if neither is known.
+    """
     number: int
     """The position of the bucket among the edges of all `QueryDraft.periods`."""
 

@@ -18,7 +18,7 @@ from planner_spread_world import ACME, SpreadWorld, cooled, world_of
 from query_results import without_rewrites
 
 from accel_dask.model.datasets.snapshot import ColumnStats
-from accel_dask.model.datasets.time_grains import GRAINS
+from accel_dask.model.datasets.time_grains import GRAINS, bucket_start
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
@@ -285,10 +285,25 @@ def test_cached_match_is_not_reused_for_shards_of_another_era(grains: SpreadWorl
         assert cache.plan(form.format(day), world.context).datasets[0].rollup == rollup
 
 
+@pytest.mark.parametrize("grain", GRAINS)
+def test_buckets_of_extreme_times_are_in_utc(grain: str) -> None:
+    """The loader's time zone must not affect the buckets."""
+    times = "['infinity', '-infinity', NULL, '1500-02-28 23:59:59.9', '1969-12-31 23:59:59.999999']"
+    rows = f"SELECT CAST(t AS TIMESTAMP) AS ts FROM unnest({times}) u(t)"
+    zoned = bucket_start(grain, "timezone('UTC', ts)", "TIMESTAMP WITH TIME ZONE")
+    with duckdb.connect() as connection:
+        connection.execute("SET TimeZone = 'Asia/Kathmandu'")
+        wrong = f"timezone('UTC', {zoned}) IS DISTINCT FROM {_dimension(grain, 'ts')}"
+        assert not connection.execute(f"FROM ({rows}) WHERE {wrong}").fetchall()
+
+
 BUCKETS: Final = """
 duckdb | hour | floor(extract(epoch FROM $) / 3600) * 3600
 duckdb | 5 minutes | to_timestamp(floor(epoch($) / 600) * 600)
 duckdb | minute | epoch_us($) // 120000000
+duckdb | hour | floor(epoch_us($) / 3600000000.0)
+duckdb | day | floor(epoch_us($) / CAST(86400000000 AS DECIMAL(18, 0)))
+duckdb | day | strftime($, '%d"')
 duckdb | 15 minutes | time_bucket(INTERVAL 30 MINUTE, $)
 duckdb | hour | time_bucket(INTERVAL '6 hours', $)
 duckdb | 5 minutes | time_bucket('1 hour', $, TIMESTAMP '2000-01-01 00:20:00')

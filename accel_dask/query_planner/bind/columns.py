@@ -89,7 +89,8 @@ class UsedColumns:
         columns, node = scan.route.columns, scan.reference.node
         if scan.route.table != DATA_TABLE:
             # A statement that reads a rollup names each column that it uses.
-            return tuple(one for one in columns if self._words[folded(one.name)]) or columns
+            names = self._words.keys() | self._resolved_counts.keys()
+            return tuple(column for column in columns if folded(column.name) in names) or columns
         is_row = 0 in self._resolved_counts.get(folded(node.alias_or_name), ())
         if is_row or id(node) in self._bindings.whole or not self._bindings.is_complete:
             return columns

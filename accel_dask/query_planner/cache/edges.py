@@ -89,7 +89,8 @@ class FormEdges:
                 lambda node: limits[id(node)].sql.fill(values),
                 lambda node: constants[id(node)],
             )
-            layout.append((cut.is_short, *[(edge.shards, edge.is_literal) for edge in cut.edges]))
+            shapes = [(edge.shards, edge.is_literal, edge.is_lower) for edge in cut.edges]
+            layout.append((cut.is_short, *shapes))
             bounds += [bound for edge in cut.edges for bound in (edge.start, edge.end)]
         return EdgeValues(tuple(layout), bounds)
 

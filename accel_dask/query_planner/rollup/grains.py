@@ -177,7 +177,8 @@ class BucketProof:
                 return self._in_zone(node.args["zone"], self._of(node.this))
             case exp.DateBin():
                 return self._time_bucket(node)
-        return self._call(node)
+            case _:
+                return self._call(node)
 
     def _is_multiple(self, microseconds: int) -> bool:
         return self._grain in UNIFORM_GRAINS and microseconds % self._length == 0

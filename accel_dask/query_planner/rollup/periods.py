@@ -68,6 +68,8 @@ class Edge(NamedTuple):
     """The indexes of the shards that may have rows in the bucket."""
     is_literal: bool
     """Whether `start` and `end` are string literals. Otherwise DuckDB computes the bucket."""
+    is_lower: bool | None = None
+    """See `EdgeBucket.is_lower`."""
 
 
 class Cut(NamedTuple):
@@ -172,7 +174,9 @@ def cut_of(period: Period, spell: Spell, evaluate: Evaluate = constant_of) -> Cu
             start, end = _bucket(first, period.grain)
             if first != start:
                 shards = _overlapping(period, start, end)
-                edge = Edge(_literal(start), _literal(end), shards, is_literal=True)
+                edge = Edge(
+                    _literal(start), _literal(end), shards, is_literal=True, is_lower=limit.is_lower
+                )
                 edges[edge.start] = edge
         except (ValueError, OverflowError):
             edge = _computed(period, limit, spell)

@@ -90,7 +90,12 @@ class _Periods:
             rows += sum(rows_in(period, edge) for edge in cut.edges)
             buckets += [
                 EdgeBucket(
-                    column=column.name, start=edge.start, end=edge.end, shards=edge.shards, number=n
+                    column=column.name,
+                    start=edge.start,
+                    end=edge.end,
+                    shards=edge.shards,
+                    is_lower=edge.is_lower,
+                    number=n,
                 )
                 for n, edge in enumerate(cut.edges, first)
             ]
@@ -140,7 +145,7 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
             notes.append(f"none for {scan.route.dataset_id}: {why_not}")
     draft = replace(draft, periods=periods.examined)
     if chosen:
-        orders = order_edits(draft.parsed.tree, text, Names(draft), frozenset(rewritten_selects))
+        orders = order_edits(text.parsed.tree, text, Names(draft), frozenset(rewritten_selects))
         edits = [*(edit for rollup in chosen for edit in rollup.edits), *orders]
         try:
             changed = rewritten(draft, edits, context)
