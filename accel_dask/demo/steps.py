@@ -22,6 +22,7 @@ from rich.text import Text
 
 from accel_dask import admin
 from accel_dask.client.transport import FlightTransport
+from accel_dask.config import load_settings
 from accel_dask.demo.drill.arrivals import percentile
 from accel_dask.demo.lakehouse import (
     DIMENSIONS,
@@ -30,6 +31,7 @@ from accel_dask.demo.lakehouse import (
     refresh_flights,
     write_lakehouse,
 )
+from accel_dask.demo.reuse import WAIT_SECONDS, TileResult, show_reuse
 from accel_dask.demo.servers.processes import NotInstalled
 from accel_dask.demo.servers.sail import SailServer
 from accel_dask.demo.servers.seaweed import SeaweedServer
@@ -147,6 +149,7 @@ class Demo:
         self._refresh_under_load(lakehouse)
         self._isolation()
         self._fall_back(lakehouse)
+        self._reuse(lakehouse)
         self._summary()
 
     @property
@@ -322,6 +325,21 @@ class Demo:
         self._print(f"Receipt: {receipt['reason']}")
         self._print(f"From Sail: the same rows in {engine_ms:.0f} ms", "green")
         admin.change_fallback(self._cluster.store, flights, None)
+
+    def _reuse(self, lakehouse: Lakehouse) -> None:
+        self._step("Watch a dashboard get faster with the result cache and an automatic rollup")
+        if not load_settings(self._cluster.directory / "accel.toml").master.automatic_rollups:
+            self._print("Skipped: the setting automatic_rollups is turned off.", "yellow")
+            return
+        gateway = FlightTransport(self._cluster.gateway_urls[0], AIRLINE, self._tokens[AIRLINE])
+        with closing(gateway), self._adbc(AIRLINE) as connection, _oracle(lakehouse) as oracle:
+
+            def run_query(sql: str) -> TileResult:
+                rows, client_ms = _fetch(connection, sql)
+                _expect(rows == oracle(sql), f"The result differs from DuckDB's: {sql}")
+                return TileResult(client_ms, gateway.action("accel.receipts", {"last": 1})[0])
+
+            show_reuse(run_query, self._console, WAIT_SECONDS)
 
     def _summary(self) -> None:
         self._console.rule(Text("All checks passed", "bold green"))
