@@ -277,9 +277,9 @@ def search_rate(
     return tried, wrong
 
 
-def publish_at(server: Accel, at: float) -> Any:
+def publish_at(server: Accel, at: float) -> None:
     time.sleep(max(at - time.time(), 0))
-    return server.publish()
+    server.publish()
 
 
 def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
@@ -319,13 +319,15 @@ def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
 def publish(options: argparse.Namespace) -> Iterator[Measurement]:
     """Run one tenant's realistic load, with a burst of viewers at rest and after each publish.
 
-    Both windows have the same burst, so that they differ only by the publish before them.
+    Both windows have the same burst, so that they differ only by the publish before them. The
+    load continues while the publish is in progress.
     """
     seconds, latencies = options.seconds or 5, defaultdict(list)
     with (
         open_source(options.data, options.rows) as source,
         servers.accel(source, [TENANT]) as server,
         closing(Pools(server.uris, server.dialect)) as pools,
+        ThreadPoolExecutor(1) as publisher,
     ):
         wrong = warm_up(server, pools, options.rate, options.learn_seconds / 3)
 
@@ -338,7 +340,12 @@ def publish(options: argparse.Namespace) -> Iterator[Measurement]:
             runs.append(pools.run(window(f"rest {number}"), patience=10))
             latencies["rest"] += runs[-1].latencies()
             requests = window(f"after {number}")
-            server.publish()
+            pages = workload.realistic_load(options.rate, 120, number, time.time(), [TENANT])
+            meanwhile = pools.prepare(pages)
+            published = publisher.submit(server.publish)
+            runs.append(pools.run(meanwhile, patience=10, until=published.done))
+            change = published.result()
+            note(f"The publish took {change.served_at - change.requested_at:.1f} s.")
             runs.append(pools.run(requests, patience=10))
             latencies["after"] += runs[-1].latencies()
         requests = [request for run in runs for request in run.requests]

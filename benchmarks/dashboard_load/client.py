@@ -14,7 +14,7 @@ import socket
 import struct
 import time
 from collections import Counter, deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import date
@@ -139,16 +139,15 @@ class Run:
                 errors[error] += count
         return errors
 
-    def latencies(self, start: float = 0, end: float = math.inf) -> list[float]:
+    def latencies(self) -> list[float]:
         """Return the seconds from when each dashboard was due until its last tile arrived.
 
-        Only dashboards that were due between the Unix times `start` and `end` count. The latency
-        of a dashboard with a failed or unsent query is infinite.
+        The latency of a dashboard with a failed or unsent query is infinite.
         """
         failed, pages = cache(error_of), {}
         for request in self.requests:
             due = self.started_at + request.page.due
-            if request.page.is_dashboard and start <= due < end:
+            if request.page.is_dashboard:
                 seconds = math.inf if failed(request.response) else request.received_at - due
                 pages[id(request.page)] = max(seconds, pages.get(id(request.page), 0))
         return list(pages.values())
@@ -173,10 +172,16 @@ class Pools:
             for one in page.queries
         ]
 
-    def run(self, requests: list[Request], patience: float = 2.0) -> Run:
+    def run(
+        self,
+        requests: list[Request],
+        patience: float = 2.0,
+        until: Callable[[], bool] = lambda: False,
+    ) -> Run:
         """Send each request when it is due, or as soon afterwards as a connection is free.
 
-        The run ends early if a request has waited for a connection for `patience` seconds.
+        The run ends early if a request has waited for a connection for `patience` seconds, or if
+        `until` returns True.
         """
         gc.disable()
         try:
@@ -185,12 +190,14 @@ class Pools:
                     for connection in connections:
                         selector.register(connection, selectors.EVENT_READ)
                 run = Run(time.time(), requests, self._dialect)
-                self._send_all(run, selector, patience)
+                self._send_all(run, selector, patience, until)
                 return run
         finally:
             gc.enable()
 
-    def _send_all(self, run: Run, selector: selectors.BaseSelector, patience: float) -> None:
+    def _send_all(
+        self, run: Run, selector: selectors.BaseSelector, patience: float, until: Callable[[], bool]
+    ) -> None:
         future = deque(run.requests)
         waiting: dict[str, deque[Request]] = {tenant: deque() for tenant in self._idle}
         running: dict[Any, Request] = {}
@@ -198,7 +205,10 @@ class Pools:
             elapsed = time.time() - run.started_at
             while future and future[0].page.due <= elapsed:
                 waiting[future[0].page.tenant].append(future.popleft())
-            if any(queue and elapsed - queue[0].page.due > patience for queue in waiting.values()):
+            oldest = min((one[0].page.due for one in waiting.values() if one), default=elapsed)
+            if until():
+                future.clear()
+            if elapsed - oldest > patience:
                 future, waiting = deque(), {}
             for tenant, queue in waiting.items():
                 while queue and self._idle[tenant]:
@@ -208,7 +218,8 @@ class Pools:
                     connection.sendall(request.data)
             if not future and not running:
                 return
-            events = selector.select(future[0].page.due - elapsed if future else _TIMEOUT_SECONDS)
+            timeout = min(future[0].page.due - elapsed, 0.02) if future else _TIMEOUT_SECONDS
+            events = selector.select(timeout)
             if not events and not future:
                 raise TimeoutError(f"The server sent nothing for {_TIMEOUT_SECONDS} s.")
             for key, _ in events:
