@@ -91,6 +91,7 @@ class GatewayApp:
         self.routing: Final = RoutingCache(
             store,
             frozen_serving_seconds=settings.frozen_serving_seconds,
+            lease_seconds=settings.lease_seconds,
             on_applied=self._applied,
             on_deferral_end=self._report_now,
         )

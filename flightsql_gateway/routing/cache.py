@@ -46,6 +46,7 @@ class RoutingCache:
         store: StateStore,
         *,
         frozen_serving_seconds: float,
+        lease_seconds: float,
         on_applied: Callable[[ClusterView], None] | None = None,
         on_deferral_end: Callable[[], None] = lambda: None,
     ) -> None:
@@ -64,6 +65,7 @@ class RoutingCache:
         self._reported: DisabledRollups = frozenset()
         """The rollups that are disabled according to the records of all gateways."""
         self._frozen_serving_seconds = frozen_serving_seconds
+        self._lease_seconds = lease_seconds
         self._on_applied = on_applied
         self._changed = threading.Condition()
         self._building = threading.Lock()
@@ -236,6 +238,14 @@ class RoutingCache:
                 "metastore is available, or use another gateway."
             )
         return self._table
+
+    def may_be_outdated(self) -> bool:
+        """Return whether the master may have switched epochs without waiting for this gateway.
+
+        The master does that once the gateway's lease has expired. A lease is renewed long before it
+        expires, so it is still valid if the metastore responded within half of its duration.
+        """
+        return time.monotonic() - self._mirror.last_contact > self._lease_seconds / 2
 
     def ticket_key(self) -> bytes:
         """Return the cluster key, from which the signing keys are derived.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -24,6 +25,7 @@ from waiting import wait_until
 
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError, InvalidQuery, QueryCancelled
+from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.datasets.epoch import Epoch, ShardSummary
 from accel_dask.model.datasets.snapshot import ColumnStats
@@ -35,6 +37,7 @@ from accel_dask.model.tenant import MIB, Quota, User
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.result_cache import stage
 from flightsql_gateway.protocols.postgres.messages import message
 from flightsql_gateway.protocols.tcp.link import Link
 
@@ -378,6 +381,24 @@ class TestShortcuts:
             site.world.wait_applied()
             with pytest.raises(psycopg.OperationalError):
                 connection.execute(sql)
+
+    def test_gateway_that_is_cut_off_from_the_metastore_notices_a_retired_epoch(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        site = Site(monkeypatch, retry_seconds=0.05)
+        with closing(site.world), connect(site.world) as connection:
+            executor = site.publish(t=[rows(1, 2)])
+            table = site.world.app.routing.current()
+            monkeypatch.setattr(site.world.app.routing, "current", lambda: table)
+            assert self.repeated(connection, TOTAL) == 3
+            monkeypatch.setattr(Mirror, "last_contact", time.monotonic() - 60)
+            monkeypatch.setattr(stage, "_UNCONFIRMED_SECONDS", 30)
+            site.pipeline.results.popular(ACME, 1)[0].stored_at -= 60
+            assert (self.repeated(connection, TOTAL), site.executions) == (3, 2)
+            site.pipeline.results.popular(ACME, 1)[0].stored_at -= 60
+            executor.attached = frozenset()
+            with pytest.raises(psycopg.Error):
+                connection.execute(TOTAL, prepare=False)
 
     def test_transaction_keeps_its_epoch_and_its_status(self, site: Site) -> None:
         site.publish(t=[rows(1)])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -41,6 +42,7 @@ class CachedResult:
     """Whether a fallback engine computed the result."""
     unusable_because: str = ""
     """If set, the entry has no rows, and only records why the result must not be cached."""
+    stored_at: float = field(default_factory=time.monotonic)
     size: int = 0
     """The number of bytes that the entry counts against its tenant's budget."""
     hits: int = 0

@@ -120,7 +120,10 @@ class Lookup:
         plan: QueryPlan,
         scope: CancelScope,
         engine: str,
+        *,
+        stored_since: float,
     ) -> None:
+        """Create the lookup. It ignores results from before the monotonic time `stored_since`."""
         self.hit: HitStream | None = None
         self.reason = NOT_CACHED
         """Why there is no hit."""
@@ -130,6 +133,7 @@ class Lookup:
         self._plan = plan
         self._scope = scope
         self._engine = engine
+        self._stored_since = stored_since
         self._statement: Final[Statement] = statement_of(query)
         self._version: Final = version_of(plan, engine)
         self._may_store = True
@@ -193,6 +197,9 @@ class Lookup:
             return False
         if reason := why_unusable(entry, self._plan):
             self.reason, self._may_store = reason, False
+        elif entry.stored_at < self._stored_since:
+            self.reason = "the gateway cannot reach the metastore, so the result may be outdated"
+            return False
         else:
             entry.hits += 1
             entry.version = self._version

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import heapq
+import math
+import time
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
@@ -29,6 +31,12 @@ from flightsql_gateway.pipeline.result_cache.store import ResultStore
 from flightsql_gateway.pipeline.result_cache.streams import HitStream
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
+
+_UNCONFIRMED_SECONDS: Final = 1.0
+"""How long a result is reused while the gateway's routing table may be outdated.
+
+Only executors can then tell that an epoch was replaced, by rejecting the queries that read it.
+"""
 
 
 class Usage(NamedTuple):
@@ -81,7 +89,11 @@ class ResultCache:
         if reason := self._why_bypassed(query, plan, fallback):
             return Bypass(reason)
         engine = fallback.engine if fallback else ""
-        return Lookup(cache.results, cache.computations, query, plan, scope, engine)
+        is_unconfirmed = self._routing.may_be_outdated()
+        since = time.monotonic() - _UNCONFIRMED_SECONDS if is_unconfirmed else -math.inf
+        return Lookup(
+            cache.results, cache.computations, query, plan, scope, engine, stored_since=since
+        )
 
     def find(self, query: Query, plan: QueryPlan) -> CachedResult | None:
         """Return the entry of `query` on the data that `plan` reads, without counting a hit."""
@@ -114,7 +126,8 @@ class ResultCache:
     def shortcut(self, tenant: TenantId, key: Hashable, table: RoutingTable) -> Shortcut | None:
         """Return the shortcut that is stored under `key`, if it is valid on `table`."""
         shortcut = self._caches[tenant].results.shortcuts.get(key)
-        return shortcut if shortcut is not None and shortcut.table() is table else None
+        is_valid = shortcut is not None and shortcut.table() is table
+        return shortcut if is_valid and not self._routing.may_be_outdated() else None
 
     def add_shortcut(
         self,
