@@ -235,7 +235,7 @@ def test_deferral_ends_at_its_time_limit(site: Site) -> None:
     site.switch(2, "t")
     wait_until(lambda: not site.routing.deferred())
     site.is_warming.set()
-    assert site.run(TOTAL)[0] == 2
+    assert site.value("t") == 2
 
 
 def test_nothing_is_deferred_without_popular_results_or_for_a_rollback(site: Site) -> None:

@@ -69,12 +69,14 @@ class Warmer:
 
     def begin(self, deferral: Deferral) -> None:
         """Warm the caches on a new thread, and end the deferral when that is done or overdue."""
+        # The plans stay apart until the switch, because they would displace the plans in use.
+        plans = self._queries.planner.draft_cache(deferral.tenant)
         # The timer has its own thread, so that the time limit holds even if warming is blocked.
-        timer = threading.Timer(self._seconds, self._routing.end_deferral, (deferral,))
+        timer = threading.Timer(self._seconds, self._switch, (deferral, plans))
         timer.daemon = True
         timer.start()
         thread = threading.Thread(
-            target=self._run, args=(deferral, timer), name="warm", daemon=True
+            target=self._run, args=(deferral, plans, timer), name="warm", daemon=True
         )
         self._running.add(deferral)
         try:
@@ -88,10 +90,12 @@ class Warmer:
         entries = self._results.popular(tenant, MAX_RESULTS)
         return [entry for entry in entries if entry.hits and can_rerun(entry)]
 
-    def _run(self, deferral: Deferral, timer: threading.Timer) -> None:
-        tenant, planner = deferral.tenant, self._queries.planner
-        # The plans stay apart until the switch, because they would displace the plans in use.
-        plans = planner.draft_cache(tenant)
+    def _switch(self, deferral: Deferral, plans: PlanCache) -> None:
+        self._routing.end_deferral(deferral)
+        self._queries.planner.adopt(deferral.tenant, plans)
+
+    def _run(self, deferral: Deferral, plans: PlanCache, timer: threading.Timer) -> None:
+        tenant = deferral.tenant
         started = time.monotonic()
         try:
             self.counts[tenant].update(outcomes := self._warm_all(deferral, plans))
@@ -104,8 +108,7 @@ class Warmer:
         except Exception:  # Without warming, queries are merely slower.
             log.exception("Failed to warm the caches of tenant %s.", tenant)
         finally:
-            self._routing.end_deferral(deferral)
-            planner.adopt(tenant, plans)
+            self._switch(deferral, plans)
             timer.cancel()
             self._running.discard(deferral)
 
@@ -119,7 +122,7 @@ class Warmer:
                 break
             try:
                 with budget.charging_thread():
-                    outcomes.append(self._warm(entries[len(outcomes)], table, plans, deferral))
+                    outcomes.append(self._warm(entries[len(outcomes)], table, plans))
             except (ResourceExhausted, QueryCancelled):  # Clients' queries need the slots.
                 deferral.ended.wait(_RETRY_SECONDS)
             except AccelError as error:
@@ -130,9 +133,7 @@ class Warmer:
                 table, outcomes = latest, []
         return Counter(outcomes) + Counter(skipped=len(entries) - len(outcomes))
 
-    def _warm(
-        self, entry: CachedResult, table: RoutingTable, plans: PlanCache, deferral: Deferral
-    ) -> str:
+    def _warm(self, entry: CachedResult, table: RoutingTable, plans: PlanCache) -> str:
         query, queries = entry.query, self._queries
         plan = queries.planner.plan_aside(query, table, plans)
         time.sleep(0)  # Planning holds the GIL, which clients' queries may be waiting for.
@@ -140,8 +141,9 @@ class Warmer:
             return "unchanged"
         if entry.cpu_ms / 1000 > self._seconds * plan.limits.threads:
             return "skipped"  # It cannot finish in time, and would hold up the other results.
+        # The query continues after the switch, since clients' equal queries then wait for it.
         with (
-            queries.scope(plan, deferral.ended.is_set) as scope,
+            queries.scope(plan, lambda: False) as scope,
             self._results.lookup(query, plan, scope) as cached,
         ):
             if cached.hit is None:
