@@ -200,6 +200,18 @@ def test_rollup_that_fails_or_is_never_read_is_retried_only_after_hours(
     assert len(site.builds) == 2
 
 
+def test_failing_expression_does_not_block_other_measures() -> None:
+    site = Site()
+    good, bad = need("store", "sum(price * 2)"), need("store", "sum(price * quantity)")
+    site.cause = MissingCause.FAILED
+    site.run([good], cpu_ms=2)
+    site.run([good, bad], cpu_ms=200)
+    site.cause = None
+    site.run([good, bad], steps=5)
+    assert len(site.builds) == 2
+    assert (len(site.serving(good)), site.serving(bad)) == (1, [])
+
+
 def test_publish_that_needs_the_memory_drops_nothing() -> None:
     site = Site()
     site.run(TILES, steps=10)

@@ -219,7 +219,7 @@ class _Choice:
                 if not facts.is_changing:  # A publish needs the memory only temporarily.
                     self._drop(one, "it does not fit in the tenant's memory", rejection)
             elif cause is not None:
-                suspects = self._unproven_expressions(one.rollup)
+                suspects = self._suspects(one.rollup)
                 self._drop(one, "its build failed", replace(rejection, suspects=suspects))
             elif not one.is_built and self._now_ns - one.since_ns > _BUILD_TIMEOUT_NS:
                 self._drop(one, "it was not built in time", rejection)
@@ -306,10 +306,7 @@ class _Choice:
         if len(kept) >= self._slots:
             return None
         rejections, budget = self.ledger.rejections, self._facts.budget_bytes
-        uses: Counter[str] = Counter()
-        for demand in self._demands:
-            uses.update(dict.fromkeys(demand.need.measures, demand.queries))
-        allowed = {measure for measure, count in uses.items() if count > _MIN_MEASURE_QUERIES}
+        allowed = {measure for measure, uses in self._uses().items() if uses > _MIN_MEASURE_QUERIES}
         allowed.difference_update(*(one.suspects for one in rejections))
         taken = {one.rollup for one in rejections} | {one.rollup for one in self.ledger.chosen}
         return propose(
@@ -376,15 +373,28 @@ class _Choice:
             return []
         return [one for one in chosen if self._now_ns - one.since_ns >= _MIN_AGE_NS]
 
-    def _unproven_expressions(self, rollup: Rollup) -> frozenset[str]:
-        """Return the measures of `rollup` that are not of a plain column and were never built."""
+    def _uses(self) -> Counter[str]:
+        """Return the number of recent queries that use each measure."""
+        uses: Counter[str] = Counter()
+        for demand in self._demands:
+            uses.update(dict.fromkeys(demand.need.measures, demand.queries))
+        return uses
+
+    def _suspects(self, rollup: Rollup) -> frozenset[str]:
+        """Return the measures to leave out after the build of `rollup` has failed.
+
+        An expression that was never built may have caused the failure, for example by an overflow.
+        The less used half of these is left out, so that a few attempts exclude the failing one.
+        """
         proven = {measure for other in self._built for measure in other.measures}
         plain = {"*", *(column.name for column in self._sizes.columns)}
-        return frozenset(
+        unproven = [
             measure
             for measure in rollup.measures
             if measure not in proven and measure.partition("(")[2][:-1].strip('"') not in plain
-        )
+        ]
+        unproven.sort(key=self._uses().__getitem__)
+        return frozenset(unproven[: (len(unproven) + 1) // 2])
 
     def _drop(self, one: Chosen, because: str, rejection: Rejection | None = None) -> None:
         self.ledger = replace(
