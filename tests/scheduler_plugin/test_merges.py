@@ -18,6 +18,7 @@ from accel_dask.metastore.blobs import put_blob
 from accel_dask.model.codec import encode
 from accel_dask.model.datasets.dataset import Spread
 from accel_dask.model.datasets.epoch import Epoch
+from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.ids import TenantId, WorkerId
 from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.merge import Merge
@@ -123,6 +124,19 @@ def test_idle_dataset_gets_merged_epoch_with_same_snapshot_and_age(site: Site) -
     merged = site.serving
     assert (merged.number, merged.same_rows_as, len(merged.shards)) == (2, 1, 1)
     assert (merged.snapshot_id, merged.story[0]) == (published.snapshot_id, published.story[0])
+
+
+def test_merged_epoch_waits_for_the_rollup_of_its_shard(site: Site) -> None:
+    site.dataset = replace(site.dataset, automatic_rollups=(parse_rollup("a: n; count(*)"),))
+    site.build(site.begin())
+    site.world.builds_rollups = False
+    site.step(301)
+    site.world.settle()
+    assert site.serving.same_rows_as is None
+    site.world.builds_rollups = True
+    site.world.settle()
+    route = build_routing(site.world.view).datasets[site.dataset.dataset_id]
+    assert (route.same_rows_as, route.rollup_rows) == (2, ((2,), (2,)))
 
 
 def test_publish_preempts_merged_epoch_without_failure(site: Site) -> None:

@@ -20,6 +20,7 @@ from accel_dask.model.commit import Commit
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, SourceSpec, Spread
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch
 from accel_dask.model.datasets.load_plan import LoadTask
+from accel_dask.model.datasets.rollup import parse_rollup
 from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.datasets.snapshot import ColumnStats
 from accel_dask.model.ids import ShardId, WorkerId
@@ -179,6 +180,16 @@ def test_rollback_is_one_commit_and_cancels_open_epoch() -> None:
         assert world.days() == {day}
         assert world.view.dataset(ORDERS.dataset_id).hold.snapshot == str(day)
     assert back(world, LINES) is None
+
+
+def test_rolled_back_epoch_gets_rollups_that_were_added_later() -> None:
+    world = alone(2)
+    world.declare(replace(ALONE, rollups=(parse_rollup("daily: day; count(*)"),)))
+    world.settle()
+    world.apply(back(world, ALONE))
+    world.settle()
+    route = build_routing(world.view).datasets[ALONE.dataset_id]
+    assert (route.epoch, route.rollup_rows) == (1, ((2,),) * len(route.shards))
 
 
 def test_rollback_does_not_revive_old_failure() -> None:
