@@ -23,6 +23,7 @@ from typer.testing import CliRunner
 
 from accel_dask import admin
 from accel_dask.cli.main import app
+from accel_dask.client import connect
 from accel_dask.errors import ConfigError, LoadError
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec
@@ -145,6 +146,20 @@ def test_parameters_reach_a_rollup(shop: Shop) -> None:
     assert receipt["datasets"][0]["rollup"] == "daily"
     admin.change_rollups(shop.cluster.store, SALES, [], ["daily"])
     shop.settle()
+
+
+def test_bypass_reads_the_rows_even_if_a_cached_plan_reads_a_rollup(shop: Shop) -> None:
+    admin.change_rollups(shop.cluster.store, SALES, [DAILY])
+    shop.settle()
+    with connect(shop.cluster.gateway_urls[0], user="acme", token=shop.token) as session:
+        frame = session.sql("SELECT store, count(*) AS n FROM sales GROUP BY store ORDER BY store")
+        expected = frame.compute()
+        for use_rollups, reuse in ((True, "rollup"), (False, "scan"), (True, "rollup")):
+            session.options.rollups = use_rollups
+            assert f"reuse: {reuse}\n" in str(frame.explain())
+            assert frame.compute().equals(expected)
+            assert session.last_query is not None
+            assert session.last_query.reuse == reuse
 
 
 def test_invalid_rollup_fails_publish_with_reason(shop: Shop) -> None:
