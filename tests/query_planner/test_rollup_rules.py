@@ -53,6 +53,7 @@ def used(plan: QueryPlan) -> str:
 ANSWERED = """
 weekly | select count(*) from flights
 daily | select carrier, count(*), sum(price) from flights group by carrier
+daily | select '"' as q, label, count(*) n from flights join airlines using (carrier) group by all order by count(*), label
 daily | select CARRIER, Count(*) N from flights F group by carrier
 daily | select date_trunc('month', "at") as m, count(*) n, avg(x), min(delay), max(name), count(gap), sum(gap) from flights where "at" >= '2013-01-01' and "at" < '2013-01-02' group by 1 order by 1
 daily | select carrier, count(*) + 1, sum(price)/count(*) from flights where flag group by carrier having count(*) > 2 order by sum(price) desc, carrier limit 3

@@ -17,7 +17,8 @@ from accel_dask.query_planner.gate.places import value_spans
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Scan
 
-_NAMES: Final = re.compile(r'"((?:[^"]|"")*)"|([^\W\d][\w$]*)')
+_NAMES: Final = re.compile(r"""'[^']*'|"((?:[^"]|"")*)"|([^\W\d][\w$]*)""")
+"""Matches a quoted or plain name. It also matches strings, since they may contain double quotes."""
 _TEXT_WIDTH: Final = 4
 
 
