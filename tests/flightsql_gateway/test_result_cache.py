@@ -40,6 +40,7 @@ from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache import stage
 from flightsql_gateway.protocols.postgres.messages import message
 from flightsql_gateway.protocols.tcp.link import Link
+from flightsql_gateway.protocols.tcp.listener import Listener
 
 ACME = TenantId("acme")
 QUOTA = Quota(logins_per_second=1000, concurrency=1, queue_length=1)
@@ -454,6 +455,25 @@ class TestShortcuts:
             assert counts() == {3}
             connection.commit()
             assert counts() == {1}
+
+    def test_prepared_statements_do_not_start_a_thread_each(
+        self, site: Site, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        site.publish(t=[rows(1, 2)])
+        table = site.world.app.routing.current()
+        monkeypatch.setattr(site.world.app.routing, "current", lambda: table)
+        threads, start_thread = [], Listener._start_thread
+
+        def record(*arguments: Any) -> None:
+            threads.append(arguments)
+            start_thread(*arguments)
+
+        with connect(site.world) as connection:
+            assert self.repeated(connection, TOTAL) == 3
+            monkeypatch.setattr(Listener, "_start_thread", record)
+            for _ in range(20):
+                connection.execute(TOTAL, prepare=True)
+        assert len(threads) < 5
 
     def test_listener_sends_stored_responses_over_tls(
         self, monkeypatch: pytest.MonkeyPatch, tmp_path: Path

@@ -57,6 +57,7 @@ class Backend:
     def repeat(self, received: Sequence[tuple[bytes, bytes]], table: RoutingTable) -> bytes | None:
         """Return the stored response if `received` repeats a cached query, and otherwise None."""
         if not self._is_simple_query(received):
+            self.shortcuts.skip()
             return None
         response = self.shortcuts.find(received[0][1], self._transaction.settings, table)
         if response is not None:

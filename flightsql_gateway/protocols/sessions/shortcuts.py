@@ -33,6 +33,10 @@ class Shortcuts:
         """Whether all recent requests had a stored response, so that the next one may have too."""
         return self._streak >= _STREAK
 
+    def skip(self) -> None:
+        """Note a request of a kind that never has a stored response."""
+        self._streak = 0
+
     def find(self, request: bytes, state: object, table: RoutingTable) -> bytes | None:
         """Return the response to `request` and count it as a query, or None if none is stored."""
         if not self._results.is_enabled:
