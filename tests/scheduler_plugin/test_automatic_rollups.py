@@ -152,6 +152,16 @@ def test_small_datasets_and_cheap_or_rare_queries_get_no_rollups() -> None:
     assert small.builds == cheap.builds == rare.builds == []
 
 
+def test_one_view_of_a_dashboard_causes_no_build() -> None:
+    site = Site()
+    counts = tuple(NeedCount(tile, 1, 1, 5000) for tile in TILES)
+    report = NeedsReport(dataset_id=SALES.dataset_id, counts=counts)
+    once = policy.decide(policy.with_reports(site.ledger, [report], site.facts, 0), site.facts)
+    often = policy.decide(policy.with_reports(once, [report] * 3, site.facts, 0), site.facts)
+    assert not once.chosen
+    assert often.chosen
+
+
 def test_ten_thousand_shapes_cause_bounded_building() -> None:
     site, rng, seen = Site(), random.Random(1), set[Need]()
     while len(seen) < 10_000:

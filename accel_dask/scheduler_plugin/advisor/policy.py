@@ -309,8 +309,14 @@ class _Choice:
         allowed = {measure for measure, uses in self._uses().items() if uses > _MIN_MEASURE_QUERIES}
         allowed.difference_update(*(one.suspects for one in rejections))
         taken = {one.rollup for one in rejections} | {one.rollup for one in self.ledger.chosen}
+        # The first query with each need does not count, because it may never be repeated.
+        repeated = [
+            replace(demand, queries=demand.queries - 1)
+            for demand in self._demands
+            if demand.queries > 1 and demand.need.measures <= allowed
+        ]
         return propose(
-            [demand for demand in self._demands if demand.need.measures <= allowed],
+            repeated,
             [*self._declared, *self._available(kept)],
             self._sizes,
             Limits(
