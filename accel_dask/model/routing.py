@@ -283,6 +283,20 @@ class RoutingTable:
         others = self.datasets.of(dataset.tenant).items()
         return tuple(key for key, other in others if other.epoch_set == route.epoch_set)
 
+    def is_same_for(self, tenant: TenantId, other: RoutingTable) -> bool:
+        """Return True if `other` is known to have the same datasets and quota for `tenant`.
+
+        Only identities are compared, so the result can be False although the tables are equal.
+        """
+        pairs = (
+            (self.datasets.of(tenant), other.datasets.of(tenant)),
+            (self.replaced.of(tenant), other.replaced.of(tenant)),
+            (self.declared.of(tenant), other.declared.of(tenant)),
+            (self.fallbacks.of(tenant), other.fallbacks.of(tenant)),
+        )
+        is_shared = all(own is theirs or not (own or theirs) for own, theirs in pairs)
+        return is_shared and self.quota_of(tenant) is other.quota_of(tenant)
+
     def datasets_of(self, tenant: TenantId) -> tuple[DatasetRoute, ...]:
         """Return the routes of the tenant's datasets, ordered by name."""
         return tuple(route for _, route in sorted(self.datasets.of(tenant).items()))

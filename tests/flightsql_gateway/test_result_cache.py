@@ -359,10 +359,9 @@ class TestShortcuts:
         self, site: Site, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         site.publish(t=[rows(1, 2)])
-        table = site.world.app.routing.current()
-        monkeypatch.setattr(site.world.app.routing, "current", lambda: table)
         with connect(site.world) as first, connect(site.world) as second:
             assert self.repeated(first, TOTAL) == 3
+            site.publish("other", t=[rows(7)])
             monkeypatch.delattr(type(site.pipeline), "translate")
             assert self.repeated(second, TOTAL) == 3
         receipts = site.world.app._receipts.last(ACME, 100)
@@ -377,6 +376,14 @@ class TestShortcuts:
             site.publish(t=[rows(60)])
             assert self.repeated(connection, sql) == "00:01"
             connection.execute("SET TimeZone = 'Asia/Kolkata'")
+            assert self.repeated(connection, sql) == "05:31"
+            site.world.tenant("acme", replace(QUOTA, result_cache_bytes=0))
+            site.world.wait_applied()
+            before = site.executions
+            assert self.repeated(connection, sql) == "05:31"
+            assert site.executions > before
+            site.world.tenant("acme", QUOTA)
+            site.world.wait_applied()
             assert self.repeated(connection, sql) == "05:31"
             put_record(site.world.store, User.with_token("acme", ACME, "another token"))
             site.world.wait_applied()
@@ -437,8 +444,6 @@ class TestShortcuts:
                 return {cursor.execute("SELECT x FROM t") for _ in range(8)}
 
             with monkeypatch.context() as patch:
-                table = site.world.app.routing.current()
-                patch.setattr(site.world.app.routing, "current", lambda: table)
                 assert counts() == {2}
                 patch.delattr(type(site.pipeline), "translate")
                 assert counts() == {2}
@@ -460,8 +465,6 @@ class TestShortcuts:
         self, site: Site, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         site.publish(t=[rows(1, 2)])
-        table = site.world.app.routing.current()
-        monkeypatch.setattr(site.world.app.routing, "current", lambda: table)
         threads, start_thread = [], Listener._start_thread
 
         def record(*arguments: Any) -> None:
@@ -497,8 +500,6 @@ class TestShortcuts:
         self, site: Site, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         site.publish(t=[rows(*range(3000))])
-        table = site.world.app.routing.current()
-        monkeypatch.setattr(site.world.app.routing, "current", lambda: table)
         request, outcomes, respond_now = (
             message(b"Q", "SELECT x FROM t"),
             Queue[bool](),

@@ -1,9 +1,9 @@
 """Shortcuts: complete protocol responses that a repeated request can be sent without any stage.
 
 A protocol may store the bytes that it sent for a cache hit, under a key that covers the request
-and the session's state. The bytes are valid only while the routing table is the very same object,
-because everything else that a response depends on (epochs, columns and quotas) is in that table.
-After any change, the next request takes the ordinary path and renews the shortcut.
+and the session's state. The bytes are valid only while the tenant's part of the routing table is
+unchanged, because it contains everything else that a response depends on: epochs, columns and the
+quota. After a change, the next request takes the ordinary path and renews the shortcut.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from __future__ import annotations
 import secrets
 import threading
 import time
-import weakref
 from dataclasses import replace
 from typing import Final
 
+from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from flightsql_gateway.observability.observations import Observations
@@ -24,6 +24,26 @@ from flightsql_gateway.pipeline.result_cache.streams import HitStream
 
 SHORTCUT_BYTES: Final = 4096
 """The memory of a shortcut without its request and response, rounded up."""
+
+
+class RouteTokens:
+    """Assigns one token to consecutive routing tables that are the same for a tenant. Thread-safe.
+
+    Every write to the metastore produces a new routing table, but few writes affect a tenant.
+    """
+
+    def __init__(self, tenant: TenantId) -> None:
+        self._tenant = tenant
+        self._latest: tuple[RoutingTable | None, object] = (None, None)
+
+    def of(self, table: RoutingTable) -> object:
+        """Return the token of `table`. Equal tokens imply equal routes and quotas."""
+        latest, token = self._latest
+        if table is not latest:
+            if latest is None or not table.is_same_for(self._tenant, latest):
+                token = object()
+            self._latest = table, token
+        return token
 
 
 class Shortcut:
@@ -36,15 +56,15 @@ class Shortcut:
     def __init__(
         self,
         response: bytes,
-        table: RoutingTable,
+        routes: object,
         principal: Principal,
         hit: HitStream,
         record: QueryRecord,
         observations: Observations,
     ) -> None:
         self.response: Final = response
-        self.table: Final = weakref.ref(table)
-        """The routing table on which the response is valid."""
+        self.routes: Final = routes
+        """The token of the routes on which the response is valid; see `RouteTokens`."""
         self._entry = hit.entry
         self._reads = [used.reads for used in hit.plan.datasets if used.reads is not None]
         self._receipt = record.receipt()

@@ -26,7 +26,7 @@ from flightsql_gateway.pipeline.result_cache.lookup import (
     Lookup,
     why_unusable,
 )
-from flightsql_gateway.pipeline.result_cache.shortcuts import SHORTCUT_BYTES, Shortcut
+from flightsql_gateway.pipeline.result_cache.shortcuts import SHORTCUT_BYTES, RouteTokens, Shortcut
 from flightsql_gateway.pipeline.result_cache.store import ResultStore
 from flightsql_gateway.pipeline.result_cache.streams import HitStream
 from flightsql_gateway.routing.cache import RoutingCache
@@ -49,6 +49,7 @@ class Usage(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class _TenantCache:
+    routes: RouteTokens
     results: ResultStore[Shortcut] = field(default_factory=ResultStore)
     computations: Computations = field(default_factory=Computations)
 
@@ -67,7 +68,7 @@ class ResultCache:
         self.is_enabled: Final = is_enabled
         self._routing = routing
         self._observations = observations
-        self._caches = TenantLocal(tenants, lambda _: _TenantCache())
+        self._caches = TenantLocal(tenants, lambda tenant: _TenantCache(RouteTokens(tenant)))
 
     def lookup(
         self,
@@ -125,8 +126,9 @@ class ResultCache:
 
     def shortcut(self, tenant: TenantId, key: Hashable, table: RoutingTable) -> Shortcut | None:
         """Return the shortcut that is stored under `key`, if it is valid on `table`."""
-        shortcut = self._caches[tenant].results.shortcuts.get(key)
-        is_valid = shortcut is not None and shortcut.table() is table
+        cache = self._caches[tenant]
+        shortcut = cache.results.shortcuts.get(key)
+        is_valid = shortcut is not None and shortcut.routes is cache.routes.of(table)
         return shortcut if is_valid and not self._routing.may_be_outdated() else None
 
     def add_shortcut(
@@ -151,10 +153,13 @@ class ResultCache:
             return
         response = bytes(response)
         principal, request = query.principal, key[1]
-        shortcut = Shortcut(response, table, principal, hit, record, self._observations)
+        cache = self._caches[principal.tenant]
+        shortcut = Shortcut(
+            response, cache.routes.of(table), principal, hit, record, self._observations
+        )
         size = SHORTCUT_BYTES + 3 * len(request) + len(response)
         budget = hit.plan.limits.result_cache_bytes
-        self._caches[principal.tenant].results.add_shortcut(hit.entry, key, shortcut, size, budget)
+        cache.results.add_shortcut(hit.entry, key, shortcut, size, budget)
 
     # Upkeep
 
