@@ -236,7 +236,7 @@ def periods(options: argparse.Namespace) -> Iterator[Measurement]:
 def warm_up(server: Server, pools: Pools, rate: float, seconds: float) -> int:
     """Run the realistic load without measuring it, and return the number of wrong results."""
     pages = workload.realistic_load(rate, seconds, "warm", time.time(), list(server.uris))
-    return count_wrong(pools.run(pools.prepare(pages), patience=10), server.source)
+    return count_wrong(pools.run(pools.prepare(pages), patience=seconds), server.source)
 
 
 def search_rate(
@@ -270,11 +270,28 @@ def search_rate(
             f"  {rate:6.2f} viewers/s: p99 {1000 * tried[rate]:5.0f} ms of {len(latencies)} "
             f"dashboards, {len(requests) / seconds:.0f} queries/s"
         )
+        if isinstance(server, Accel):
+            note(f"{'':20}{reuse_summary(server, run.started_at)}")
         wrong += count_wrong(run, server.source)
         if latencies:
             low, high = (rate, high) if tried[rate] < MAX_P99_SECONDS else (low, rate)
             rate = 2 * low if high == math.inf else math.sqrt(low * high) or high / 2
     return tried, wrong
+
+
+def reuse_summary(server: Accel, since: float) -> str:
+    """Summarize the retained receipts since a Unix time, by how the result was produced."""
+    queries, cpu_ms = Counter[str](), Counter[str]()
+    for tenant in server.uris:
+        with server.actions(tenant) as actions:
+            for receipt in actions.receipts(1000):
+                if receipt["reuse"] and receipt["started_at_ms"] >= 1000 * since:
+                    queries[receipt["reuse"]] += receipt["repeats"]
+                    cpu_ms[receipt["reuse"]] += receipt["cpu_ms"]
+    return ", ".join(
+        f"{kind}: {count} queries, {cpu_ms[kind] / 1000:.1f} s of executor CPU"
+        for kind, count in sorted(queries.items())
+    )
 
 
 def publish_at(server: Accel, at: float) -> None:
@@ -294,7 +311,7 @@ def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
                 closing(Pools(server.uris, server.dialect)) as pools,
             ):
                 # Only a cluster with automatic rollups learns from a longer warm-up.
-                seconds = options.learn_seconds / 2 if key == "on" else 3
+                seconds = options.learn_seconds if key == "on" else 3
                 wrong = warm_up(server, pools, options.rate, seconds)
                 tried, also_wrong = search_rate(server, pools, options)
         except servers.NotInstalled as error:
@@ -406,7 +423,7 @@ def parse_options() -> argparse.Namespace:
         "--learn-seconds",
         type=float,
         default=90,
-        help="longest load before `periods` measures; `viewers` runs a half, `publish` a third",
+        help="load before `periods` (at most) and `viewers` measure; `publish` runs a third",
     )
     add("--periods", type=int, default=8, help="periods: number of measured periods")
     add("--growth", type=int, default=10, help="periods: factor of the larger table; 1 skips it")
