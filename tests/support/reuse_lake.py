@@ -1,0 +1,205 @@
+"""Iceberg tables that change at random, and the dashboard queries that read them."""
+
+from __future__ import annotations
+
+import datetime as dt
+import random
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+import duckdb
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyiceberg.exceptions import CommitFailedException
+from pyiceberg.table import Table
+from pyiceberg.types import DecimalType, IntegerType, LongType
+from whole_cluster import Lakehouse
+
+PARTS: Final = 4
+"""The initial number of files of `sales`. Each file has the rows of ten days."""
+_PART_DAYS: Final = 10
+_PART_ROWS: Final = 40_000
+_FIRST_DAY: Final = dt.datetime.now(dt.UTC).date() - dt.timedelta(days=PARTS * _PART_DAYS)
+_SALES: Final = """
+SELECT {part} AS part, TIMESTAMP '{first}' + to_microseconds(i * {step}) AS ts,
+    ts::TIMESTAMPTZ AS tz, (hash(i, {salt}) % 12)::INT AS store,
+    nullif('c' || hash({salt}, i) % 4, 'c0') AS channel,
+    ((hash(i + {salt}) % 9973)::INT * 0.01)::DECIMAL(9, 2) AS price,
+    nullif(hash(i, i, {salt}) % 7, 0)::INT AS quantity
+FROM range({rows}) t(i)
+"""
+_STORES: Final = """
+SELECT i::INT AS store, 'r' || hash(i, {salt}) % 3 AS region FROM range(11) t(i)
+"""
+
+
+class ShopLake:
+    """The tables `sales` and `stores`, with a copy of the current rows of each."""
+
+    def __init__(self, lakehouse: Lakehouse, rng: random.Random) -> None:
+        self.lakehouse = lakehouse
+        self._rng = rng
+        self._parts = PARTS
+        sales = [self._sales(part) for part in range(PARTS)]
+        self.rows = {"sales": pa.concat_tables(sales), "stores": self._generate(_STORES)}
+        for name, files in (("sales", sales), ("stores", [self.rows["stores"]])):
+            table = lakehouse.catalog.create_table(f"ns.{name}", schema=files[0].schema)
+            for rows in files:
+                table.append(rows)
+
+    def append(self) -> None:
+        """Add a file with the sales of ten more days."""
+        rows = self._conformed(self._sales(self._parts, _PART_ROWS // 10))
+        self._parts += 1
+        self._commit("sales", lambda table: table.append(rows))
+        self.rows["sales"] = pa.concat_tables([self.rows["sales"], rows])
+
+    def rewrite(self) -> None:
+        """Replace one old file of `sales` with different rows."""
+        part = self._rng.randrange(PARTS)
+        rows = self._conformed(self._sales(part))
+        self._commit("sales", lambda table: table.overwrite(rows, f"part = {part}"))
+        kept = self.rows["sales"].filter(pc.field("part") != part)
+        self.rows["sales"] = pa.concat_tables([kept, rows])
+
+    def move_stores(self) -> None:
+        """Assign the stores to other regions."""
+        rows = self.rows["stores"] = self._generate(_STORES)
+        self._commit("stores", lambda table: table.overwrite(rows))
+
+    def change_schema(self) -> None:
+        """Add a column to `sales` and widen two others, without rewriting any file."""
+        rows = self.rows["sales"]
+        added = f"extra_{rows.num_columns}"
+        digits = min(rows.schema.field("price").type.precision + 1, 18)
+
+        def change(table: Table) -> None:
+            with table.update_schema() as update:
+                update.add_column(added, IntegerType())
+                update.update_column("quantity", LongType())
+                update.update_column("price", DecimalType(digits, 2))
+
+        self._commit("sales", change)
+        for name, kind in (("quantity", pa.int64()), ("price", pa.decimal128(digits, 2))):
+            rows = rows.set_column(rows.column_names.index(name), name, rows[name].cast(kind))
+        self.rows["sales"] = rows.append_column(added, pa.nulls(len(rows), pa.int32()))
+        self.append()  # A new schema takes effect with the next snapshot.
+
+    def _sales(self, part: int, rows: int = _PART_ROWS) -> pa.Table:
+        first = _FIRST_DAY + dt.timedelta(days=part * _PART_DAYS)
+        step = _PART_DAYS * 86_400_000_000 // rows
+        return self._generate(_SALES, part=part, first=first, step=step, rows=rows)
+
+    def _generate(self, sql: str, **values: object) -> pa.Table:
+        with duckdb.connect() as engine:
+            engine.execute("SET TimeZone = 'UTC'")
+            salt = self._rng.randrange(10**6)
+            return engine.sql(sql.format(salt=salt, **values)).to_arrow_table()
+
+    def _conformed(self, rows: pa.Table) -> pa.Table:
+        schema = self.rows["sales"].schema
+        for name in schema.names[rows.num_columns :]:
+            rows = rows.append_column(name, rows["store"])
+        return rows.cast(schema)
+
+    def _commit(self, name: str, change: Callable[[Table], None]) -> None:
+        """Change a table, retrying if the commit conflicts with one of the master's tags."""
+        for _ in range(20):
+            try:
+                return change(self.lakehouse.catalog.load_table(f"ns.{name}"))
+            except CommitFailedException:
+                continue
+        raise AssertionError(f"every commit to {name} conflicted")
+
+
+class Tile(NamedTuple):
+    """One query of a dashboard."""
+
+    sql: str
+    protocol: str = "flight"
+    parameters: tuple[Any, ...] = ()
+
+
+_TILES: Final = (
+    "SELECT count(*) AS n, sum(price) AS total, max(quantity) AS most FROM sales WHERE {when}",
+    "SELECT channel, count(*) AS n, sum(price) AS total FROM sales WHERE {when} GROUP BY channel",
+    "SELECT date_trunc('day', {t}) AS day, avg(quantity) AS q FROM sales WHERE {when} GROUP BY 1",
+    (
+        "SELECT store, sum(price * quantity) AS revenue FROM sales WHERE {when} "
+        "GROUP BY store ORDER BY revenue DESC, store LIMIT 3"
+    ),
+    (
+        "SELECT count(DISTINCT store) AS stores, stddev(quantity) AS spread, "
+        "sum(price) FILTER (WHERE channel = 'c1') AS web FROM sales WHERE {when}"
+    ),
+    (
+        "SELECT floor(extract(epoch FROM {t}) / 86400) * 86400 AS time, min(price) AS low "
+        "FROM sales WHERE {when} GROUP BY 1"
+    ),
+    (
+        "SELECT CAST(tz AT TIME ZONE 'Asia/Tokyo' AS DATE) AS day, count(quantity) AS n "
+        "FROM sales WHERE {when} GROUP BY 1"
+    ),
+    (
+        "SELECT region, sum(price) AS total FROM sales LEFT JOIN stores USING (store) "
+        "WHERE {when} GROUP BY region"
+    ),
+    (
+        "SELECT count(*) AS n FROM sales WHERE {when} "
+        "AND store IN (SELECT store FROM stores WHERE region = 'r1')"
+    ),
+    (
+        "SELECT channel AS name, count(*) AS n FROM sales WHERE {when} GROUP BY 1 "
+        "UNION ALL SELECT region, sum(store)::BIGINT FROM stores GROUP BY 1"
+    ),
+    "SELECT * FROM sales WHERE {when} ORDER BY ts DESC LIMIT 5",
+)
+_PORTABLE: Final = _TILES[:2]
+"""The tiles that mean the same in all three dialects."""
+NO_SHARD: Final = "SELECT * FROM sales WHERE ts < '1999-01-01'"
+
+
+def favorites(rng: random.Random) -> list[Tile]:
+    """Return the queries that viewers repeat. Some differ only in a parameter or a literal."""
+    by_channel = "SELECT count(*) AS n, sum(price) AS total FROM sales WHERE channel = ?"
+    return [
+        *(_tile(rng, sql) for sql in _TILES),
+        *(_tile(rng, _PORTABLE[0], protocol) for protocol in ("postgres", "mysql")),
+        *(Tile(_PORTABLE[1].format(when="1 = 1"), name) for name in ("postgres", "mysql")),
+        *(Tile(by_channel, parameters=(channel,)) for channel in ("c1", "c2")),
+        *(Tile("SELECT max(store) + ? AS x FROM sales", parameters=(n,)) for n in (1, 1.0)),
+        *(Tile(_TILES[0].format(when=f"part = 0 AND store = {store}")) for store in (1, 2)),
+        Tile(_TILES[1].format(when="ts >= current_date - 25")),
+        Tile(NO_SHARD),
+    ]
+
+
+def novel(rng: random.Random) -> Tile:
+    """Return a query that has probably never been run."""
+    protocol = rng.choices(["flight", "postgres", "mysql"], [6, 1, 1])[0]
+    return _tile(rng, rng.choice(_TILES if protocol == "flight" else _PORTABLE), protocol)
+
+
+def by_store(rng: random.Random) -> Tile:
+    """Return a query over a new, long period, for which no rollup is declared."""
+    start = f"{_FIRST_DAY} 00:{rng.randrange(60):02}:{rng.randrange(60):02}"
+    return Tile(_TILES[3].format(when=f"ts >= '{start}'"))
+
+
+def _tile(rng: random.Random, sql: str, protocol: str = "flight") -> Tile:
+    column = rng.choice(["ts", "ts", "tz"])
+    unit = rng.choice([86_400, 86_400, 3600, 1])
+    midnight = dt.datetime.combine(_FIRST_DAY, dt.time())
+    start, end = sorted(
+        midnight + dt.timedelta(seconds=rng.randrange(60 * 86_400 // unit) * unit) for _ in "ab"
+    )
+    when = rng.choice(
+        [
+            f"{column} >= '{start}' AND {column} < '{end}'",
+            f"{column} BETWEEN '{start}' AND '{end}'",
+            f"{column} > '{start}'",
+            f"{column} <= '{end}'",
+        ]
+    )
+    when += rng.choice(["", "", " AND channel <> 'c2'", " AND store IN (1, 5, 11)"])
+    return Tile(sql.format(when=when, t=column), protocol)
