@@ -199,7 +199,7 @@ class GatewayApp:
             self._registration.report_now()
 
     def _forget_deleted(self, view: ClusterView) -> None:
-        """Discard the state of deleted tenants, even if a new tenant already has the same name."""
+        """Discard the state of each deleted tenant, even if a new tenant has reused its name."""
         for _, was, now in view.changes_since(self._view, Tenant):
             if was is not None and (now is None or now.create_revision != was.create_revision):
                 self._deleted[was.record.tenant] = time.time()

@@ -70,8 +70,8 @@ class Lakehouse:
     def commit(self, name: str, change: Callable[[Any], None]) -> None:
         """Apply `change` to a table, and retry after a commit conflict.
 
-        The master also commits to the table, to tag the snapshots that it serves. Those commits can
-        conflict with this one.
+        Conflicts can occur because the master also commits to the table, to tag the served
+        snapshots.
         """
         from pyiceberg.exceptions import CommitFailedException
 
@@ -87,7 +87,7 @@ class Lakehouse:
         )
 
     def dataset(self, tenant: str, table: str, **fields: Any) -> Dataset:
-        """Return the declaration of a dataset whose source is `table`."""
+        """Return a dataset declaration that uses `table` as the source."""
         catalog = {"catalog_uri": self.catalog_uri, "warehouse": self.warehouse}
         options = self.store.catalog_options if self.store else catalog
         options["table"] = f"{NAMESPACE}.{table}"

@@ -85,7 +85,7 @@ DASHBOARD: tuple[tuple[str, str], ...] = (
 )
 
 MEMORY_MIB = {AIRLINE: 768, WEATHER: 512}
-"""Memory quota per host of each tenant."""
+"""The memory quota that each tenant has on each host."""
 
 CHECKSUM = (
     "SELECT count(*) AS n, sum(coalesce(dep_delay, 0)) AS delay, sum(flight) AS s FROM flights"
@@ -383,9 +383,7 @@ class Demo:
 
     @contextmanager
     def _adbc(self, tenant: str, **limits: int) -> Iterator[Any]:
-        """Open an ADBC connection as `tenant`, optionally with query limits below the tenant's
-        quota.
-        """
+        """Open an ADBC connection as `tenant`. `limits` can lower the tenant's query limits."""
         from adbc_driver_flightsql import dbapi
 
         headers = {

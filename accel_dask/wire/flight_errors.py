@@ -34,8 +34,8 @@ from accel_dask.errors import (
 FLIGHT_FAILURES: Final = (flight.FlightError, ArrowException, OSError)
 """The exceptions that a failed Flight call can raise.
 
-`FlightError` alone is not enough. Statuses such as INVALID_ARGUMENT and UNIMPLEMENTED are raised as
-Arrow exceptions that do not derive from it.
+Catching `FlightError` alone is not enough. Statuses such as INVALID_ARGUMENT and UNIMPLEMENTED are
+raised as Arrow exceptions, which do not derive from `FlightError`.
 """
 
 # The first matching class applies. Flight cannot send RESOURCE_EXHAUSTED. A handler sends

@@ -212,7 +212,7 @@ def is_quiet(sock: socket.socket) -> bool:
 
 
 def end(sock: socket.socket) -> None:
-    """Shut down `sock`, which wakes all threads that wait on either end of it."""
+    """Shut down `sock`. This wakes every thread that is waiting on either end of the connection."""
     with contextlib.suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)
 
@@ -238,7 +238,8 @@ class FrameReader:
         self.check: Callable[[memoryview, int], None] | None = None
         """A callback that can inspect the start of a large frame before `admit` is called.
 
-        It receives at least the first `HEAD_BYTES` of the payload, and the payload's full size.
+        It receives the start of the payload and the payload's full size. The start is at least
+        `HEAD_BYTES` long.
         """
         self._sock = sock
         self._max_bytes = max_bytes

@@ -1,4 +1,4 @@
-"""Assemble an executor's response to a ticket from its frames; see `frames`."""
+"""Assemble the frames that an executor sends into one response; see `frames`."""
 
 from __future__ import annotations
 

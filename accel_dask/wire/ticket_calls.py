@@ -53,7 +53,7 @@ _READ_SECONDS: Final = 60.0
 _REPING_SECONDS: Final = 1.0
 """The interval between pings while a caller is waiting for an unresponsive executor."""
 _SILENT_SECONDS: Final = 5.0
-"""How long callers prefer other executors after an executor has failed to respond to a ping."""
+"""How long callers avoid an executor, if possible, after it has failed to respond to a ping."""
 _PING_HISTORY_SECONDS: Final = 60.0
 """How long the outcome of a ping is retained."""
 _NEVER: Final = (0.0, 0.0)
@@ -208,7 +208,7 @@ class Connections:
         """The idle connections by address, each with the monotonic time when it became idle."""
         self._is_closed = False
         self._pings: dict[str, tuple[float, float]] = {}
-        """For each address, when the last successful ping and the last failed ping were sent."""
+        """The send times of the last successful and the last failed ping, by address."""
         self._pinged: set[str] = set()
         """The addresses for which a ping is in progress."""
 
@@ -288,8 +288,8 @@ class Connections:
     def _reserve(self) -> None:
         """Count a new connection against the limit `MAX_OPEN`.
 
-        Before that, close each idle connection that has expired or that leads to an executor that
-        has exited. Executors exit often, because they are replaced whenever a dataset is refreshed.
+        First close each idle connection if it has expired or its executor has exited. Executors
+        exit often, because they are replaced whenever a dataset is refreshed.
         """
         with self._lock:
             since = time.monotonic() - (0 if self._open >= MAX_OPEN else _IDLE_SECONDS)
@@ -395,7 +395,7 @@ class Connections:
                 return call.ping(PING_SECONDS)
         except ExecutorUnavailable:
             return False
-        except ResourceExhausted:  # This process's limit says nothing about the executor.
+        except ResourceExhausted:  # A local connection limit is not the executor's failure.
             return True
 
     def was_silent(self, address: str) -> bool:

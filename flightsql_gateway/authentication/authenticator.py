@@ -76,7 +76,7 @@ class Authenticator:
     def admit_connection(self, tenant: TenantId, peer: str) -> None:
         """Count a new connection as one login against the tenant's login rate limit.
 
-        `peer` is the client's address. Further calls with the same address are not counted.
+        `peer` is the client's address. Each address is counted only the first time.
         """
         if not self._limiter.is_known(tenant, peer):
             self._limiter.admit_connection(tenant, self._routing.current().quota_of(tenant), peer)

@@ -49,9 +49,10 @@ class Login:
     is_temporary: bool = False
     """Whether the credential was a temporary token."""
     verifiers: Verifiers | None = field(default=None, repr=False)
-    """The stored hashes that matched the client's proof, if the login used a `ChallengeResponse`.
+    """The stored password hashes that matched the client's proof.
 
-    SCRAM needs them to sign the server's final message.
+    They are set only if the login used a `ChallengeResponse`. SCRAM uses these hashes to sign the
+    server's final message.
     """
 
 

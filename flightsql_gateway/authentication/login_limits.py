@@ -24,9 +24,10 @@ from accel_dask.model.tenant import Quota
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 BURST_SECONDS: Final = 2.0
-"""The size of a burst of logins that is admitted without delay, expressed in seconds.
+"""The burst allowance of the login rate limit, in seconds.
 
-Multiply this value by the allowed logins per second to get the number of logins.
+A burst of logins is admitted without delay up to a maximum size. That size is this value times the
+allowed logins per second.
 """
 MAX_WAIT_SECONDS: Final = 5.0
 MAX_WAITING: Final = 128
@@ -51,8 +52,9 @@ class _Bucket:
     """
     waiting: int = 0
     handshake_credits: int = 0
-    """The number of connections whose handshake was counted as a login, but that have not made a
-    call yet.
+    """The number of connections that have completed a handshake but have not made a call yet.
+
+    Each of these connections has already been counted as one login.
     """
     connections: dict[str, None] = field(default_factory=dict)
     """The client addresses of the admitted connections, oldest first."""

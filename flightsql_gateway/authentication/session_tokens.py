@@ -1,7 +1,7 @@
 """Signed bearer tokens that identify a session.
 
-Session tokens are stateless, so any gateway of the cluster can verify them. A session token is
-valid only while the user token from which it was issued is valid.
+Session tokens are stateless, so any gateway of the cluster can verify them. A user logs in with a
+user token and receives a session token. The session token becomes invalid when the user token does.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class SessionClaims:
 
     user: str
     token_hash: str
-    """The first digits of the hash of the token with which the user logged in."""
+    """A prefix of the user token's hash. It identifies the token that was used to log in."""
     expires_at: int
     """Expiry time in Unix seconds, or 0 if the session lasts as long as the user token."""
     session_id: str = ""

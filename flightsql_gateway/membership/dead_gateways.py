@@ -18,7 +18,9 @@ log = logging.getLogger(__name__)
 
 
 def forget_dead_gateways(store: StateStore, view: ClusterView) -> None:
-    """Delete the records of gateways that ran on this machine and are known to have exited.
+    """Delete the metastore records of dead gateways.
+
+    A gateway counts as dead only if it ran on this machine and is known to have exited.
 
     Raises:
         StoreError: If the records cannot be deleted. They then expire with their leases.

@@ -168,7 +168,7 @@ class Registration:
             self._shares.leased(lease)
         with self._wake:
             applied, self._is_outdated = self._applied, False
-        # Read the deferrals second, so that they include all that began up to revision `applied`.
+        # Read the deferrals after `applied`, so that none from before that revision is missed.
         deferred = self._deferred()
         record = Gateway(
             gateway=self.gateway,
@@ -196,11 +196,11 @@ class Registration:
 
 
 def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:
-    """Return the metastore revision that the master is waiting for gateways to apply.
+    """Return the metastore revision that gateways must apply before the master can continue.
 
-    The master waits whenever a dataset switches epochs or an epoch begins to retire. Return the
-    revision of the latest such change between the cluster views `old` and `view`, or 0 if there was
-    no such change.
+    The master waits for the gateways whenever a dataset switches epochs or an epoch begins to
+    retire. The result is the revision of the latest such change between the cluster views `old` and
+    `view`. It is 0 if there was no such change.
     """
     revisions = [new.mod_revision for _, _, new in view.changes_since(old, Serving) if new]
     revisions += [

@@ -37,10 +37,10 @@ _CLUSTER_ERRORS: Final = _ROUTING_ERRORS | {
         EngineDisagrees,
     )
 }
-"""The codes of the errors that are caused by the cluster rather than by the query.
+"""The error codes that indicate a problem in the cluster rather than in the query.
 
-Failed cold reads are not included. Executors report those, because only executors can check the
-source's files.
+Failed cold reads are not included. Executors report failed cold reads, because only executors can
+check the source's files.
 """
 _MAX_REPORTED: Final = 10
 
@@ -102,8 +102,8 @@ class DatasetFailures:
                 known = self._entries.get((receipt.tenant, dataset))
                 if known is None:
                     continue
-                # The success of a different query does not always resolve the failure, because that
-                # query may not have used the failing executor or fallback engine.
+                # One successful query does not always resolve the failure. The query may not have
+                # used the failing executor or fallback engine.
                 read_all_shards = (
                     used is not None and receipt.executor and used.shards == used.total_shards
                 )

@@ -67,18 +67,20 @@ class HeatCounter:
             self._queue.append((reads, run, 1))
 
     def read(self, reads: Sequence[ShardReads], times: int) -> None:
-        """Record that `times` cache hits stood in for `reads`.
+        """Count the shard reads in `reads` once for each of `times` cache hits.
 
-        If hits were not counted, the shards behind the most popular results would be evicted.
+        A cache hit reads no shards. If hits were not counted, the shards behind the most popular
+        results would look unused and be evicted.
         """
         if reads:
             self._queue.append((reads, None, times))
 
     def refused(self, reads: Sequence[ShardReads]) -> None:
-        """Record the shards of a query that was rejected for reading too much cold data.
+        """Record the shards that a rejected query would have read.
 
-        Shards are loaded into memory according to how often they are read. If rejected queries were
-        not counted, the shards that they need would never be loaded.
+        Call this when a query is rejected for reading too much cold data. Shards are loaded into
+        memory according to how often they are read. If rejected queries were not counted, their
+        shards would never be loaded.
         """
         self._queue.append((reads, None, 1))
 
@@ -138,14 +140,14 @@ class HeatCounter:
 def _ms_per_byte(
     all_reads: Sequence[ShardReads], plan: QueryPlan, executor: ExecutorRoute, measured: Measured
 ) -> tuple[float, float] | None:
-    """Return the query's time per byte read from memory, and per byte read from the source.
+    """Return how long the query took per byte, for data in memory and for data in the source.
 
-    Both values are in milliseconds per byte of source files. For each executor, the time that
-    counts is its elapsed time or its CPU time, whichever is greater.
+    Both values are in milliseconds per byte of source files. Each executor contributes its elapsed
+    time or its CPU time, whichever is greater.
 
-    Return None if the query did not run as planned. This happens if shards that were expected in
-    memory were read from the source, or if parts of the query were canceled because a LIMIT was
-    reached.
+    Return None if the query did not run as planned. One such case is that shards were expected in
+    memory but were read from the source. The other is that a LIMIT was reached and parts of the
+    query were canceled.
     """
     inputs = plan.fragments[0].inputs
     parts = [part for source in inputs for part in source.parts]

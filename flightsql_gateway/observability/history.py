@@ -30,7 +30,7 @@ _shape_of = lru_cache(maxsize=2048)(shape_of)
 
 @dataclass(slots=True)
 class ShapeTotals:
-    """The totals of a group of similar queries, which is called a query shape."""
+    """The totals of one query shape. A query shape is a group of similar queries."""
 
     shape: str
     queries: int = 0
@@ -38,7 +38,11 @@ class ShapeTotals:
     from_rollups: int = 0
     """The number of queries that read a rollup."""
     sample: str = ""
-    """The most recent statement. Unlike `shape`, it has the constants that a measure may need."""
+    """The most recent statement of this shape.
+
+    Unlike `shape`, the statement includes its constants. A proposed rollup may need these constants
+    in its measures.
+    """
 
 
 _Shapes = dict[str, ShapeTotals]
@@ -52,8 +56,8 @@ class History:
     ) -> None:
         """Create an empty history.
 
-        `flush` is called before each lookup, and must add the finished queries that are not yet
-        recorded.
+        `flush` is called before each lookup. It must add any finished queries that are still
+        pending.
         """
         self._flush = flush
         self._pending: deque[tuple[_Shapes, str, float, bool, int]] = deque(maxlen=_MAX_PENDING)

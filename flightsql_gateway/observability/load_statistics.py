@@ -24,7 +24,7 @@ _MAX_LATENCIES: Final = 32
 
 
 class _Sample(NamedTuple):
-    """The duration of one receipt's queries. Samples sort by duration."""
+    """The query duration from one receipt. Samples are ordered by duration."""
 
     total_ms: float
     repeats: int
@@ -59,7 +59,7 @@ class LoadStatistics:
         self._samples: deque[_Sample] = deque(maxlen=_MAX_SAMPLES)
 
     def add(self, receipt: Receipt) -> None:
-        """Record the finished queries that a receipt stands for."""
+        """Record a receipt. One receipt can represent several finished queries."""
         self._recent.add(receipt)
         self._reuse.add(receipt)
         with self._lock:
@@ -112,7 +112,7 @@ def _latency(tenant: str, ordered: Sequence[_Sample]) -> TenantLatency:
 
 
 def _quantile_ms(ordered: Sequence[_Sample], share: float) -> float:
-    """Return a quantile of the sorted samples' durations, counting each sample `repeats` times."""
+    """Return a quantile of the durations in `ordered`. Each sample has the weight `repeats`."""
     if not ordered:
         return 0.0
     totals = list(accumulate(sample.repeats for sample in ordered))

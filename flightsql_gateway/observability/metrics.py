@@ -37,7 +37,10 @@ class _Counters:
 
 
 class Metrics(Collector):
-    """The Prometheus metrics of finished queries, served along with other collectors."""
+    """The Prometheus metrics of finished queries.
+
+    The same endpoint also serves the metrics of other collectors.
+    """
 
     def __init__(
         self,
@@ -57,7 +60,10 @@ class Metrics(Collector):
             self.registry.register(collector)
 
     def observe(self, principal: Principal, receipt: Receipt) -> None:
-        """Count the queries that a receipt stands for. Only one thread at a time may call this."""
+        """Add a receipt to the metrics. One receipt can represent several queries.
+
+        Only one thread at a time may call this method.
+        """
         counters, seconds = self._counters[principal.tenant], receipt.total_ms / 1000
         count = receipt.repeats
         counters.outcomes[receipt.outcome] = counters.outcomes.get(receipt.outcome, 0) + count

@@ -82,7 +82,7 @@ DuckDB names the result column after the function as it is spelled in the query.
 
 
 def local_plan(sql: str, tenant: TenantId, quota: Quota, shape: str, rows: int) -> QueryPlan:
-    """Return the plan of a statement that reads no dataset and needs no executor."""
+    """Return a plan for a statement that needs neither a dataset nor an executor."""
     return QueryPlan(
         tenant=tenant,
         sql=sql,

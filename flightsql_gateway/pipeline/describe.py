@@ -72,8 +72,8 @@ class Descriptions:
         """Return the plan of `query` and the schema of its result.
 
         If the query has no parameter values, NULL is used for each parameter, and the schema is
-        cached. Another query reuses the cached schema if it differs only in its literals and reads
-        the same epochs.
+        cached. Two queries share a cached schema if they read the same epochs and differ only in
+        their literals.
 
         Raises:
             AccelError: In the same cases as `Pipeline.run`.

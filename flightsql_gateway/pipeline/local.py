@@ -74,10 +74,10 @@ def evaluate_locally(
 
 
 def explanation(query: Query, plan: QueryPlan, results: ResultCache) -> str:
-    """Return the output of EXPLAIN: the plan, and whether running it now would reuse any work.
+    """Return the output of EXPLAIN for `query`.
 
-    The `reuse` line has the value that the query's receipt would have. The lines of the plan say
-    why no rollup is read.
+    The output has the plan and a `reuse` line. That line predicts how the result would be produced
+    now: `hit`, `rollup` or `scan`. If no rollup is used, the plan explains why.
     """
     if not plan.datasets:
         return explain(plan)

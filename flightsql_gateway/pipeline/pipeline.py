@@ -65,7 +65,10 @@ class PipelineParts:
     compile_share: float
     """The fraction of time that one tenant may spend compiling large statements; see `Turns`."""
     warm_seconds: float
-    """How long a tenant's new routes may be deferred while its popular results are recomputed."""
+    """The time limit for warming a tenant's result cache after its routes change.
+
+    The tenant's queries use the old routes until warming ends.
+    """
     verify_share: float
     """The fraction of one core that may be spent on verifying reused results."""
 
@@ -207,7 +210,7 @@ class Pipeline:
     def record_error(
         self, principal: Principal, dialect: str, text: str, error: AccelError
     ) -> None:
-        """Write a receipt for a rejected statement, unless one was already written for `error`."""
+        """Write a receipt for a rejected statement, unless `error` already has a receipt."""
         if not error.query_id:
             sql = text if dialect == "duckdb" else ""
             query = Query(sql=sql, principal=principal, text=text, dialect=dialect)
@@ -265,11 +268,11 @@ class Pipeline:
     ) -> FallbackRequest | None:
         """Return the request for a fallback engine, or None if the query does not fall back.
 
-        `error` is the error with which the query failed in memory, or None if it has not been tried
-        yet.
+        `error` comes from the attempt to run the query in memory. It is None if there has been no
+        such attempt yet.
         """
-        # After an error, the deadline may already have passed. Ignore it, and stop waiting to parse
-        # the statement only if the client cancels.
+        # After an error, the deadline may already have passed, so ignore the deadline. Only a
+        # cancellation by the client interrupts the wait for the parser.
         is_cancelled = running.raise_if_ended if error is None else running.scope.is_cancelled
         statement_of = partial(self.planner.statement, is_cancelled=is_cancelled)
         return fallback_request(running.query, self.routing.current(), error, statement_of)
@@ -287,8 +290,8 @@ class Pipeline:
                     engine = self.fallback.of(query.principal.tenant)
                     stream = running.store(cached, engine.start(planned, scope))
             record.stream = stream
-            # A fallback engine reads the serving epochs, so they must match the epochs that the
-            # transaction has pinned.
+            # A fallback engine reads the serving epochs. In a transaction, the serving epochs must
+            # therefore be the pinned epochs.
             if query.transaction is not None and not query.transaction.pin(stream.plan, table):
                 raise StaleEpoch(
                     "A dataset was refreshed while its fallback engine ran the query. Run the "

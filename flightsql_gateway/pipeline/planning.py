@@ -126,7 +126,7 @@ class Planner:
     def _plan(
         self, query: Query, context: PlanContext, avoid: frozenset[str], turn: Turn
     ) -> QueryPlan:
-        # A cached plan may read a rollup, unless the tenant has none.
+        # A cached plan may read a rollup, so bypass the cache if the query forbids rollups.
         avoids_rollups = not query.options.use_rollups and any(
             route.rollups for route in context.routing.datasets_of(context.tenant)
         )
@@ -152,15 +152,17 @@ class Planner:
         cache: PlanCache | None = None,
         avoid: frozenset[str] = frozenset(),
     ) -> QueryPlan:
-        """Plan a background query on `table`, without affecting heat or the tenant's plan cache.
+        """Plan a background query with the routing table `table`.
 
-        If `cache` is given, the plan is made through it, and may use any executor and rollup.
+        The shard read counts and the tenant's plan cache are not changed. If `cache` is given, the
+        plan is looked up and stored there. In that case `avoid` is ignored, and the plan may read
+        any rollup.
 
         Raises:
             AccelError: If the query cannot be planned.
         """
         context = self._context(query.principal, query.options.limits, table)
-        # Take no turn, since clients' statements would have to wait for it.
+        # Do not take the tenant's compilation turn, because that would block client statements.
         if cache is not None:
             return cache.plan(query.sql, context)
         return plan_query(
@@ -168,11 +170,14 @@ class Planner:
         )
 
     def draft_cache(self, tenant: TenantId) -> PlanCache:
-        """Return an empty cache for the tenant's plans on a future routing table."""
+        """Return an empty plan cache for `tenant`, to fill before the routing table changes."""
         return self._caches[tenant].draft()
 
     def adopt(self, tenant: TenantId, draft: PlanCache) -> None:
-        """Move the plans in a cache from `draft_cache` into the tenant's plan cache."""
+        """Move the plans from `draft` into the tenant's plan cache.
+
+        `draft` must have been created by `draft_cache`.
+        """
         if (cache := self._caches.get(tenant)) is not None:
             cache.adopt(draft)
 
@@ -194,7 +199,7 @@ class Planner:
         return self._caches[context.tenant].statement(query.sql, context, turn)
 
     def form_key(self, query: Query, is_cancelled: Callable[[], bool]) -> Hashable:
-        """Return a cache key for `query` that ignores the literals in its conditions."""
+        """Return a cache key for `query`. The key ignores literals in conditions."""
         context = self._context(query.principal, query.options.limits)
         turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         return self._caches[context.tenant].form_key(query.sql, context, turn)
@@ -202,7 +207,7 @@ class Planner:
     def shards(
         self, sql: str, principal: Principal, table: RoutingTable, is_cancelled: Callable[[], bool]
     ) -> tuple[Scan, ...]:
-        """Return the shards of each dataset that `sql` reads.
+        """Return the shards that `sql` reads, grouped by dataset.
 
         Raises:
             AccelError: If the query cannot be planned.
@@ -211,9 +216,9 @@ class Planner:
             return shards_to_read(sql, self._context(principal, table=table))
 
     def lineage(self, query: Query, is_cancelled: Callable[[], bool]) -> Lineage:
-        """Return the dataset columns from which each result column of `query` is taken.
+        """Return the lineage of `query`, which maps its result columns to dataset columns.
 
-        The lineage is empty for a statement that the planner does not handle, such as SHOW.
+        The lineage is empty if the planner does not handle the statement, as with SHOW.
         """
         table, _ = seen_by(self.routing.current(), query.principal.tenant, query.options.pins, None)
         try:

@@ -35,7 +35,7 @@ _LIMITS: Final = (
 
 
 class BatchStream(Protocol):
-    """A stream of result batches, with the plan and the executor that produce them."""
+    """A stream of result batches. It also identifies the query's plan and executor."""
 
     @property
     def plan(self) -> QueryPlan: ...
@@ -165,7 +165,10 @@ class QueryRecord:
         return "; ".join((*reasons, self.note) if self.note else reasons)
 
     def _reuse(self, plan: QueryPlan | None) -> dict[str, Any]:
-        """Return the receipt fields that say whether earlier work was reused, and why not."""
+        """Return the receipt fields about reuse of cached results and rollups.
+
+        The fields include the reason if nothing was reused.
+        """
         if self.saved_cpu_ms is not None:
             return {"reuse": "hit", "saved_cpu_ms": round(self.saved_cpu_ms, 3)}
         if plan is None or not plan.datasets or self.stream is None or not self.not_cached:

@@ -15,7 +15,10 @@ from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
 LARGE_BATCH_BYTES: Final = 256 * 1024
-"""Before a batch of this size is sent, the queries of other tenants get to finish."""
+"""The size from which a batch counts as large.
+
+Before the gateway sends a large batch, it briefly waits for other tenants' short queries.
+"""
 
 
 class QueryResult:

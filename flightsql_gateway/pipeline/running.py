@@ -24,9 +24,9 @@ from flightsql_gateway.pipeline.result_cache.streams import ReadAheadStream
 class RunningQuery:
     """The state that the pipeline's stages share while they run one query.
 
-    Use this class as a context manager. If a stage raises an error, leaving the block releases the
-    query's resources and writes the receipt. If the stages succeed, closing the `QueryResult`
-    performs these two steps.
+    Use this class as a context manager. When the query ends, its resources must be released and its
+    receipt written. If a stage raises an error, this happens on leaving the `with` block. If all
+    stages succeed, it happens when the `QueryResult` is closed.
     """
 
     def __init__(
@@ -71,7 +71,10 @@ class RunningQuery:
             slot.release()
 
     def cached_result(self, lookup: Lookup | Bypass) -> BatchStream | None:
-        """Return the result that `lookup` found, or None, and note the outcome for the receipt."""
+        """Return the cached result from `lookup`, or None on a cache miss.
+
+        The hit or miss is recorded for the query's receipt.
+        """
         if lookup.hit is None:
             self.record.not_cached = lookup.reason
         else:
@@ -79,7 +82,10 @@ class RunningQuery:
         return lookup.hit
 
     def store(self, lookup: Lookup | Bypass, stream: BatchStream) -> BatchStream:
-        """Store the result of `stream` in the result cache if possible, and return its batches."""
+        """Store the result of `stream` in the result cache, if possible.
+
+        Return a stream of the same batches.
+        """
         stream = lookup.store(stream)
         self.record.not_cached = lookup.reason
         if isinstance(stream, ReadAheadStream) and stream.is_complete:

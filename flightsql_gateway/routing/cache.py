@@ -29,8 +29,9 @@ from flightsql_gateway.routing.last_known import LastKnown
 log = logging.getLogger(__name__)
 
 _HUNG_SECONDS: Final = 30.0
-"""A routing update is considered hung after this time. Updates normally take milliseconds, or
-seconds under load.
+"""The time after which a routing update counts as hung.
+
+Updates normally take milliseconds, or seconds under load.
 """
 
 
@@ -53,17 +54,20 @@ class RoutingCache:
         """Create the cache.
 
         `on_applied` is called with each new cluster view, after queries have switched to that view.
-        The tenants that `deferred` returns are the exception. `on_deferral_end` is called when one
-        of them has switched.
+        Some tenants may switch later, because their new routes are deferred; see `deferred`.
+        `on_deferral_end` is called whenever such a tenant switches.
         """
         self.preparation: Preparation | None = None
-        """The work for which changes are deferred. If it is None, all changes apply at once."""
+        """The task that prepares for new routes while they are deferred.
+
+        If it is None, route changes are never deferred.
+        """
         self._on_deferral_end = on_deferral_end
         self._deferrals: dict[TenantId, Deferral] = {}
         """The current deferrals. The dictionary is replaced, never mutated."""
         self._disabled_here: DisabledRollups = frozenset()
         self._reported: DisabledRollups = frozenset()
-        """The rollups that are disabled according to the records of all gateways."""
+        """The rollups that any gateway has reported as wrong in its metastore record."""
         self._frozen_serving_seconds = frozen_serving_seconds
         self._lease_seconds = lease_seconds
         self._on_applied = on_applied
@@ -161,21 +165,28 @@ class RoutingCache:
             return self._latest
 
     def deferred(self) -> dict[TenantId, Revision]:
-        """Return the tenants whose new routes are deferred, with the revision that each uses."""
+        """Return the tenants whose new routes are deferred.
+
+        Each tenant maps to the revision of its old routing table, which is still in use.
+        """
         with self._changed:
             return {tenant: one.table.revision for tenant, one in self._deferrals.items()}
 
     def end_deferral(self, deferral: Deferral) -> None:
-        """Switch the deferral's tenant to the latest routes, unless the deferral has ended."""
+        """Switch the deferral's tenant to the latest routes.
+
+        Do nothing if the deferral has already ended.
+        """
         with self._building:
             if deferral in self._deferrals.values():
                 others = [one for one in self._deferrals.values() if one is not deferral]
                 self._switch(self._view, others)
 
     def catch_up(self, tenant: TenantId, pins: Iterable[tuple[str, int]]) -> None:
-        """End the tenant's deferral if `pins` name a dataset's epoch that it does not have yet.
+        """End the tenant's deferral if a client requests a newer epoch than the old routes have.
 
-        The client may have seen that epoch on another gateway, or in the metastore.
+        `pins` lists the requested epochs by dataset name. The client may have seen the newer epoch
+        on another gateway, or in the metastore.
         """
         if (deferral := self._deferrals.get(tenant)) is not None:
             routes = deferral.table.datasets.of(tenant).items()
@@ -192,9 +203,10 @@ class RoutingCache:
         return self._disabled_here | self._reported
 
     def disable_rollups(self, rollups: DisabledRollups) -> None:
-        """Replace the set of rollups that this gateway has found to be wrong.
+        """Disable `rollups`, because this gateway has found them to be wrong.
 
-        No query that is planned after this call reads one of them.
+        The set replaces the one from the previous call. Queries that are planned from now on do not
+        read these rollups.
         """
         with self._building:
             self._disabled_here = rollups
@@ -242,8 +254,9 @@ class RoutingCache:
     def may_be_outdated(self) -> bool:
         """Return whether the master may have switched epochs without waiting for this gateway.
 
-        The master does that once the gateway's lease has expired. A lease is renewed long before it
-        expires, so it is still valid if the metastore responded within half of its duration.
+        The master stops waiting once the gateway's lease has expired. The lease is renewed long
+        before it expires. This method therefore returns True only if the metastore has been silent
+        for more than half of the lease's duration.
         """
         return time.monotonic() - self._mirror.last_contact > self._lease_seconds / 2
 
@@ -259,9 +272,7 @@ class RoutingCache:
         return key
 
     def wait_newer(self, than: RoutingTable, timeout_seconds: float) -> None:
-        """Wait for a routing table that is newer than the given table, or until the timeout
-        expires.
-        """
+        """Wait up to `timeout_seconds` for a routing table that is newer than the given table."""
         with self._changed:
             self._changed.wait_for(lambda: self._table is not than, timeout_seconds)
 

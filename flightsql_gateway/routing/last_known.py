@@ -50,7 +50,10 @@ class LastKnown:
         return self.lost()
 
     def lost(self) -> tuple[Executor, ...]:
-        """Return the executors whose records were missing at the last call of `follow`."""
+        """Return the executors that may still be running although they are no longer registered.
+
+        The result is based on the cluster view that was last passed to `follow`.
+        """
         with self._lock:
             return tuple(executor for _, executor in self._lost.values())
 

@@ -23,9 +23,9 @@ Wanted = Mapping[DatasetId, EpochNumber | str]
 _HAS_PIN: Final = re.compile(r"\w@\d")
 _CLAUSE: Final = re.compile(r"as of ((?:\w+ @ [0-9]{1,18} , )*\w+ @ [0-9]{1,18})(?: ;)*")
 _MAX_SQL_LENGTH: Final = 256 * 1024
-"""The maximum length, in characters, of a statement that is searched for an AS OF clause.
+"""The length limit, in characters, for finding an AS OF clause in a statement.
 
-A later stage rejects longer statements.
+Longer statements are not searched, because a later stage rejects them.
 """
 
 
@@ -77,11 +77,11 @@ def check_names(table: RoutingTable, tenant: TenantId, pins: Pins) -> None:
 def seen_by(
     table: RoutingTable, tenant: TenantId, pins: Pins, transaction: Transaction | None
 ) -> tuple[RoutingTable, Wanted]:
-    """Return the routing table to use for a query that pins epochs.
+    """Return a routing table that routes a query to its pinned epochs.
 
-    In the returned table, each pinned epoch replaces the serving epoch of its dataset. Epochs are
-    pinned by the `pins` argument and by the query's transaction. The second result maps each
-    dataset to the epoch that `pins` selects for it.
+    Epochs are pinned by `pins` and by the query's transaction. In the returned table, each pinned
+    epoch replaces the dataset's serving epoch. A second return value maps each dataset to the epoch
+    selected by `pins`.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.

@@ -89,7 +89,7 @@ class Transactions:
             self._open.discard(transaction)
 
     def held(self) -> tuple[tuple[DatasetId, EpochNumber], ...]:
-        """Return the epochs that are no longer served but that open transactions still use."""
+        """Return the replaced epochs that open transactions still use."""
         with self._lock:
             read = {pin for transaction in self._open for pin in transaction.epochs.items()}
         return tuple(sorted(read & self._routing.current().retiring.keys())) if read else ()

@@ -1,4 +1,4 @@
-"""Generate the send times and SQL for a load test that sends queries on a fixed schedule."""
+"""Generate the send times and the SQL of a load test. Its queries follow a fixed schedule."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from accel_dask.demo.drill.workload import DAYS, STORES
 from flightsql_gateway.observability.load_statistics import quantile
 
 _LAST_DAY = DAYS - 35
-"""The latest start day for which a one-month range lies within the data."""
+"""The latest day on which a one-month date range can start and still end within the data."""
 
 
 def arrivals(rate: float, seconds: float, rng: random.Random) -> Iterator[float]:

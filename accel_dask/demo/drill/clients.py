@@ -35,10 +35,11 @@ from accel_dask.system.launch import dying_with_parent
 
 _CALL_MS = 120_000
 _HEADERS = reuse_headers(result_cache=False, rollups=False)
-"""The drill measures execution, so its queries must scan the rows on any cluster."""
+"""Headers that disable the result cache and rollups, because the drill measures execution."""
 _HIGH_PRIORITY = -10
-"""Nice value of the measured clients. With a high priority, the load on this machine barely delays
-them, as if they ran on another machine.
+"""The nice value of the measured clients.
+
+It gives the clients a high priority, so other processes on this machine barely delay them.
 """
 
 
@@ -66,8 +67,9 @@ class Load:
     clients: int = 8
     seed: int = 1
     has_high_priority: bool = False
-    """Whether to raise the clients' CPU priority, if permitted. The load on this machine then
-    barely delays them, as if they ran on another machine.
+    """Whether to raise the clients' CPU priority, if permitted.
+
+    Other processes then barely delay the clients, as if the clients ran on another machine.
     """
 
 

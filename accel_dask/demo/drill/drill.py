@@ -15,8 +15,9 @@ from accel_dask.demo.drill.verdicts import Measurement
 from accel_dask.demo.drill.workload import Attack
 
 _LEAD_SECONDS = 2.0
-"""How long the overload runs before the measured queries begin. The measured clients need about one
-second of this time to start.
+"""How long the overload runs before the measured queries begin.
+
+This includes about one second in which the measured clients start up.
 """
 _WARM_SECONDS = 2.0
 

@@ -84,9 +84,9 @@ def _queries(axes: Any, measured: Sequence[Measurement]) -> None:
 
 
 def _percentiles(axes: Any, measured: Sequence[Measurement], limits: Limits) -> None:
-    """Draw the 99th percentile latency of each attack, divided by its value without overload.
+    """Draw how much each attack slows down the measured tenant, and draw the permitted limit.
 
-    The permitted limit is drawn too.
+    The slowdown is the p99 latency during the attack, divided by the p99 latency without overload.
     """
     attacked = [step for step in measured if step.attack is not None]
     for place, step in enumerate(attacked):

@@ -77,7 +77,7 @@ def role_of(command: str) -> str | None:
 
 
 class RunDelay:
-    """A context manager that samples the CPU waits of process trees while its block executes."""
+    """A context manager that measures how long processes wait for a CPU during the `with` block."""
 
     def __init__(
         self, roots: Callable[[], tuple[int, ...]], named: Callable[[], Mapping[int, str]]

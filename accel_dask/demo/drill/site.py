@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 VICTIM: Final = "drill_victim"
 NOISY: Final = "drill_noisy"
 _BYTES_PER_ROW: Final = 256
-"""Memory quota per row of test data. It is enough to store the table and to join it with itself."""
+"""The memory quota per row of test data. The quota is enough for the table and a self-join."""
 _MIN_BYTES: Final = 768 * MIB
 _ROUTED_SECONDS: Final = 60.0
 _GONE_SECONDS: Final = 60.0
@@ -52,7 +52,7 @@ class Target:
     dask: TlsFiles = field(default_factory=TlsFiles)
     """Certificates for connecting to the Dask scheduler."""
     roots: tuple[int, ...] = ()
-    """IDs of the local processes whose descendants belong to the cluster."""
+    """The IDs of the cluster's local root processes. Their descendants belong to the cluster."""
 
     @property
     def gateway(self) -> str:
@@ -66,7 +66,7 @@ class Target:
 
     @property
     def scheduler(self) -> str:
-        """The address of the Dask scheduler in which the leading master runs.
+        """The address of the leading master's Dask scheduler.
 
         Raises:
             ConfigError: If the cluster has no leading master.

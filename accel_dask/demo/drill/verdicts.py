@@ -23,8 +23,9 @@ class Limits:
     no limit.
     """
     throughput_ratio: float = 0.8
-    """Minimum throughput of the noisy tenant while both tenants run, as a fraction of its
-    throughput when it runs alone.
+    """The minimum throughput that the noisy tenant must keep while both tenants run.
+
+    The value is a fraction of the throughput that the noisy tenant reaches alone.
     """
 
 
@@ -51,7 +52,10 @@ class Measurement:
 
     @property
     def throughput_ratio(self) -> float | None:
-        """The noisy tenant's throughput relative to running alone, or None if not measured."""
+        """The noisy tenant's throughput in this step, divided by its throughput when it runs alone.
+
+        None if the noisy tenant was not measured alone.
+        """
         if self.noisy is None or self.noisy_alone is None:
             return None
         return self.noisy.per_second / max(self.noisy_alone.per_second, 0.001)

@@ -115,7 +115,7 @@ class SeaweedServer:
 
     @property
     def catalog_options(self) -> dict[str, str]:
-        """Source options for a dataset whose table is in this catalog."""
+        """The source options with which a dataset reads a table from this catalog."""
         login = {"catalog.credential_env": _LOGIN_VARIABLE} if self.credential else {}
         return {"catalog_uri": self.catalog_uri, "warehouse": self.warehouse} | login
 

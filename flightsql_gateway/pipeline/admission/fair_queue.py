@@ -53,7 +53,7 @@ class Line(Generic[W]):
     quota: Quota = field(default_factory=Quota)
     running: int = 0
     peak: int = 0
-    """The peak number of running and waiting queries since the last `take_peak`."""
+    """The peak number of running and waiting queries since `take_peak` was last called."""
     waiting: deque[W] = field(default_factory=deque)
     finish: float = 0.0
     """The tenant's virtual finish time. The waiting tenant with the lowest value runs next."""
@@ -154,11 +154,11 @@ class FairQueue(Generic[W]):
     def end(
         self, line: Line[W], predicted_seconds: float, seconds: float, *, is_typical: bool = True
     ) -> None:
-        """Release the slot of a query that ran for `seconds`.
+        """Release a query's slot. `seconds` is how long the query ran.
 
-        When the query started, its predicted duration (`predicted_seconds`) was counted as the
-        tenant's usage. This method replaces the prediction with the actual duration. Only the
-        duration of a typical query affects later predictions.
+        When the query started, the tenant was charged `predicted_seconds`. This method corrects
+        that charge to the actual duration. The duration affects later predictions only if
+        `is_typical` is True.
         """
         self.running -= 1
         line.running -= 1

@@ -44,8 +44,9 @@ _DRAIN_SECONDS: Final = 0.05
 _PAUSE_SECONDS: Final = 0.02
 """The minimum pause between two rounds of adjusting the shares."""
 _PAUSE_FACTOR: Final = 10
-"""The minimum pause after a round of adjusting the shares, as a multiple of the CPU time that the
-round used.
+"""The factor that determines the minimum pause after a round of share adjustments.
+
+The pause is at least this factor times the round's CPU time.
 """
 _PEAK_SECONDS: Final = 2.0
 """How long the gateway remembers a peak in a tenant's number of concurrent queries.
@@ -117,7 +118,7 @@ class Shares:
     # Called by the gateway
 
     def serve(self, gateway: GatewayId, admission: AdmissionController) -> None:
-        """Set this gateway's ID, and the admission controller whose slots are managed."""
+        """Set this gateway's ID and its admission controller."""
         self._gateway, self._admission = gateway, admission
 
     def start(self, seconds: float) -> None:
@@ -171,7 +172,7 @@ class Shares:
             time.sleep(max(_PAUSE_SECONDS, _PAUSE_FACTOR * (time.thread_time() - started)))
 
     def decide(self) -> bool:
-        """Adjust this gateway's share for each tenant that is active or has changed.
+        """Adjust this gateway's slot shares for the tenants that are active or have changed.
 
         Return True if another round of adjustments is needed soon.
         """
@@ -203,9 +204,7 @@ class Shares:
         return bool(self._unsettled)
 
     def _follow(self, view: ClusterView, lease: Lease) -> None:
-        """Mark the tenants whose slot shares must be checked because the cluster view or the lease
-        has changed.
-        """
+        """Mark tenants for a check of their slot shares after the view or the lease has changed."""
         old, old_lease = self._followed
         self._unsettled |= _changed_tenants(old, view)
         if lease is not old_lease or old.names(Gateway) != view.names(Gateway):

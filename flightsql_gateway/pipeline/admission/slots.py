@@ -45,7 +45,7 @@ class _Waiter:
         self.turn: Final = threading.Event()
         """Set when the query gets a slot or its wait is aborted."""
         self.predicted_seconds: float | None = None
-        """How long the query is predicted to hold its slot, once it has one."""
+        """The query's predicted duration. It is set when the query gets a slot."""
         self.error: AccelError | None = None
         """The error that aborted the wait, if any."""
 
@@ -143,9 +143,9 @@ class AdmissionController:
         return Slot(self, line, predicted, now, (now - started) * 1000)
 
     def admit_spare(self, tenant: TenantId, quota: Quota) -> Slot | None:
-        """Return a slot for a background query, or None if the tenant has none to spare.
+        """Return a slot for a background query, or None if the tenant has no spare slot.
 
-        A slot is spare only if another one remains free for the next query of a client.
+        A background query never takes the last free slot, which is reserved for client queries.
         """
         with self._lock:
             queue, line = self._queue, self._queue.line(tenant, quota)
@@ -196,7 +196,7 @@ class AdmissionController:
             return waiter.predicted_seconds
 
     def _wait_error(self, line: Line[_Waiter], waiter: _Waiter, scope: CancelScope) -> AccelError:
-        """Return the error for a query whose wait ended without a slot."""
+        """Return the error to raise when a query stops waiting without getting a slot."""
         if waiter.error is not None:
             return waiter.error
         detail = f"No slot became free within queue_wait_ms ({line.quota.queue_wait_ms} ms)."
@@ -261,7 +261,7 @@ class AdmissionController:
             waiter.turn.set()
 
     def keep_only(self, tenants: Iterable[TenantId]) -> None:
-        """Remove every tenant that is not in `tenants`, and fail that tenant's waiting queries."""
+        """Remove all tenants except `tenants`. The waiting queries of the removed tenants fail."""
         existing = set(tenants)
         with self._lock:
             for tenant in self._queue.lines.keys() - existing:
@@ -282,7 +282,11 @@ class AdmissionController:
             return Demand(line.running, line.running + len(line.waiting), line.take_peak())
 
     def busy(self) -> set[TenantId]:
-        """Return the tenants that have had queries since the `demand` method last reported them."""
+        """Return the recently active tenants.
+
+        A tenant is included if it has had a running or waiting query since `demand` was last called
+        for it.
+        """
         with self._lock:
             return {tenant for tenant, line in self._queue.lines.items() if line.peak}
 

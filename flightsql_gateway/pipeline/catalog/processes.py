@@ -59,7 +59,7 @@ class _Process:
         self._connection, child_end = Pipe()
         life_line, self._life_line = Pipe(duplex=False)
         self._basis: object = None
-        """The SQL dialect's catalog name and the list of tables from which `_setup` was built."""
+        """The inputs that were used to build `_setup`: the catalog name and the tables."""
         self._setup: tuple[str, ...] = ()
         with child_end, life_line:
             passed = child_end.fileno(), life_line.fileno()

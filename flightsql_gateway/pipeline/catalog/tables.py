@@ -1,4 +1,4 @@
-"""Lists a tenant's tables, and builds the SQL that creates them in the tenant's catalog process."""
+"""Lists a tenant's tables, and builds the SQL that declares them in the catalog process."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ class Attempt:
 
 
 class HedgedRequest:
-    """The attempts to run one query on different executors.
+    """A group of attempts that run the same query, each on its own executor.
 
     Only `wake` may be called from other threads.
     """

@@ -38,13 +38,16 @@ from flightsql_gateway.routing.cache import RoutingCache
 log = logging.getLogger(__name__)
 
 MAX_LOST: Final = 3
-"""The number of executors that may crash or disconnect during one query before retries stop."""
+"""The limit on lost executors for one query.
+
+An executor is lost if it crashes or disconnects. Retries stop when the limit is reached.
+"""
 _FIRST_PAUSE_SECONDS: Final = 0.01
 _MAX_PAUSE_SECONDS: Final = 0.1
 _POLL_SECONDS: Final = 0.1
 
 _RETRYABLE: Final = (StaleEpoch, ExecutorUnavailable, ResourceExhausted, ColdReadFailed)
-"""The errors after which a query is retried on another executor that has the same data."""
+"""The retryable errors. After such an error, the query is sent to another replica of its data."""
 _Candidate = tuple[QueryPlan, ExecutorRoute]
 
 
@@ -56,9 +59,7 @@ class Order:
     parameters: bytes
     describe_only: bool
     plan: QueryPlan | None
-    """The query's plan, or None if planning failed. The plan is based on the routing table in
-    `planned_on`.
-    """
+    """The query's plan, made with the routing table `planned_on`. None if planning failed."""
     planned_on: RoutingTable
     replan: Callable[[RoutingTable, frozenset[str]], QueryPlan]
     """A function that plans the query again on a given routing table.

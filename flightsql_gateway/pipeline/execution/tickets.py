@@ -14,8 +14,9 @@ from accel_dask.query_planner.plan import Fragment, Part, PartInput, QueryPlan
 
 TICKET_VERSION: Final = 1
 COUNTED_ROWS: Final = 5_000_000
-"""The threshold for counting scanned rows. DuckDB does not count them if a query is estimated to
-scan fewer than this many rows per executor.
+"""The threshold for counting scanned rows, in rows per executor.
+
+If a query's estimated scan is below the threshold, DuckDB does not count the scanned rows.
 """
 _SPARE_MS: Final = 1000
 
@@ -28,7 +29,7 @@ class TicketContext:
     parameters: bytes
     describe_only: bool
     key: bytes
-    """The cluster's secret key, from which each tenant's key for signing tickets is derived."""
+    """The cluster's secret key. Each tenant's ticket signing key is derived from it."""
     store_unreachable: bool = False
 
 

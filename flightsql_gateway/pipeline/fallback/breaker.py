@@ -47,9 +47,7 @@ class Breaker:
         return max((self.rest_until or now) - now, 0.1)
 
     def began(self, now: float, seconds: float) -> Breaker:
-        """Return the breaker's new state after a query has started. `seconds` is the query's
-        timeout.
-        """
+        """Return the breaker's new state after a query starts. `seconds` is the query's timeout."""
         if self.rest_until is None:
             return self
         return replace(self, probe_until=now + seconds)
@@ -58,9 +56,10 @@ class Breaker:
         return Breaker()
 
     def inconclusive(self) -> Breaker:
-        """Return the breaker's new state after a query that says nothing about the engine's health.
+        """Return the breaker's new state after a query ends with an inconclusive outcome.
 
-        An example is a canceled query.
+        Such an outcome, for example a cancellation, does not show whether the fallback engine is
+        healthy.
         """
         return replace(self, probe_until=None)
 

@@ -27,7 +27,10 @@ class EngineCounts:
     """The number of queries that were rejected because the circuit breaker was open."""
     running: int
     histogram: tuple[int, ...]
-    """The non-cumulative query count for each of `BUCKETS`, followed by the overflow bucket."""
+    """The number of queries in each latency bucket. The counts are not cumulative.
+
+    There is one count for each bound in `BUCKETS`, and a final count for slower queries.
+    """
     seconds: float
     """The total run time of all queries."""
     p50_ms: float

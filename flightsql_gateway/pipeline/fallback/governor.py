@@ -59,7 +59,7 @@ class PlannedFallback(NamedTuple):
     query: Query
     target: Target
     quota: Quota
-    """The tenant's quota, with the fallback limits lowered to those that the client set."""
+    """The tenant's quota. Its fallback limits are lowered if the client requested lower values."""
     plan: QueryPlan
     note: FallbackNote
 
@@ -271,7 +271,7 @@ class TenantFallback:
 
 
 def _forbidden(memory: AccelError | None) -> FallbackForbidden:
-    """Return the error for a request that needs a fallback engine but forbids using one."""
+    """Return the error to raise when a query needs a fallback engine and the client forbids it."""
     if memory is None:
         return FallbackForbidden(
             "The dataset's policy sends all queries to its fallback engine, but the request "
@@ -314,7 +314,7 @@ def combine_errors(memory: AccelError | None, engine: BaseException) -> BaseExce
 def _plan_of(
     request: FallbackRequest, target: Target, quota: Quota, note: FallbackNote
 ) -> QueryPlan:
-    """Return a `QueryPlan` that describes a fallback query in receipts and to protocol servers."""
+    """Return a `QueryPlan` for a fallback query. Receipts and protocol servers use this plan."""
     query, parts = request.query, target.query
     columns = (column for route, _, _ in target.tables for column in route.columns)
     because = f", because {note.because}" if note.because else ""

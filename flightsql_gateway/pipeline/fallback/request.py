@@ -25,7 +25,7 @@ class FallbackRequest:
     """The parsed and validated statement, from which the fallback engine's SQL is generated."""
     reason: FallbackReason
     error: AccelError | None
-    """The error with which the query failed in memory.
+    """The error from the attempt to run the query in memory.
 
     None if the policy sends the query directly to the fallback engine.
     """
@@ -54,7 +54,7 @@ def fallback_request(
         reason = FallbackReason.POLICY if tenant in table.always_fallback_tenants else None
     else:
         reason = reason_of(error) if table.fallbacks else None
-    # A fallback engine reads its own snapshot, not the epochs that a query is pinned to.
+    # A query with pinned epochs cannot fall back, because a fallback engine ignores the pins.
     if reason is None or query.options.pins:
         return None
     try:

@@ -1,7 +1,7 @@
-"""A query on a fallback engine whose result is shared by concurrent identical requests.
+"""Runs one query on a fallback engine, and shares the result among identical requests.
 
-A dedicated thread fetches the result, and each reader consumes it from the start at its own pace.
-The rows are buffered, within the fallback limits, until the last reader closes.
+A dedicated thread fetches the result. Each reader consumes the result from the start, at the
+reader's own pace. The rows are buffered, within the fallback limits, until the last reader closes.
 """
 
 from __future__ import annotations

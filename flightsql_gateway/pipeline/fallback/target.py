@@ -46,11 +46,11 @@ class Target:
     tables: tuple[tuple[FallbackRoute, EngineTable, str], ...]
     """The tables that the query reads, one for each dataset.
 
-    Each entry has the dataset's route, its table in the fallback engine, and the SQL for that
-    table.
+    Each entry has three parts: the dataset's route, the table in the fallback engine, and the SQL
+    for that table.
     """
     is_pinned: bool
-    """Whether the fallback engine reads the same snapshot of every table as the executors do."""
+    """Whether the fallback engine and the executors read the same snapshot of every table."""
 
     @property
     def key(self) -> tuple[object, ...]:

@@ -71,8 +71,9 @@ class CancelScope:
         self._clock = monitor.clock
         self._client_limit = client_limit
         self._client_until: float | None = None
-        """The time by which the client must request the next batch. None if the query is not
-        waiting for its client.
+        """The deadline for the client to request the next batch.
+
+        None if the query is not waiting for its client.
         """
         self._monitor = monitor
         self.is_cancelled: Final = is_cancelled
@@ -174,7 +175,10 @@ class CancelScope:
 
 
 def client_check_interval(age_seconds: float) -> float:
-    """Return the seconds between connection checks for a query that is `age_seconds` old."""
+    """Return how many seconds to wait between two checks of a client's connection.
+
+    The interval depends on `age_seconds`, the age of the client's query.
+    """
     return min(max(age_seconds / _CHECKS_PER_AGE, _POLL_SECONDS), _MAX_CHECK_SECONDS)
 
 
@@ -266,11 +270,10 @@ class NamedQueries:
     def watched(
         self, principal: Principal, name: str, is_cancelled: Callable[[], bool]
     ) -> Callable[[], bool]:
-        """Register a query under `name`, and return a function that reports whether the query was
-        canceled.
+        """Register a query under `name`, and return a cancellation check for it.
 
-        The returned function returns True if `is_cancelled` returns True, or if `cancel` was called
-        with `name`. The name stays registered until the returned function is garbage-collected.
+        The check is a function. It returns True if `is_cancelled` returns True, or if `cancel` was
+        called with `name`. The name stays registered until the check is garbage-collected.
         """
         if not name:
             return is_cancelled

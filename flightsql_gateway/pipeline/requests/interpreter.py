@@ -1,4 +1,4 @@
-"""Tunes the Python interpreter, so that compiling a large statement delays other threads less."""
+"""Tunes the Python interpreter to reduce the delay that long compilations cause other threads."""
 
 from __future__ import annotations
 
@@ -20,11 +20,13 @@ _CALLS_PER_CHECK: Final = 64
 
 @contextmanager
 def pausing(pause: Callable[[], float]) -> Iterator[None]:
-    """Call `pause` regularly while the block runs. It returns the seconds that it waited.
+    """Call `pause` regularly while the `with` block runs.
 
-    The parser offers no way to interrupt it, so this uses the thread's trace function, which Python
-    calls on entry to every function. If a debugger or a coverage tool has already set a trace
-    function, the block is never paused.
+    `pause` must return the number of seconds that it waited.
+
+    The parser cannot be interrupted, so `pause` is called from the thread's trace function. Python
+    calls the trace function on entry to every function. If a debugger or a coverage tool has
+    already set a trace function, the block is never paused.
     """
     calls, allowance = 0, MAX_PAUSE_SECONDS
 
@@ -62,7 +64,7 @@ class LongCompilations:
         self._saved = sys.getswitchinterval(), gc.isenabled()
 
     def begin(self) -> None:
-        # Free the previous tree, so that trees do not pile up for one long pause.
+        # Free the previous syntax tree now. Freeing many trees at once would cause a long pause.
         gc.collect(1 if next(self._numbers) % FULL_COLLECTION_INTERVAL else 2)
         with self._lock:
             if not self._count:

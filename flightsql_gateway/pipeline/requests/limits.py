@@ -64,7 +64,10 @@ def lowered(quota: Quota, requested: RequestedLimits) -> Quota:
 
 
 def lowered_at_engine(quota: Quota, requested: RequestedLimits) -> Quota:
-    """Return `quota` with its fallback limits on rows and bytes lowered to the requested values."""
+    """Return `quota` with the client's requested limits applied to fallback queries.
+
+    Only the limits on rows and bytes are affected, and they can only decrease.
+    """
     wanted, rows, size = dict(requested), quota.fallback_max_rows, quota.fallback_max_bytes
     return replace(
         quota,
@@ -74,8 +77,7 @@ def lowered_at_engine(quota: Quota, requested: RequestedLimits) -> Quota:
 
 
 def limit_origin(quota: Quota, requested: RequestedLimits, name: str, tenant: str) -> str:
-    """Return a phrase that says where the limit `name` comes from: the client or the tenant's
-    quota.
+    """Return a phrase that says whether the client or the tenant's quota set the limit `name`.
 
     The phrase is the end of an error message, and includes the final period.
     """

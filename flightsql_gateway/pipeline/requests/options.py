@@ -1,7 +1,7 @@
 """The options that a client sets in request headers.
 
-They include limits, the epochs or the shard to read, whether fallback, the result cache and rollups
-are allowed, and a name by which the query can be canceled.
+Options can lower limits and select the epochs or the shard to read. They can disable fallback, the
+result cache and rollups. A client can also name a query in order to cancel it later.
 """
 
 from __future__ import annotations
@@ -60,20 +60,20 @@ class Options:
     pins: Pins = ()
     """The epochs that the query must read."""
     shard: ShardRef | None = None
-    """The only shard to read, if any. Its epoch is also included in `pins`."""
+    """If set, the query reads this shard alone. The shard's epoch is also included in `pins`."""
     may_fall_back: bool = True
     """Whether the query may run on the fallback engine."""
     use_cache: bool = True
     """Whether the result may come from the result cache, and may be stored in it."""
     use_rollups: bool = True
-    """Whether rollups may be read. If they may not, the result cache is bypassed as well."""
+    """Whether the query may read rollups. If False, the result cache is also bypassed."""
     name: str = ""
     """The name by which the user can cancel the query, or empty."""
 
     def restricted(self, *, use_cache: bool, use_rollups: bool) -> Options:
-        """Return these options, with the result cache or rollups disabled if an argument is False.
+        """Return these options with the result cache, rollups or both disabled.
 
-        An argument that is True leaves the corresponding option unchanged.
+        Pass False to disable a feature. Passing True keeps the feature's current setting.
         """
         if use_cache and use_rollups:
             return self

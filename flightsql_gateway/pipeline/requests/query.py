@@ -1,4 +1,4 @@
-"""A query that has been translated to DuckDB's SQL, which is the input of the later stages."""
+"""A query after translation to DuckDB's SQL. All later stages take this query as input."""
 
 from __future__ import annotations
 
@@ -17,13 +17,16 @@ from flightsql_gateway.routing.transactions import Transaction
 
 @dataclass(frozen=True, slots=True)
 class CatalogFlavor:
-    """The catalog objects that DuckDB lacks but that the clients of a protocol expect."""
+    """The extra system catalog objects of one protocol.
+
+    The protocol's clients expect these objects, but DuckDB does not provide them.
+    """
 
     name: str
     setup: Callable[[TenantId, Sequence[DatasetRoute]], Iterable[str]]
-    """Returns the statements that create these objects for a tenant's tables.
+    """A function that returns the SQL to create the catalog objects for a tenant's tables.
 
-    The statements must not create tables in the tenant's schema or change the current schema.
+    The SQL must not create tables in the tenant's schema or change the current schema.
     """
 
 
@@ -40,7 +43,10 @@ class Query:
     describe_only: bool = False
     transaction: Transaction | None = None
     catalog: CatalogFlavor | None = None
-    """The system catalog to run the statement on, if translation found that it reads no dataset."""
+    """The system catalog on which the statement runs.
+
+    Translation sets this field only if the statement reads no dataset.
+    """
     constants: pa.RecordBatch | None = None
     """The result of a constant query, if it was already computed during translation."""
     verify: Callable[[QueryPlan], None] | None = None
@@ -51,8 +57,9 @@ class Query:
     reads_clock: bool = False
     """Whether translating the same request again could give a different query.
 
-    That is the case if the translation read the clock, the connection's ID or anything else besides
-    the principal, the text, the parameters, the session's settings and the routing table.
+    This is True if the translation read a varying input, such as the clock or the connection's ID.
+    Only these inputs count as fixed: the principal, the text, the parameters, the session's
+    settings and the routing table.
     """
     text: str = ""
     """The statement as the client sent it. If empty, it equals `sql`."""

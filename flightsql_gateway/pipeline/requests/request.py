@@ -38,7 +38,10 @@ class TranslationContext(NamedTuple):
     routing: Callable[[], RoutingTable]
     """Returns the routing table with the statement's pinned epochs applied."""
     check_dataset: Callable[[str], None]
-    """A function that raises the planner's error if the named dataset cannot be queried."""
+    """A function that checks a dataset by name.
+
+    If the dataset cannot be queried, the function raises the planner's error.
+    """
     translators: Translators
     turn: Turn
     now: Callable[[], dt.datetime]

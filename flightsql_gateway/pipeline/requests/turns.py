@@ -27,21 +27,24 @@ from flightsql_gateway.pipeline.requests.interpreter import LONG_COMPILATIONS, p
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_CPU_SECONDS: Final = 5.0
-"""The CPU time limit for compiling one statement. The longest possible plain list takes 1 s."""
+"""The CPU time limit for compiling one statement.
+
+For comparison, a statement of maximum length that is just a plain list takes 1 s.
+"""
 MAX_WAIT_SECONDS: Final = 60.0
 LARGE_STATEMENT: Final = 2048
 """Statements with at least this many characters are throttled to their tenant's share."""
 FREE_SECONDS: Final = 0.05
-"""The CPU time of each turn that does not count against the share."""
+"""The free CPU time per turn. Only time above this amount counts against the tenant's share."""
 BURST_SECONDS: Final = 0.5
 """The CPU time by which a tenant may exceed its share before it is throttled."""
 ACTIVE_SECONDS: Final = 1.0
 """How long a tenant counts as active after one of its statements."""
 SHORT_QUERY_SECONDS: Final = 0.025
-"""How long after its arrival a query takes precedence over other tenants' bulk work."""
+"""How long a new query has priority over the bulk work of other tenants."""
 _PAUSE_POLL_SECONDS: Final = 0.004
 _ARRIVAL_SECONDS: Final = 0.003
-"""How long a statement counts as running after it arrives. It does not have a slot at first."""
+"""How long a new statement counts as running although it does not have a slot yet."""
 _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
 
@@ -65,19 +68,24 @@ class Turns:
         clock: Callable[[], float] = time.monotonic,
         others_have_slots: Callable[[TenantId], bool] = lambda _: False,
     ) -> None:
-        """Limit each tenant's large statements to `share` of the time, between 0 and 1.
+        """Create the turns of one gateway.
 
-        `others_have_slots` reports whether any tenant except the given one is running a query.
+        `share` is the fraction of time that each tenant may spend on large statements, between 0
+        and 1. `others_have_slots` reports whether any tenant except the given one is running a
+        query.
         """
         self._others_have_slots = others_have_slots
         self._accounts = TenantLocal(tenants, lambda _: _Account())
         self._share = share
         self._clock = clock
         self._latest = self._previous = (TenantId(""), -ACTIVE_SECONDS)
-        """The two tenants that were most recently active, and when."""
+        """The two most recently active tenants, each with the time of its last activity."""
 
     def of(self, tenant: TenantId, is_cancelled: Callable[[], bool], length: int = 0) -> Turn:
-        """Return a turn for a statement of `tenant` that has `length` characters."""
+        """Return a turn in which `tenant` can compile one statement.
+
+        `length` is the statement's length in characters.
+        """
         if self._latest[0] != tenant:
             self._previous = self._latest
         self._latest = tenant, self._clock()
@@ -139,12 +147,12 @@ class Turn:
         self._is_large = is_large
         self._held: list[threading.RLock] = []
         self._tuning = ExitStack() if is_large else None
-        """Restores the interpreter's settings after a large statement. None for a small one."""
+        """Restores the interpreter's settings after the turn. None if the statement is small."""
         self._cpu_at_start = 0.0
         self._next_check = float("inf")
 
     def __call__(self) -> Turn:
-        """Return the turn itself, so that it can be passed to a cache as its `turn`."""
+        """Return `self`. This lets a cache accept a `Turn` where it expects a `turn` function."""
         return self
 
     def __enter__(self) -> None:

@@ -108,7 +108,7 @@ class Tables:
 
     @property
     def has_read_session(self) -> bool:
-        """Whether the translation has read the clock or the session's information_schema."""
+        """Whether the translation has used the current time or session-specific catalog rows."""
         return self._now is not None or self._reads_metadata
 
     def now(self) -> dt.datetime:

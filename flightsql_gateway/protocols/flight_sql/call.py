@@ -45,9 +45,10 @@ class FlightCall:
 
     @property
     def pinned_table(self) -> RoutingTable:
-        """The routing table, adjusted to the epochs that the call's headers request.
+        """The routing table for this call.
 
-        A requested epoch that no longer exists is ignored.
+        If the call's headers request specific epochs, the table routes to those epochs. A requested
+        epoch is ignored if it no longer exists.
         """
         return seen_by(self.table, self.principal.tenant, self.options.pins, None)[0]
 

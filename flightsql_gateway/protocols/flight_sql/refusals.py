@@ -20,13 +20,13 @@ from flightsql_gateway.protocols.flight_sql import messages
 _CODE_TRAILER: Final = "x-accel-code"
 """The gRPC trailer that contains the error code of a failed call."""
 _RETRY_TRAILER: Final = "x-accel-retry-after-ms"
-"""The gRPC trailer with the milliseconds to wait before retrying after `RESOURCE_EXHAUSTED`."""
+"""The gRPC trailer that contains the retry delay, in milliseconds, for `RESOURCE_EXHAUSTED`."""
 _STATUS_TRAILER: Final = "grpc-status-details-bin"
 _READS_STATUS: Final = "grpc-go"
-"""The user agent substring that identifies clients that read the gRPC status trailer.
+"""A user agent substring. Clients that send it can read the gRPC status trailer.
 
-Other clients must not receive the trailer. It would make Arrow's own client report every error as
-an internal error.
+Other clients must not receive the trailer. With the trailer, Arrow's own client would report every
+error as an internal error.
 """
 _UNKNOWN: Final = 2
 _GRPC_CODES: Final[dict[type[Exception], int]] = {
@@ -75,9 +75,10 @@ def refusal(
 
 
 def without_repetition(raised: Exception) -> Exception:
-    """Return a copy of a Flight exception whose message reaches the client only once.
+    """Return a copy of the Flight exception `raised` that does not repeat its message.
 
-    By default, Flight repeats the message in the error's detail.
+    By default, the client receives the message twice, because Flight repeats it in the error's
+    detail.
     """
     extra = (
         [_status(raised, _GRPC_CODES[type(raised)])]

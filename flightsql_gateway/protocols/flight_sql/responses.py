@@ -23,11 +23,12 @@ log = logging.getLogger(__name__)
 _SMALL_ROWS: Final = 4096
 _SMALL_BYTES: Final = 256 * 1024
 _RECEIPT_TRAILER: Final = "x-accel-receipt"
-"""The gRPC trailer that contains the query's receipt as JSON, after a complete result."""
+"""The gRPC trailer that contains the query's receipt as JSON. It follows a complete result."""
 _TRAILER_PARTS: Final = 16
-"""The maximum number of query parts that are listed in the receipt trailer.
+"""The maximum number of query parts to list in the receipt trailer.
 
-If a query has more parts, the trailer lists none. Clients can fetch them with `accel.receipts`.
+If a query has more parts, the trailer lists none. Clients can fetch the full list with
+`accel.receipts`.
 """
 
 

@@ -125,9 +125,12 @@ ACTIONS: Final[dict[str, _Action]] = {
 _ADBC: Final = "ADBC"
 """The user agent substring that identifies the ADBC Flight SQL driver."""
 _DONE: Final = b"done"
-"""The placeholder ticket for a session command, which GetFlightInfo has already executed."""
+"""The placeholder ticket for a session command.
+
+The ticket has nothing to run, because GetFlightInfo has already executed the command.
+"""
 _NO_ROWS: Final = pa.schema([("Success", pa.bool_())])
-"""The result schema of a session command, which is the same as in DuckDB."""
+"""The result schema of a session command. DuckDB returns the same schema for such commands."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,7 +12,7 @@ _INVALID_NAME, _INVALID_VALUE = 1, 2
 _CLOSED = 1
 _NOT_CANCELLABLE = 3
 _SWITCHES: Final = {"accel.result_cache": "use_cache", "accel.rollups": "use_rollups"}
-"""The session options that can be changed, each with its attribute of `FlightSession`."""
+"""Maps each changeable session option to the `FlightSession` attribute that stores it."""
 _STATES: Final = {"on": True, "true": True, "off": False, "false": False}
 
 
@@ -26,10 +26,10 @@ def get_options(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001 - share
 
 
 def set_options(body: bytes, call: FlightCall) -> bytes:
-    """Handle SetSessionOptions. Only the use of the result cache and of rollups can be changed.
+    """Handle SetSessionOptions.
 
-    Setting the catalog or the schema to its current value succeeds. Every other option is reported
-    as an error.
+    A client can only turn the result cache and rollups on or off. Setting the catalog or the schema
+    succeeds if the value is unchanged. Every other option is reported as an error.
     """
     options, session = _options(call), call.session
     result = messages.new("SetSessionOptionsResult")
@@ -55,7 +55,7 @@ def close(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001
 
 
 def cancel(body: bytes, call: FlightCall) -> bytes:  # noqa: ARG001
-    """Return NOT_CANCELLABLE. A client cancels a query by canceling the call that streams it."""
+    """Return NOT_CANCELLABLE. To cancel a query, a client must cancel its DoGet call instead."""
     return _bytes(messages.new("CancelFlightInfoResult", status=_NOT_CANCELLABLE))
 
 

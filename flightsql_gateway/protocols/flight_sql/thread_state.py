@@ -50,7 +50,8 @@ _at_exit: Final = _find_thread_atexit()
 _library_address: Final = ctypes.cast(ctypes.pythonapi.PyGILState_Release, ctypes.c_void_p)
 """An address inside the Python library.
 
-glibc uses it to identify the shared library that must stay loaded until the exit callback runs.
+glibc uses the address to find the library, and keeps the library loaded until the exit callback
+runs.
 """
 
 

@@ -15,7 +15,7 @@ from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, 
 from flightsql_gateway.protocols.tcp.link import Link
 
 _FULL_FRAME: Final = 0xFFFFFF
-"""The maximum size of a frame. A frame of this size means that the packet has another frame."""
+"""The maximum size of a frame. If a frame has this size, the packet continues in the next one."""
 _FLUSH_BYTES: Final = 64 * 1024
 _LENGTH_BYTES: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}
 _ERROR_CODES: Final[dict[type, tuple[int, str]]] = {
@@ -90,7 +90,10 @@ class Channel:
 
     @property
     def response(self) -> bytearray | None:
-        """The buffered response to a command, or None if some of it has already been written."""
+        """The complete response to the current command, if it is still in the buffer.
+
+        None if part of the response has already been sent.
+        """
         return self._pending if self._is_whole else None
 
     def receive(self, limit: int) -> bytes:

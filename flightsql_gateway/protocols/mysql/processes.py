@@ -1,4 +1,7 @@
-"""A gateway's connections, for KILL and SHOW PROCESSLIST. Users see only their own."""
+"""Tracks a gateway's connections for KILL and SHOW PROCESSLIST.
+
+A user cannot see the connections of other users.
+"""
 
 from __future__ import annotations
 

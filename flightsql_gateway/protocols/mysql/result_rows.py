@@ -18,9 +18,9 @@ from flightsql_gateway.protocols.rows.cells import is_small, joined, lengths, pa
 from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanoseconds
 
 _NULL: Final = 0xFB
-"""The byte that marks a NULL value in place of its length.
+"""The byte that is sent instead of a length to mark a NULL value.
 
-Lengths below this value are encoded in one byte.
+Any length that is smaller than this byte's value is encoded in one byte.
 """
 _DATE: Final = [("size", "u1"), ("year", "<u2"), ("month", "u1"), ("day", "u1")]
 _CLOCK: Final = [("hour", "u1"), ("minute", "u1"), ("second", "u1"), ("fraction", "<u4")]

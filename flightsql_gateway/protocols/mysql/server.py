@@ -48,7 +48,7 @@ _CAPABILITIES: Final = (
 
 
 class _HandshakeResponse(NamedTuple):
-    """The client's handshake response, and the challenge that it responds to."""
+    """The client's handshake response, together with the server's authentication challenge."""
 
     user: str
     database: str
@@ -103,7 +103,7 @@ class _Server:
                 link.read_deadline = time.monotonic() + statements.variables.number("wait_timeout")
 
             def stored_response(data: bytes) -> bytes | None:
-                # The header holds the packet's length, and its sequence number 0 in the last byte.
+                # The header is a three-byte length, followed by the sequence number 0.
                 if int.from_bytes(data[:4], "little") != len(data) - 4 or not statements.state:
                     return None
                 self._parts.authenticator.check(login)

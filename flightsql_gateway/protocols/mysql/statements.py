@@ -53,7 +53,10 @@ _CHANGE: Final = _words(
     r"(?:ALTER|CALL|CREATE|DELETE|DROP|GRANT|INSERT|LOAD|LOCK|RENAME|REPLACE|REVOKE|TRUNCATE|UPDATE)\b"
 )
 _NO_CACHE: Final = _words(r"SQL_NO_CACHE")
-"""MySQL's modifier that bypasses the cache. A match inside a string only costs a cache miss."""
+"""Matches `SQL_NO_CACHE`, the MySQL modifier that bypasses the result cache.
+
+The pattern can also match inside a string literal. Such a false match only causes a cache miss.
+"""
 
 Columns = Sequence[tuple[str, MySqlType]]
 

@@ -55,7 +55,10 @@ class Backend:
         """Whether the response to the current Query message may be stored as a shortcut."""
 
     def repeat(self, received: Sequence[tuple[bytes, bytes]], table: RoutingTable) -> bytes | None:
-        """Return the stored response if `received` repeats a cached query, and otherwise None."""
+        """Return the stored response to the messages in `received`, or None if there is none.
+
+        A response is stored only for a query that has hit the result cache before.
+        """
         if not self._is_simple_query(received):
             self.shortcuts.skip()
             return None
@@ -68,11 +71,10 @@ class Backend:
         return self._is_at_rest and len(received) == 1 and received[0][0] == b"Q"
 
     def handle(self, received: Sequence[tuple[bytes, bytes]], table: RoutingTable) -> bytearray:
-        """Handle messages, given as (type, body) pairs, and return the output not yet written.
+        """Handle the messages in `received`, and return the output that remains to be sent.
 
-        Large results are written to the client as they are produced.
-
-        `table` is the routing table that was current when the messages arrived.
+        Each message is a (type, body) pair. Large results are written to the client as they are
+        produced. `table` is the routing table that was current when the messages arrived.
 
         Raises:
             OSError: If the client has disconnected.

@@ -14,9 +14,9 @@ from accel_dask.sql_dialects.postgres.types import Field, PgType
 
 STALE_STATEMENT: Final = "cached plan must not change result type; prepare it again"
 _RAISED: Final = re.compile(r"Could not convert string ['\"]error: ([^'\"]+)")
-"""A pattern that extracts the message from a deliberate DuckDB error.
+"""A pattern that extracts the message from a DuckDB error.
 
-The translator generates SQL that raises such errors; see `translate.values.raising`.
+It matches only the errors that translated SQL raises on purpose; see `translate.values.raising`.
 """
 
 

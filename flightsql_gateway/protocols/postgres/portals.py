@@ -52,7 +52,7 @@ class Rows:
             raise State.INVALID_CURSOR_NAME.error(
                 "The portal cannot be run, because an earlier fetch from it failed."
             )
-        self._has_failed = True  # Reset once the caller has consumed all requested rows.
+        self._has_failed = True  # Cleared below, once the caller has read all requested rows.
         while count != 0:
             batch = next(self._batches, None) if self._rest is None else self._rest
             if batch is None:
@@ -72,9 +72,9 @@ class Portal:
     """A statement with bound parameters that is ready to run."""
 
     command: Statement | None
-    """The session command to run, or None for a query or an empty statement.
+    """The session command to run. None if the statement is a query or is empty.
 
-    A query has `rows`, and an empty statement does not.
+    To distinguish these two cases, check `rows`, which is set only for a query.
     """
     columns: tuple[Field, ...] = ()
     rows: Rows | None = None
@@ -83,7 +83,7 @@ class Portal:
     held_from: int | None = None
     """For a cursor WITH HOLD, the sequence number of the transaction that declared it."""
     sql: str = ""
-    """The SQL text of the prepared statement, which the receipt shows if the statement fails."""
+    """The prepared statement's SQL text. If the statement fails, the receipt shows this text."""
 
     def close(self) -> None:
         if self.rows is not None:

@@ -62,7 +62,7 @@ class Runner:
         self._ended_transactions = 0
         """The number of transactions that have ended."""
         self.last_query: QueryRecord | None = None
-        """The record of the most recent query that was read to its end."""
+        """The record of the last query whose result was read completely."""
         self.session: Final = Session(parts.pipeline, principal)
         self.transaction: Final = TransactionState(self.session, settings)
         self.statements: Final = Registry[Prepared](

@@ -57,9 +57,10 @@ class TransactionState:
             )
 
     def before_reading(self) -> None:
-        """Make an open transaction keep reading the same epochs. Call this before each query.
+        """Prepare the open transaction for a query. Call this before each query.
 
-        This has no effect at the isolation levels READ COMMITTED and READ UNCOMMITTED.
+        All queries in the transaction then read the same epochs. This method has no effect at the
+        isolation levels READ COMMITTED and READ UNCOMMITTED.
         """
         if self.is_open and not self.settings["transaction_isolation"].startswith("read"):
             self._session.begin()

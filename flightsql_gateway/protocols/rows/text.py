@@ -1,4 +1,4 @@
-"""Formats columns as strings. Each protocol overrides the types that it formats differently."""
+"""Formats columns as strings. A protocol can override the format of individual types."""
 
 from __future__ import annotations
 

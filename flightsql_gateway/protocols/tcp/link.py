@@ -21,8 +21,10 @@ from flightsql_gateway.pipeline.requests.cancellation import ClientLimit
 T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
 StoredResponses = Callable[[bytes], bytes | None]
-"""Returns the stored response if the given bytes are exactly one request that has one. It returns
-None otherwise, and never blocks.
+"""A function that looks up the stored response for the bytes received from a client.
+
+It returns None unless the bytes are exactly one request and that request has a stored response. It
+never blocks.
 """
 
 _READ_BYTES: Final = 64 * 1024
@@ -129,8 +131,8 @@ class Link:
     def respond_now(self, stored: StoredResponses) -> bool:
         """Read a request and send its stored response, without blocking.
 
-        Return False if that is not possible. No data is lost in that case: the request remains
-        unread, or the rest of the response is left for `finish_backlog`.
+        Return False if either step cannot be completed now. No data is lost in that case. Either
+        the request remains unread, or `finish_backlog` sends the rest of the response later.
 
         Raises:
             OSError: If the connection has failed.
@@ -172,7 +174,7 @@ class Link:
             self._socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        # The lock keeps `hang_up` from using a descriptor that another connection has reused.
+        # Without the lock, `hang_up` could use the descriptor after another connection reuses it.
         with self._closing:
             self._socket.close()
 
@@ -192,7 +194,10 @@ class Link:
             self.hang_up()
 
     def _receive_now(self) -> bool:
-        """Append the available data to the unread bytes, and return whether that was all of it."""
+        """Move received data into the read buffer, without blocking.
+
+        Return True if data arrived and none of it is still waiting to be decrypted.
+        """
         try:
             data = self._socket.recv(_TLS_RECORD_BYTES)
         except BlockingIOError:
@@ -206,7 +211,10 @@ class Link:
         return bool(data) and not (tls.pending() or self._incoming.pending)
 
     def _write_now(self, data: Buffer) -> bool:
-        """Send what fits without blocking, queue the rest, and return whether all was sent."""
+        """Send as much of `data` as possible without blocking, and queue the rest.
+
+        Return whether all of `data` was sent.
+        """
         if self._tls is None and not self._backlog:
             try:
                 sent = self._socket.send(data)
@@ -264,7 +272,10 @@ class Link:
             self._backlog.append(piece)
 
     def finish_backlog(self) -> None:
-        """Send the data that earlier writes have left unsent, waiting as `write` does."""
+        """Send the output that is still queued from earlier writes.
+
+        Like `write`, this method keeps waiting if the client stalls.
+        """
         while not self._send_backlog(self.write_limit.seconds):
             self._stall()
             if not self._send_piece(_STALL_SECONDS):

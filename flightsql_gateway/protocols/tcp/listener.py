@@ -34,17 +34,18 @@ log = logging.getLogger(__name__)
 
 Steps = Generator[StoredResponses | None]
 Conversation = Callable[[Link, ConnectionLimiter], Steps]
-"""A generator function that serves one connection and yields before it reads each command.
+"""A generator function that serves one connection. It yields before it reads each command.
 
-If the next command is likely to have a stored response, it yields the function that finds it. The
-listener never cancels the generator. To end the connection, it makes reads and writes fail.
+If the next command is likely to have a stored response, the generator yields a lookup function for
+that response. The listener never cancels the generator. To end a connection, the listener makes the
+connection's reads and writes fail.
 """
 
 LINGER_SECONDS: Final = 2.0
 _MAX_LINGERING: Final = 64
-"""The number of threads that may wait the full `LINGER_SECONDS` on idle connections.
+"""The maximum number of idle threads that wait the full `LINGER_SECONDS` for a command.
 
-Additional threads exit sooner, because each thread uses memory.
+Additional idle threads exit sooner, because each thread uses memory.
 """
 _CROWDED_LINGER_SECONDS: Final = 0.02
 _SWEEP_SECONDS: Final = 1.0
@@ -137,7 +138,10 @@ class Listener:
                 sweep_at = time.monotonic() + _SWEEP_SECONDS
 
     def _resume(self, link: Link, conversation: Steps, stored: StoredResponses | None) -> None:
-        """Send the stored response to a command that has arrived, or else start a thread for it."""
+        """Handle a command that has arrived on an idle connection.
+
+        Send the stored response if there is one. Otherwise start a thread to run the command.
+        """
         try:
             if stored is not None and link.respond_now(stored):
                 return

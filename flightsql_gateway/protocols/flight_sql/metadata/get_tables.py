@@ -40,15 +40,15 @@ epoch has no NULLs in the column, and `some` if it has any. The key is absent if
 """
 
 ZONE = "accel:zone"
-"""The column metadata key for the IANA time zone in which a timestamp column was written.
+"""The column metadata key for the original IANA time zone of a timestamp column.
 
 The default is UTC. Query results are always in UTC.
 """
 
 NA = "accel:na"
-"""The column metadata key that is `1` for a column written from a nullable pandas type.
+"""The column metadata key that marks a nullable pandas type, such as `Int64`.
 
-An example of such a type is `Int64`.
+Its value is `1` if the column was written from such a type.
 """
 
 TYPE_NAME = "ARROW:FLIGHT:SQL:TYPE_NAME"
@@ -120,8 +120,8 @@ def _serialized(route: DatasetRoute) -> bytes:
 def _type_metadata(column: Column) -> dict[str, str]:
     """Return the metadata that describes the type of `column`, such as its time zone.
 
-    This metadata is also valid for any result column that copies the values of `column`. Metadata
-    about NULLs is not, so it is not included.
+    A result column that copies `column` can use the same metadata. Metadata about NULLs is left
+    out, because it may not be true of such a result column.
     """
     return {
         **({ZONE: column.zone} if column.zone else {}),
