@@ -47,7 +47,7 @@ def history(body: bytes, call: FlightCall) -> bytes:
 
 
 def datasets(body: bytes, call: FlightCall) -> bytes:
-    """Return the tenant's datasets, each with its serving epoch. The request body is ignored."""
+    """Return the tenant's datasets and the epoch that each serves. The request body is ignored."""
     del body
     listed = [
         {"dataset": route.dataset_id.name, "epoch": route.epoch, "same_rows_as": route.same_rows_as}

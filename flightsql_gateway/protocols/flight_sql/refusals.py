@@ -20,7 +20,7 @@ from flightsql_gateway.protocols.flight_sql import messages
 _CODE_TRAILER: Final = "x-accel-code"
 """The gRPC trailer that contains the error code of a failed call."""
 _RETRY_TRAILER: Final = "x-accel-retry-after-ms"
-"""The gRPC trailer that contains the retry delay, in milliseconds, for `RESOURCE_EXHAUSTED`."""
+"""The gRPC trailer with the milliseconds to wait before retrying after `RESOURCE_EXHAUSTED`."""
 _STATUS_TRAILER: Final = "grpc-status-details-bin"
 _READS_STATUS: Final = "grpc-go"
 """A user agent substring. Clients that send it can read the gRPC status trailer.

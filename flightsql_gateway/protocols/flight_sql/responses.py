@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 _SMALL_ROWS: Final = 4096
 _SMALL_BYTES: Final = 256 * 1024
 _RECEIPT_TRAILER: Final = "x-accel-receipt"
-"""The gRPC trailer that contains the query's receipt as JSON. It follows a complete result."""
+"""The gRPC trailer that contains the query's receipt as JSON, after a complete result."""
 _TRAILER_PARTS: Final = 16
 """The maximum number of query parts to list in the receipt trailer.
 

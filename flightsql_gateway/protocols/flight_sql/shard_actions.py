@@ -47,11 +47,10 @@ def shards(body: bytes, call: FlightCall) -> bytes:
 
 
 def ticket(body: bytes, call: FlightCall) -> bytes:
-    """Return a signed ticket for running a query on one shard, and a list of executors.
+    """Return a signed ticket for running a query on one shard, and the executors that accept it.
 
-    The body is `{"sql": "...", "shard": "flights@12/<shard id>"}`. Each listed executor accepts the
-    ticket until the query's deadline. The list is empty if no single executor can run the whole
-    query.
+    The body is `{"sql": "...", "shard": "flights@12/<shard id>"}`. The ticket is valid until the
+    query's deadline. The list of executors is empty if no executor can run the query on its own.
     """
     requested = parse_shard(_string_field(body, "shard"), call.principal.tenant)
     statement = Request(
