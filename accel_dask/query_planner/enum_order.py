@@ -1,9 +1,9 @@
-"""Casts strings that are compared with an ENUM to the ENUM type, between passes 2 and 3.
+"""Casts a string to an ENUM type when the two are compared. Runs between passes 2 and 3.
 
-DuckDB sorts an ENUM in label order, but converts it to VARCHAR when it is compared with a string,
-so `priority >= 'medium'` would compare alphabetically. As in PostgreSQL, this pass gives a literal
-or parameter the type of the ENUM, and rejects `<`, `>` and the like between an ENUM and any other
-type. Equality needs no cast.
+DuckDB sorts an ENUM in label order. However, it compares an ENUM with a string as VARCHAR, so
+`priority >= 'medium'` would compare alphabetically. As in PostgreSQL, this pass gives the literal
+or parameter the type of the ENUM. It rejects `<`, `>` and similar operators between an ENUM and any
+other type. Equality needs no cast.
 """
 
 from __future__ import annotations
@@ -62,14 +62,14 @@ _FILTER_QUERY: Final = "SELECT 1 FROM t WHERE "
 
 
 def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Cast string literals and parameters to the type of the ENUM that they are used with.
+    """Cast each string literal or parameter to an ENUM type if it is used with that ENUM.
 
-    This applies to comparisons such as `priority < 'high'` and to expressions that choose between
-    values, such as `coalesce(priority, 'low')`.
+    This applies to comparisons such as `priority < 'high'`. It also applies to expressions that
+    choose between values, such as `coalesce(priority, 'low')`.
 
     Raises:
-        InvalidQuery: If `<`, `>` or a similar operator compares an ENUM with another type, or with
-            a string that is not one of its labels.
+        InvalidQuery: If `<`, `>` or a similar operator compares an ENUM with a value of a different
+            type, or with a string that is not a label of the ENUM.
         UnsupportedQuery: If a label is compared with a value whose type cannot be determined.
         TextLimit: If the casts make the statement too long.
     """
@@ -303,9 +303,9 @@ class _Casts:
         return found
 
     def _of_any_column(self) -> str:
-        """Return the type to assume for a column that cannot be resolved.
+        """Return the type to assume for an unresolved column.
 
-        The type is `_UNKNOWN` if the query may read a column that contains an ENUM, otherwise
+        Return `_UNKNOWN` if any column available to the query may contain an ENUM. Otherwise return
         `_OTHER`.
         """
         words = folded(self._parsed.text)

@@ -61,10 +61,11 @@ def optimize_date_trunc(draft: QueryDraft, context: PlanContext) -> QueryDraft: 
 
 
 def _replaceable_columns(parsed: ParsedQuery) -> frozenset[str]:
-    """Return the lowercase names of the columns whose `date_trunc` calls can be replaced.
+    """Return the lowercase names of the columns for which `date_trunc` can be replaced.
 
-    All calls must be in a select list, GROUP BY or ORDER BY. Elsewhere, DuckDB may optimize the
-    original call, or the rewritten expression may no longer match its other occurrences.
+    A column qualifies only if all `date_trunc` calls on it are in a select list, GROUP BY or ORDER
+    BY. In other clauses, DuckDB may optimize the original call. A replacement there might also no
+    longer match other occurrences of the call.
     """
     if "trunc" not in parsed.text.lower():
         return frozenset()
@@ -92,10 +93,10 @@ def _unit(call: exp.Expr) -> str:
 
 
 def _is_replaceable(call: exp.Expr, compared: Set[str]) -> bool:
-    """Return whether the `date_trunc` call is in a position where it may be replaced.
+    """Return whether the position of the `date_trunc` call allows it to be replaced.
 
-    It must be a GROUP BY key, an ORDER BY key, or a select-list item with an alias. That alias must
-    not be in `compared`, the names that are used in WHERE, HAVING and join conditions.
+    The call must be a GROUP BY key, an ORDER BY key, or a select-list item with an alias. The alias
+    must not be in `compared`, which lists the names used in WHERE, HAVING and join conditions.
     """
     parent = call.parent
     if is_part_of_name(call):

@@ -30,7 +30,7 @@ from accel_dask.query_planner.plan import (
 SPAN: Final = "span"
 """The key in a syntax node's `meta` dictionary for the indexes of its first and last token."""
 OPERAND_SPAN: Final = "operand_span"
-"""The key for the first and last token of an operand of a comparison or BETWEEN."""
+"""The `meta` key for an operand's first and last token in a comparison or BETWEEN."""
 FIRST_TOKEN: Final = "first_token"  # noqa: S105 - a token of SQL
 """The key in a SELECT node's `meta` dictionary for the index of its first token.
 
@@ -85,8 +85,8 @@ class SplicedText:
     def cut(self, start: int, end: int, more: Iterable[Edit] = ()) -> str:
         """Return the text from `start` to `end` with the edits in that range applied.
 
-        `more` contains additional edits for this call only. A stored edit is ignored if it lies
-        inside text that an additional edit replaces.
+        `more` contains additional edits for this call only. If an edit in `more` replaces some
+        text, any stored edits inside that text are ignored.
         """
         more = [edit for edit in more if start <= edit.start and edit.end <= end]
         within = [
@@ -212,10 +212,10 @@ def relation_of(
 def scan_relation(
     scan: Scan, shards: Sequence[ShardId], columns: Sequence[Column] | None = None
 ) -> str:
-    """Return the SQL for a FROM item that contains the rows of `scan` that are in `shards`.
+    """Return the SQL for a FROM item that reads `scan`, restricted to `shards`.
 
-    Unlike `relation_of`, this includes the edges of a rollup. Their parameters are written as in
-    `parameter_edits`.
+    Unlike `relation_of`, this function includes a rollup's edges, the time buckets that are read
+    from the dataset's rows. Parameters in the edges' bounds are written as in `parameter_edits`.
     """
     if scan.edges is None:
         return relation_of(scan.route, shards, columns)
@@ -241,17 +241,20 @@ def _inside(bucket: EdgeBucket) -> str:
 
 
 def _outside(bucket: EdgeBucket) -> str:
-    """Return the condition that removes `bucket` from a rollup, or '' if the query does that."""
+    """Return a condition that excludes `bucket` from a rollup.
+
+    Return '' if the query's WHERE clause already excludes the bucket.
+    """
     if bucket.is_lower is None:
         return f"({_inside(bucket)}) IS NOT TRUE"
     return "" if bucket.is_lower else f"{quoted(bucket.column)} < {bucket.start}"
 
 
 def _edge_select(edges: Edges, names: Sequence[str], source: str) -> str:
-    """Return a SELECT of the rollup's columns `names` from the dataset's rows in `source`.
+    """Return a SELECT that computes the rollup columns `names` from the dataset rows in `source`.
 
-    Each row is a group of its own, which is cheaper than aggregating twice. Times are not
-    truncated, so that the query's own conditions apply to the individual rows.
+    The rows are not grouped, because aggregating them twice would cost more. Times are not
+    truncated, so the query's conditions apply to each row's exact time.
     """
     items = (
         f"{edges.measures[name]} AS {quoted(name)}" if name in edges.measures else quoted(name)
@@ -280,7 +283,7 @@ def shard_ids(scan: Scan) -> list[ShardId]:
 
 
 def tokens_of(reads: Iterable[tuple[DatasetRoute, Iterable[ShardId]]]) -> tuple[EpochToken, ...]:
-    """Return one `EpochToken` per dataset, which lists the epoch and the shards that are read."""
+    """Return one `EpochToken` per dataset. Each token lists the epoch and the shards to read."""
     shards: dict[DatasetId, set[ShardId]] = {}
     routes: dict[DatasetId, DatasetRoute] = {}
     for route, ids in reads:

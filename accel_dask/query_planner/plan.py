@@ -70,7 +70,7 @@ class Verdict:
     scan_rows: int | None
     """The number of rows scanned, or None if the source provides no row counts."""
     scan_bytes: int
-    """The total size in bytes of the source files from which the scanned shards were built."""
+    """The total size in bytes of the scanned shards' source files."""
     result_rows: int | None
     """The maximum number of result rows, or None if it is unknown.
 
@@ -115,7 +115,10 @@ class UsedDataset:
     same_rows_as: EpochNumber | None = None
     """See `Epoch.same_rows_as`."""
     content: tuple[ShardId, ...] = ()
-    """The dataset's shards that remain after pruning, whether their rows or rollups are read."""
+    """The dataset's shards that remain after pruning.
+
+    A shard is listed even if the query reads its rollup instead of its rows.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -149,7 +152,7 @@ class PartInput:
     because: str
     """A description of the input's contents for EXPLAIN."""
     enough_rows: int | None = None
-    """The number of rows that satisfies a LIMIT without ORDER BY, or None if all rows are needed.
+    """The number of rows needed for a LIMIT without ORDER BY, or None if all rows are needed.
 
     Once this many rows have arrived, the coordinator does not wait for the remaining executors.
     """
@@ -157,7 +160,7 @@ class PartInput:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fragment:
-    """The SQL that one executor runs, and the queries that fetch its input from other executors."""
+    """The SQL for one executor, together with the queries that other executors run to feed it."""
 
     kind: FragmentKind
     sql: str
@@ -198,12 +201,12 @@ class QueryPlan:
     rollups: tuple[str, ...] = ()
     """See `QueryDraft.rollups`."""
     not_repeatable: str = ""
-    """Why another run on the same rows could give a different result. Empty if it could not."""
+    """The reason why the result could change between runs on unchanged data, or '' if it cannot."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableReference:
-    """A table name in the SQL text that must be replaced with a dataset's shards."""
+    """A table name in the SQL text. The planner replaces the name with the dataset's shards."""
 
     start: int
     end: int
@@ -239,9 +242,7 @@ class ParameterMark:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ValuePlace:
-    """A literal in `ParsedQuery.text` that can be replaced with another value without parsing
-    again.
-    """
+    """A literal in `ParsedQuery.text`. Its value can be changed without parsing the text again."""
 
     number: int
     """The index of the literal in `Form.literals`."""
@@ -312,10 +313,14 @@ class Limit(NamedTuple):
 
     node: exp.Expr
     is_after: bool
-    """Whether the result changes after the constant, as for `<=`, or at it, as for `<`."""
+    """True if the comparison's result changes just after the constant, as for `<=`.
+
+    False if the result changes at the constant, as for `<`.
+    """
     is_lower: bool | None
-    """Whether the limit is the start or the end of the query's period. None if it is neither,
-    because the query also reads rows that fail the comparison.
+    """True if the limit is the start of the query's period, and False if it is the end.
+
+    It is None if the query also reads rows that fail the comparison.
     """
     partner: exp.Expr | None = None
     """The other limit of a BETWEEN, which affects the type in which the values are compared."""
@@ -323,20 +328,23 @@ class Limit(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """The limits that one SELECT compares a time dimension of a rollup with."""
+    """The comparisons in one SELECT between a rollup's time dimension and constants."""
 
     route: DatasetRoute
     column: int
     """The index of the time column in `route.columns`."""
     shards: tuple[int, ...]
-    """The indexes of the shards that the SELECT reads."""
+    """The shards that the SELECT reads, as indexes."""
     grain: str
     limits: tuple[Limit, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EdgeBucket:
-    """A time bucket of a rollup that is read from the dataset's rows, because a filter cuts it."""
+    """A time bucket that a filter selects only in part.
+
+    The query reads such a bucket from the dataset's rows instead of the rollup.
+    """
 
     column: str
     start: str
@@ -356,10 +364,10 @@ class EdgeBucket:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Edges:
-    """The rows of a dataset that a scan reads in place of some buckets of a rollup."""
+    """The dataset rows that a scan reads in place of a rollup's partly selected time buckets."""
 
     route: DatasetRoute
-    """The dataset's own route. Its shards have the same indexes as the rollup's."""
+    """The route of the base dataset. A base shard and its rollup file have the same index."""
     buckets: tuple[EdgeBucket, ...]
     measures: Mapping[str, str]
     """For each measure column of the rollup, the SQL that computes it for a single row."""
@@ -380,7 +388,7 @@ class Scan:
     shards: tuple[int, ...]
     """The indexes of the shards in `route.shards`."""
     edges: Edges | None = None
-    """The rows that are read in addition, if `route` is that of a rollup."""
+    """The dataset rows to read in addition to the rollup, if `route` refers to a rollup."""
 
     @property
     def attachments(self) -> dict[Attachment, ShardSummary]:
@@ -407,13 +415,14 @@ class Series:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Share:
-    """A group of shards that the coordinator lacks, and the executors that have all of them."""
+    """A group of shards that are not on the coordinator, and the executors that have the group."""
 
     shards: frozenset[Attachment]
     executors: tuple[ExecutorRoute, ...]
     """The executors that can read the shards, in order of preference.
 
-    Only one of them is used. All of them also have the datasets in `SpreadRoute.everywhere`.
+    Only one executor is used. Each listed executor also has the datasets in
+    `SpreadRoute.everywhere`.
     """
 
 
@@ -449,11 +458,11 @@ class QueryDraft:
     """The shards that are not in memory on any executor, and are read from the source files."""
     fragments: tuple[Fragment, ...] = ()
     rollups: tuple[str, ...] = ()
-    """Notes on which rollups are read, and why other declared rollups are not."""
+    """Notes that name the rollups in use, and explain why other declared rollups are not used."""
     periods: tuple[Period, ...] = ()
-    """The periods whose edges decided which rollups are read."""
+    """The time ranges (periods) that the planner examined when it chose the rollups."""
     before_rollups: QueryDraft | None = None
-    """The draft as it was before it was rewritten to read rollups, or None if it reads none."""
+    """The draft from before the rollup rewrite, or None if the query reads no rollup."""
     reasons: tuple[str, ...] = ()
     not_repeatable: str = ""
     """See `QueryPlan.not_repeatable`."""

@@ -27,9 +27,9 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """Choose the executors that run the query.
 
     An executor that has all required shards in memory is preferred. If there is none, one executor
-    coordinates the query, and others supply the shards that it lacks. Shards that are not in memory
-    are read from the source files (a cold read) if their dataset allows it. A cold read is also the
-    last resort when executors fail.
+    coordinates the query, and other executors supply the remaining shards. If a shard is not in
+    memory and its dataset allows cold reads, the shard is read from the source files. A cold read
+    is also the last resort when executors fail.
 
     Raises:
         NotResident: If a shard is on no executor and cannot be read cold at the moment.
@@ -70,7 +70,7 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def shard_reads(scans: Iterable[Scan], cold: _Shards) -> dict[DatasetId, ShardReads]:
-    """Return the shards that `scans` read from each dataset that allows cold reads."""
+    """Return the shards in `scans` by dataset, omitting datasets that forbid cold reads."""
     sizes: dict[DatasetId, dict[Attachment, int]] = {}
     for scan in scans:
         if scan.route.cold is ColdPolicy.ALLOW:
@@ -108,7 +108,7 @@ class _Placement:
     """
     cold: list[ExecutorRoute]
     attached: dict[str, _Shards]
-    """The required shards that each executor has, by executor address."""
+    """For each executor address, the required shards that are on that executor."""
     max_cold_bytes: int
 
     @property
@@ -265,7 +265,7 @@ def _check_cold(placement: _Placement, missing: _Shards, context: PlanContext) -
 
 
 def _cold_reasons(placement: _Placement, missing: _Shards) -> Iterable[str]:
-    """Yield one note per dataset that explains which shards are read cold and why."""
+    """Yield a note for each dataset with cold reads. It gives the shard count and the reason."""
     for dataset, required in placement.needed.items():
         cold = required & missing
         if not cold:
@@ -286,9 +286,9 @@ def _cold_reasons(placement: _Placement, missing: _Shards) -> Iterable[str]:
 def _spread(placement: _Placement, missing: _Shards, avoid: frozenset[str]) -> SpreadRoute:
     """Choose the coordinator of a distributed query, and the executors for the other shards.
 
-    The best coordinator needs the fewest other executors. Ties go to the one with the most shards.
-    An executor that reads source files coordinates only if no required shard is in memory.
-    Executors in `avoid` are the last resort.
+    The executor that needs the fewest other executors becomes the coordinator. In a tie, the
+    executor with the most shards is chosen. A cold executor, which reads source files, is chosen
+    only if none of the required shards is in memory. Executors in `avoid` are the last resort.
     """
     executors = (
         placement.hot if missing != placement.required else [*placement.cold, *placement.hot]
@@ -338,9 +338,9 @@ def _everywhere(
 ) -> frozenset[DatasetId]:
     """Return the datasets for which the coordinator and all `peers` have every required shard.
 
-    Each executor can join its own shards with such a dataset locally. However, each peer that reads
-    source files must then read the whole dataset again. A dataset is omitted if these extra reads
-    would exceed `max_cold_scan_bytes`.
+    Each executor can join its own shards with such a dataset locally. However, every cold peer must
+    then read its own copy of the dataset from the source files. A dataset is omitted if these extra
+    reads would exceed `max_cold_scan_bytes`.
     """
     common = [
         dataset
@@ -367,10 +367,10 @@ def _all_shares(
     peers: list[ExecutorRoute],
     coordinator: ExecutorRoute,
 ) -> tuple[Share, ...]:
-    """Assign the shards that the coordinator lacks to other executors, in groups.
+    """Assign the shards that are not on the coordinator to other executors, in groups.
 
-    Shards that are in memory are assigned to executors that have them, with a cold read as the last
-    resort. The shards in `missing` are not in memory, and are assigned to executors that read
+    A shard in memory is assigned to the executors that have it, with a cold read as the last
+    resort. The shards in `missing` are not in memory, so they are assigned to executors that read
     source files. Every chosen executor must also have the shards in `whole`.
     """
     attached = placement.attached
@@ -404,8 +404,8 @@ def _shares(
 ) -> tuple[Share, ...]:
     """Assign the `missing` shards to the executors in `peers`, with one `Share` per group.
 
-    Two shards of a peer are in the same group if the same executors in `capable` have replicas of
-    both. If the peer fails, any one of those executors can then read the whole group.
+    Each peer's shards are grouped by the set of `capable` executors that have replicas of them. If
+    the peer fails, any executor in that set can read the whole group.
     """
     shares: list[Share] = []
     for peer in peers:

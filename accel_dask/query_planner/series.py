@@ -1,9 +1,8 @@
 """Limits the number of values that `range` and `generate_series` produce.
 
-If the arguments are constants, the length of the series is computed during planning. This is not
-possible if they use parameters or the current time, because a cached plan must be valid for all
-their values. Such a series is given a maximum length, which DuckDB checks before it produces the
-first row.
+If the arguments are constants, the length of the series is computed during planning. If they use
+parameters or the current time, the length can change each time a cached plan runs. Such a series is
+given a maximum length, which DuckDB checks before it produces the first row.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from accel_dask.query_planner.plan import Edit, Series
 from accel_dask.query_planner.prune.constants import constant_of, least_length
 
 MAX_OPEN_SERIES: Final = 1_000_000
-"""The maximum number of rows of a series in FROM whose bounds are not constant."""
+"""The maximum row count of a series in FROM, if the series has non-constant bounds."""
 MAX_UNNESTED: Final = 100_000
 """The maximum total length of all `range` and `generate_series` calls inside `unnest`.
 
@@ -32,8 +31,7 @@ DuckDB builds each of these series as a list in memory.
 def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, ...]:
     """Return a `Series` with the maximum row count for each `range` or `generate_series` call.
 
-    `spare_rows` is what remains of `max_scan_rows` after the rows of the query's tables are
-    counted.
+    `spare_rows` is `max_scan_rows` minus the rows that the query reads from its tables.
 
     Raises:
         TextLimit: If a series that is used as a list is too long.
@@ -136,7 +134,7 @@ def _check_list(call: exp.Expr, count: int | None, max_values: int) -> None:
 
 
 def _is_unnested(call: exp.Expr) -> bool:
-    """Return whether `call` is the argument of an `unnest` that is evaluated only once.
+    """Return whether `call` is the argument of `unnest`, and that `unnest` is evaluated only once.
 
     An `unnest` is evaluated once if it is in a FROM clause, or in a SELECT that has no FROM clause.
     Anywhere else, it is evaluated for each table row.

@@ -26,7 +26,7 @@ _MAX_DEPTH: Final = 64
 
 @dataclass(slots=True)
 class _CachedAnalysis:
-    """The parts of a cost estimate that do not depend on literals, cached per statement form."""
+    """The literal-independent parts of a cost estimate, cached for each statement form."""
 
     shape: str = ""
     """See `Verdict.shape`."""

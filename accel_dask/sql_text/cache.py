@@ -14,11 +14,11 @@ _K = TypeVar("_K", bound=Hashable)
 _V = TypeVar("_V")
 
 Turn = Callable[[], AbstractContextManager[object]]
-"""A function that returns a context manager, which a cache enters before expensive work.
+"""A function that returns a context manager for limiting expensive work.
 
-The expensive work is parsing, translating or planning. The caller of the cache uses the context
-manager to limit how much of that work runs at once. A cache hit never calls the function. If the
-function raises an exception, the exception propagates, and the caller can repeat the lookup.
+A cache enters the context manager before it parses, translates or plans. The caller can thus limit
+how much of that work runs at once. A cache hit never calls the function. Any exception from the
+function propagates, and the caller can then repeat the lookup.
 """
 
 MAX_INLINE_LENGTH: Final = 2048

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from accel_dask.sql_text.tokens import comment_end
 
 MAX_LENGTH: Final = 8 * 1024
-"""The length in characters of the longest statement that is scanned."""
+"""The maximum statement length, in characters. Longer statements are not scanned for literals."""
 
 _WHITESPACE: Final = " \t\r\n\f"
 _WORD: Final = r"[\w$\x80-\U0010ffff]"

@@ -13,9 +13,9 @@ def marker(slot: int) -> str:
     """Return a placeholder for slot number `slot`, to be used in the SQL of a template.
 
     The placeholder is a string literal with NUL characters, so it cannot occur in a valid
-    statement. It also contains both kinds of quotes. If it is embedded in another string or a
-    quoted name, its quotes are escaped and `SqlTemplate.parse` no longer recognizes it. This
-    prevents a value from being inserted there without escaping.
+    statement. It also contains both kinds of quotes. Inside another string or a quoted name, those
+    quotes are escaped, so `SqlTemplate.parse` does not find a slot there. As a result, an unescaped
+    value is never inserted into a string or a name.
     """
     return f"'\0#{slot}\"''\0'"
 

@@ -1,12 +1,14 @@
 """Resolves the names in a query and determines which conditions filter which tables.
 
-A condition can be pushed down to a table if it rejects every result row that the skipped table rows
-would have produced. On the null-supplying side of an outer join, this holds only for conditions
-that also reject a row of NULLs, because a row that loses its match is returned padded with NULLs.
+Pushing a condition down to a table skips some of the table's rows. This is safe if the condition
+would have rejected every result row derived from the skipped rows. On the null-supplying side of an
+outer join, the condition must also reject a row of NULLs, because the join pads unmatched rows with
+NULLs.
 
-A condition on a column of a subquery or CTE is traced to the underlying table, provided that no
-operator in between (LIMIT, a window function, grouping by other columns) depends on the unfiltered
-rows. Constructs that are not recognized filter nothing. This module performs no I/O.
+If a condition refers to a column of a subquery or CTE, the column is traced to the underlying
+table. Tracing stops at any operator that depends on the unfiltered rows, such as LIMIT or a window
+function. It also stops at a GROUP BY unless the column is a grouping key. Unrecognized constructs
+filter nothing. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -65,9 +67,9 @@ from accel_dask.query_planner.plan import FormFacts
 logger = logging.getLogger(__name__)
 
 _MAX_QUERIES: Final = 400
-"""The maximum number of queries and subqueries in which names are resolved.
+"""The maximum number of queries and subqueries that name resolution visits.
 
-A CTE counts once per reference. Shard pruning is skipped for a statement that has more.
+A CTE counts once per reference. Shard pruning is skipped if a statement exceeds this limit.
 """
 _MAX_COLUMNS: Final = 100_000
 """Pruning is skipped if a statement and its subqueries have more output columns than this.
@@ -110,13 +112,13 @@ class Bindings(NamedTuple):
     scopes: Mapping[int, Joined] = MappingProxyType({})
     """The join tree of each SELECT, by node ID."""
     columns: Mapping[int, tuple[exp.Column, Joined]] = MappingProxyType({})
-    """Maps the node ID of each column reference to that node and the tables that it can see."""
+    """The column references by node ID, each paired with the tables that are in scope for it."""
     item_names: Set[int] = frozenset()
     """The node IDs of the ORDER BY elements that name a select-list item by its position or alias,
     as in `ORDER BY 2`.
     """
     whole: Set[int] = frozenset()
-    """The node IDs of tables whose columns are all used, for example by a star."""
+    """The node ID of each table whose columns are all used, for example through `*`."""
     sources: Mapping[int, Source] = MappingProxyType({})
     """The `Source` that describes each table or subquery in FROM, by the ID of its syntax node."""
     outputs: Mapping[int, Output] = MappingProxyType({})
@@ -150,9 +152,9 @@ class Bindings(NamedTuple):
         return frozenset(name for name, are_all in found.items() if are_all)
 
     def keeps_rows(self, table: exp.Table, select: exp.Select) -> bool:
-        """Return whether every row that `select` reads is derived from one row of `table`.
+        """Return whether each input row of `select` is derived from one row of `table`.
 
-        This is false if an outer join can put NULLs in place of a row of `table`. It is also false
+        Return False if an outer join can put NULLs in place of a row of `table`. Also return False
         if a join chooses among the rows of `table`, as ASOF JOIN does.
         """
         joined = self.scopes.get(id(select), Joined())
@@ -335,7 +337,7 @@ class _Binder:
         return output
 
     def _types_of(self, name: str) -> list[str]:
-        """Return the type of every column called `name` in the datasets that the query reads."""
+        """Look up the column `name` in each of the query's datasets, and return the types found."""
         columns = (column for route in self._routes.values() for column in route.columns)
         return [column.type for column in columns if folded(column.name) == name]
 
@@ -568,9 +570,8 @@ class _Binder:
 def _sampled(joined: Joined, node: exp.Expr) -> Joined:
     """Disable filter pushdown to the tables in `joined` if `node` has a sample clause.
 
-    Filtering the tables first would change the rows from which a sample such as `10 ROWS` is drawn.
-    Pushdown stays enabled if the sample selects each row independently. Return the updated join
-    tree.
+    Return the updated join tree. A sample such as `10 ROWS` must be drawn from the unfiltered rows.
+    Pushdown stays enabled if the sample selects each row independently.
     """
     sample = node.args.get("sample")
     if sample is None or is_by_chance(sample):

@@ -1,4 +1,4 @@
-"""Determines which columns of a table a query may use."""
+"""Determines which columns a query may use from each table."""
 
 from __future__ import annotations
 
@@ -71,9 +71,9 @@ class UsedColumns:
         return known
 
     def of(self, scan: Scan) -> tuple[Column, ...]:
-        """Return the columns of the scanned table that the query uses, in table order.
+        """Return the columns that the query uses from the table of `scan`, in table order.
 
-        If the query uses none, as in `count(*)`, return the narrowest column.
+        If the query uses no columns, as in `count(*)`, return the narrowest column.
         """
         if self._without:
             return self._find_used(scan)

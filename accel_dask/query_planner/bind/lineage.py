@@ -1,4 +1,4 @@
-"""Traces result columns to the dataset columns that they copy unchanged."""
+"""Traces each result column to the dataset columns from which it is copied unchanged."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ class Lineage:
     columns: tuple[tuple[Column, ...], ...] = ()
     """For each result column, the dataset columns from which its values are copied.
 
-    A column of a UNION has several, and a computed column has none. Trailing result columns are
-    omitted if the planner cannot determine them.
+    A column of a UNION has several source columns, and a computed column has none. Trailing result
+    columns are omitted if the planner cannot determine them.
     """
     rows_of: DatasetRoute | None = None
     """The dataset, if the statement is a plain `SELECT ... FROM dataset [WHERE ...]`, else None."""

@@ -107,11 +107,11 @@ def passes_collation(node: exp.Expr) -> bool:
 
 
 def opaque_part(select: exp.Select) -> str:
-    """Name a construct that prevents computing `select` from partial results or from a rollup.
+    """Return the name of a construct in `select` that rules out partial results and rollups.
 
-    Return '' if there is none. COLLATE is such a construct, because a collation is lost when values
-    are sent to another executor. A sample is another, because it differs between executors. The
-    remaining constructs, such as `COLUMNS(...)`, read columns that the SQL text does not name.
+    Return '' if there is no such construct. COLLATE is one, because a collation is lost when values
+    are sent to another executor. A sample is another, because each executor would draw its own. The
+    remaining constructs, such as `COLUMNS(...)`, read columns without naming them.
     """
     for node in select.walk(prune=lambda part: part is select.args.get("with_")):
         name = _OPAQUE.get(type(node))
@@ -152,9 +152,10 @@ def column_at(node: exp.Expr) -> exp.Column | None:
 
 
 def names_in(parts: Iterable[Any]) -> list[exp.Expr]:
-    """Return the outermost nodes within `parts` that may refer to columns.
+    """Search `parts` for nodes that may refer to columns, and return the outermost ones.
 
-    These are column references, stars, subqueries, `COLUMNS(...)` and lambdas that use columns.
+    Such nodes are column references, stars, subqueries, `COLUMNS(...)` and lambdas that use
+    columns.
     """
     found: list[exp.Expr] = []
     pending = [*parts]

@@ -59,7 +59,10 @@ def resolve(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def _parameters(names: Names) -> tuple[str, ...]:
-    """Return the type of the column that each parameter is compared with, or '' if unknown."""
+    """Return a type for each parameter, or '' where the type is unknown.
+
+    A parameter takes the type of the column that it is compared with.
+    """
     types = [""] * names.parsed.parameters
     for placeholder, number in placeholders(names.parsed):
         parent = placeholder.parent

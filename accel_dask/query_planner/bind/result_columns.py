@@ -28,17 +28,18 @@ from accel_dask.query_planner.gate.statement import position_of
 Types = Callable[[str], list[str]]
 
 _WITHOUT_PLAIN_NAME: Final = (exp.AggFunc, exp.Binary, exp.Literal, exp.Cast, exp.TimestampTrunc)
-"""The kinds of expression that DuckDB names after their SQL text if they have no alias.
+"""The kinds of expression for which DuckDB uses the SQL text as the default column name.
 
-For example, the column `sum(x)` is called "sum(x)". Such a name is never a plain identifier.
+For example, the column `sum(x)` is called "sum(x)" unless it has an alias. Such a name is never a
+plain identifier.
 """
 
 
 def selected(select: exp.Select, joined: Joined, types: Types) -> Output:
     """Return the output columns of the query `select`.
 
-    `joined` describes the query's FROM clause. `types` is a function that takes a column name and
-    returns the type of that column in each table that has it.
+    `joined` describes the query's FROM clause. `types` is a function that takes a column name. It
+    returns one type for each table that has a column of that name.
     """
     columns: list[OutputColumn] = []
     is_complete = True
@@ -95,10 +96,10 @@ def generated(source: exp.Expr) -> Output:
 
 
 def ordered_by(by: exp.Expr, names: Iterable[str]) -> list[int]:
-    """Return the 1-based positions of the result columns that the sort key `by` refers to.
+    """Find the result columns that the sort key `by` refers to, and return their 1-based positions.
 
-    `names` lists the lowercase names of the result columns. The list of positions is empty if `by`
-    is an expression, and has several entries if several columns have the same name. A position such
+    `names` lists the lowercase names of the result columns. The returned list is empty if `by` is
+    an expression. It has several entries if several columns share the name in `by`. A position such
     as `ORDER BY 9` is returned without checking that the column exists.
     """
     position = position_of(by)

@@ -146,9 +146,9 @@ class SelectScope:
     def is_alias(self, column: exp.Column) -> bool:
         """Return whether `column` refers to an alias in the select list.
 
-        The caller must first check that no table in FROM has a column of that name. If a table
-        itself has that name, the reference means the table's whole row, not the alias. In ORDER BY,
-        however, the alias takes precedence.
+        The caller must first check that the name is not a column of any table in FROM. If the name
+        is also a table name, it refers to that table's whole row and not to the alias. The
+        exception is ORDER BY, where the alias takes precedence.
         """
         name = folded(column.name)
         is_row = any(source.name == name for source in self.sources)
@@ -204,5 +204,5 @@ def _is_constant(source: exp.Expr) -> bool:
 def _is_known(column: exp.Column, scopes: tuple[SelectScope, ...]) -> bool:
     if any(scope.resolve(column) for scope in scopes):
         return True
-    # The name may be an alias in the select list that no column shadows.
+    # The name may refer to an alias in the select list, unless a column shadows the alias.
     return bool(scopes) and scopes[0].is_alias(column)

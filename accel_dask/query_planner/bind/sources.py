@@ -30,9 +30,9 @@ _KINDS: Final = {
     "TIMESTAMP WITH TIME ZONE": "timestamptz",
 }
 OPAQUE: Final = "opaque"
-"""The value that `kind_of` returns for types whose values shard pruning cannot compare.
+"""The type category for values that shard pruning cannot compare; see `kind_of`.
 
-For columns of these types, pruning uses only the null counts.
+For columns in this category, pruning uses only the null counts.
 """
 
 
@@ -83,7 +83,7 @@ class Link(NamedTuple):
     """A join condition such as `a.x = b.y`, seen from the table `a`.
 
     `column` is the index of `x`, and `others` lists the table columns that `y` comes from. A row of
-    `a` can contribute to the result only if its value of `x` occurs in one of those columns.
+    `a` can contribute to the result only if its value of `x` occurs in one of the `others`.
     """
 
     column: int
@@ -99,10 +99,10 @@ class Origin(NamedTuple):
 
 
 Origins = tuple[Origin, ...]
-"""The table columns that a column's values are copied from, or an empty tuple if they are unknown.
+"""The table columns that supply a column's values, or an empty tuple if they are unknown.
 
-There can be several, for example after a UNION. They then have the same type, and a condition on
-the column can be pushed down to each of them.
+A column can have several origins, for example after a UNION. All origins then have the same type,
+and a condition on the column can be pushed down to each origin.
 """
 
 
@@ -127,8 +127,7 @@ class OutputColumn(NamedTuple):
     copy_of: tuple[Place, ...] = ()
     """The table columns that the values are copied from.
 
-    This differs from `origins`, which is cleared when filters must not be pushed down to the table,
-    for example because of a LIMIT in between.
+    Unlike `origins`, this field stays set when filter pushdown is blocked, for example by a LIMIT.
     """
     spelling: str = ""
     """The name with its original letter case, as DuckDB shows it, or '' if that is unknown."""
@@ -160,7 +159,7 @@ class Output:
 
     @property
     def order_names(self) -> tuple[str, ...]:
-        """The column names, with '' for those that the query's ORDER BY cannot refer to."""
+        """The column names. A name is replaced with '' if ORDER BY cannot refer to that column."""
         return tuple("" if column.is_field else column.name for column in self.columns)
 
     def sealed(self) -> Output:
@@ -213,7 +212,7 @@ class Source:
     name: str
     output: Output
     tenant: str = ""
-    """The lowercase name of the dataset's tenant, which may qualify column names.
+    """The lowercase tenant name, which a query may use as a prefix of this source's columns.
 
     It is empty if the source has an alias or is not a dataset.
     """
@@ -297,8 +296,8 @@ class Condition(NamedTuple):
 Star = tuple[tuple[Source, frozenset[str]], ...] | None
 """The columns that `*` expands to, or None if they are unknown.
 
-Each element is a pair: a table or subquery, and the names of the columns to omit from it. The
-omitted columns are USING columns, which `*` has already taken from an earlier table.
+Each element is a pair (table or subquery, names of omitted columns). A USING column is omitted if
+an earlier table already supplies it.
 """
 
 
@@ -421,7 +420,7 @@ class Joined:
         return (owners[0], name) if len(owners) == 1 else None
 
     def column(self, name: str, key: Key | None) -> OutputColumn:
-        """Return the result column, called `name`, that selects the input column `key`."""
+        """Return a result column called `name` whose values come from the input column `key`."""
         spelling = self._spelling(name, key)
         if key is None:
             return OutputColumn(name, spelling=spelling)
@@ -583,7 +582,7 @@ class Resolver:
         self._classes = classes
         self._known: dict[int, Operand | None] = {}
         self.nullable: set[int] = set()
-        """The tables in the condition so far that are on the nullable side of an outer join."""
+        """The tables seen so far in the condition, if an outer join may pad them with NULLs."""
 
     def source_of(self, table: exp.Table) -> Source | None:
         """Return the `Source` for `table` if the condition may be applied before the join.

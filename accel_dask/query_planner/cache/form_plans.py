@@ -5,8 +5,9 @@ conditions affect only which shards are read. Everything else in a plan follows 
 the form and the routing table. So if two statements of one form read the same shards, their plans
 differ only in the literals, and one plan can serve as a template for the other.
 
-If a rollup matches the statement, the literals also decide which of its time buckets are cut. The
-layout of these edges is then part of the template's key, and their bounds are further slots.
+If a rollup matches the statement, the literals also decide which time buckets are only partly
+selected. These buckets are called edges. The template's key then includes the layout of the edges,
+and the template has extra slots for their bounds.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class PlanInputs:
     """
 
     routing: RoutingTable
-    """The latest routing table that was checked and still contained the same `routes`."""
+    """The most recent routing table in which `routes` were found to be unchanged."""
     quota: Quota
     routes: tuple[DatasetRoute, ...]
     """The datasets that the plans read. If empty, the plans depend on the whole routing table."""
@@ -134,10 +135,9 @@ class _PlanTemplate(NamedTuple):
 
 
 class _Distributed(NamedTuple):
-    """A cache entry which records that a query must run on several executors.
+    """A cache entry that marks a query as distributed over several executors.
 
-    The plan template of such a query is stored under a second key, which includes a
-    `_Distribution`.
+    The query's plan template is stored separately, under a key that includes a `_Distribution`.
     """
 
     executors: tuple[ExecutorRoute, ...]
@@ -145,18 +145,18 @@ class _Distributed(NamedTuple):
 
 
 _Distribution = tuple[tuple[str, ...], tuple[int, ...]]
-"""The extra part of the cache key for a plan that runs on several executors.
+"""The extra part of the cache key for a distributed plan.
 
-The first element lists the executors' addresses in order of preference, which decides where each
-shard is read. The second element records which literals are equal: for each literal, it holds the
-index of the first literal with the same value. This matters because the planner runs identical
-subqueries only once.
+The first element lists the executors' addresses in order of preference. This order decides where
+each shard is read. The second element records which literals are equal, because the planner runs
+identical subqueries only once. For each literal, it holds the index at which that value first
+occurs.
 """
 _Key = tuple[object, ShardMasks, Hashable, _Distribution | None]
-"""The statement form, the shards, `EdgeValues.layout` and the distribution.
+"""The cache key of a template: (statement form, shards, `EdgeValues.layout`, distribution).
 
-A lookup starts with the last two elements set to None. If it finds a `FormEdges` or a
-`_Distributed`, that entry provides the next element.
+A lookup starts with the layout and the distribution set to None. If the lookup finds a `FormEdges`,
+it is repeated with the layout. If it finds a `_Distributed`, it is repeated with the distribution.
 """
 TemplateCache = BoundedCache[_Key, _PlanTemplate | FormEdges | _Distributed]
 """The cache of plan templates. All statement forms share its memory budget."""
@@ -175,9 +175,9 @@ class FormPlans:
         """
         self._is_analyzed = False
         self._pruning: FormPruning | None = None
-        """The object that selects the shards for new literals of this statement form.
+        """Selects the shards when this statement form is run with new literals.
 
-        It is None if the literals may affect more of the plan than the choice of shards.
+        It is None if the literals may also affect other parts of the plan.
         """
 
     def find(
@@ -185,8 +185,8 @@ class FormPlans:
     ) -> CachedPlan | None:
         """Build the plan for `sql` from a cached template, or return None if no template applies.
 
-        `values` lists the statement's literals. Set `has_tree` if the caller has exclusive use of
-        the syntax tree that all statements of this form share.
+        `values` lists the statement's literals. All statements of this form share one syntax tree.
+        Set `has_tree` if the caller has exclusive use of that tree.
         """
         try:
             masks = self._pruning.masks(values, has_tree=has_tree) if self._pruning else None
@@ -267,9 +267,9 @@ def _distribution(entry: _Distributed, values: Values, seed: str) -> _Distributi
 
 
 def _form_pruning(draft: QueryDraft, plan: QueryPlan) -> FormPruning | None:
-    """Return a `FormPruning`, which selects the shards for other literals of this statement form.
+    """Return a `FormPruning`, which selects the shards when the statement's literals change.
 
-    Return None if the literals may affect more of the plan than the choice of shards.
+    Return None if the literals may also affect other parts of the plan.
     """
     assert draft.parsed is not None
     if draft.is_rewritten or not draft.scans or not draft.parsed.places or len(plan.fragments) != 1:
@@ -301,7 +301,7 @@ def _template(
 
     Return None if filling in the original `values` does not reproduce `plan` exactly.
     """
-    # A distributed plan merges equal inputs, so equal values must have equal markers there.
+    # A distributed plan merges identical inputs, so literals with equal values must share a marker.
     slots = range(len(values)) if draft.spread is None else map(values.index, values)
     marked = _split_with([marker(slot) for slot in slots], draft, context, values)
     (fragment,) = marked.fragments

@@ -22,16 +22,15 @@ from accel_dask.sql_text.forms import Form
 
 
 class KnownForm:
-    """The syntax tree of a statement form, and the plan templates made from it.
+    """The syntax tree and the plan templates of one statement form.
 
-    This class is thread-safe. Only one statement can use the tree at a time. A statement that finds
-    the tree in use is parsed separately.
+    This class is thread-safe. Only one statement can use the tree at a time. If the tree is in use,
+    any other statement is parsed separately.
     """
 
     def __init__(self, parsed: ParsedQuery, templates: TemplateCache) -> None:
         self.parsed: Final = parsed
-        """The statement of this form that was parsed first. Later statements reuse its syntax tree.
-        """
+        """The first statement that was parsed for this form. Later statements reuse its tree."""
         self._tree_token: Final = [True]
         """A lock: the list is empty while the tree is in use. `pop` and `append` are atomic."""
         self._templates: Final = templates

@@ -1,7 +1,8 @@
 """The plan cache, through which the gateway plans statements.
 
-A plan is specific to the values in its statement, because they decide which shards are pruned. The
-work that does not depend on them is stored in a `KnownForm` and shared by all statements of a form.
+A plan is specific to the literals in its statement, because the literals decide which shards are
+pruned. Results that are independent of the literals are stored in a `KnownForm`, which all
+statements of one form share.
 """
 
 from __future__ import annotations
@@ -46,10 +47,10 @@ class PlanCache:
             BoundedCache(budget.split(8)) if templates is None else templates
         )
         self._fixed: Final = BoundedCache[Hashable, tuple[int, ...]](budget.split(8))
-        """For each statement form, the positions of the literals that cannot be substituted.
+        """For each statement form, the positions of its fixed literals.
 
-        A LIMIT count is such a literal. Statements in which these literals differ are cached
-        separately.
+        A fixed literal, such as a LIMIT count, cannot be substituted. Two statements are cached
+        separately if their fixed literals differ.
         """
         self._forms: Final = BoundedCache[Hashable, KnownForm](budget.split(2))
 
@@ -57,11 +58,14 @@ class PlanCache:
         return len(self._plans)
 
     def draft(self) -> PlanCache:
-        """Return an empty cache for plans on a future routing table, to be passed to `adopt`."""
+        """Return an empty cache in which to prepare plans for a future routing table.
+
+        Pass the filled cache to `adopt`.
+        """
         return PlanCache(self._budget, self._templates)
 
     def adopt(self, draft: PlanCache) -> None:
-        """Take over the plans and statement forms of a cache that `draft` returned."""
+        """Take over the plans and statement forms of a cache created with `PlanCache.draft`."""
         self._plans.update(draft._plans)
         self._fixed.update(draft._fixed)
         self._forms.update(draft._forms)
@@ -116,7 +120,7 @@ class PlanCache:
         return parsed
 
     def form_key(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> Hashable:
-        """Return a key that is equal for statements that differ only in the values of conditions.
+        """Return a key that identifies `sql` regardless of the literal values in its conditions.
 
         Raises:
             QueryError: If the gate rejects the statement.

@@ -56,7 +56,7 @@ The functions are faster equivalents of `Comparison.truths`, and must select the
 
 _MAX_MEMO_ENTRIES: Final = 100
 _MAX_MEMO_LENGTH: Final = 200
-"""The maximum total length, in characters, of the literals for which a pruning result is cached."""
+"""A pruning result is cached only if its literals total at most this many characters."""
 
 
 class FormPruning:
@@ -88,11 +88,10 @@ class FormPruning:
                     self._constant_masks[table] &= mask
 
     def masks(self, values: Values, *, has_tree: bool) -> ShardMasks | None:
-        """Return the shards to read for the literals `values`, or None if that cannot be decided.
+        """Return the shards to read for the literals `values`, or None if they are unknown.
 
-        Some conditions can be evaluated only by writing the literals into the shared syntax tree.
-        These conditions require `has_tree`, which means that the caller has exclusive use of the
-        tree.
+        Set `has_tree` if the caller has exclusive use of the shared syntax tree. Some conditions
+        can be evaluated only in that case, because their literals must be written into the tree.
         """
         masks = self._constant_masks.copy()
         for condition in self._conditions:
@@ -113,10 +112,10 @@ class _ShardTest(NamedTuple):
     may_match: Callable[[_Bounds, Any, Any], Sequence[int]]
     bounds: _Bounds
     common: _Bounds
-    """The highest minimum and the lowest maximum of the column over all shards.
+    """The column's highest minimum and lowest maximum over all shards.
 
-    If a constant passes the test against this pair, no shard can be pruned, so the shards need not
-    be tested individually.
+    If a constant passes the test against this pair, it passes for every shard. The shards then need
+    not be tested individually.
     """
 
 
@@ -162,7 +161,7 @@ class _Condition:
             set_value(place, value)
         predicate = predicate_of(self._condition.expression, self._condition.resolver.operand)
         if tuple(operands(predicate)) != self._operands:
-            return None  # The plan would name other columns as the reason for its pruning.
+            return None  # The cached plan would list the wrong pruning columns.
         return [
             (table, _mask(predicate.truths(self._tables[table])))
             for table in filtered_by(self._condition, predicate)

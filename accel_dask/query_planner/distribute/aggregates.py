@@ -1,7 +1,8 @@
 """Two-phase aggregation: the partial aggregate that each executor computes, and the final merge.
 
-Where no simpler decomposition exists, each executor exports the aggregate's internal state, and the
-coordinator combines the states as DuckDB combines those of its threads.
+Some aggregates have no simple partial result. For these, each executor exports the aggregate's
+internal state. The coordinator then combines the states, just as DuckDB combines the states of its
+threads.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ _OF_DOUBLES: Final = {
     "var_samp": 1,
     "variance": 1,
 }
-"""The number of arguments of each aggregate that converts all of its arguments to DOUBLE."""
+"""The aggregates that convert all arguments to DOUBLE, each with its number of arguments."""
 
 NUMBER: Final = "a number"
 """The type name used for an expression that is numeric, but whose exact type is unknown."""
@@ -167,9 +168,9 @@ def aggregate_of(call: exp.Expr, text: str, argument_type: str) -> Aggregate | N
 
 
 def _state_types(name: str, arguments: int, argument_type: str) -> list[str]:
-    """Return the argument types that DuckDB needs to restore the aggregate's exported state.
+    """Return the aggregate's argument types, or an empty list if they are unknown.
 
-    Return an empty list if the types are unknown.
+    DuckDB needs these types to restore the aggregate's exported state.
     """
     if name == "avg" and arguments == 1 and _AVG_TYPES.fullmatch(argument_type):
         return [argument_type]

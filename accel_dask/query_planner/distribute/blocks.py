@@ -1,11 +1,11 @@
-"""Determines which SELECTs of a query can be computed in parts, and why others cannot.
+"""Determines whether each SELECT of a query can be computed in parts, and if not, why.
 
 A spread table is a table whose shards are spread over several executors. A part is the query that
 one executor runs on its shards, and the coordinator is the executor that merges the parts.
 
-A block is a SELECT that reads exactly one spread table. All of its other tables must be present on
-every executor. Each row produced by its FROM and WHERE clauses derives from one row of the spread
-table, so the block's rows are the union of the executors' rows.
+A block is a SELECT that reads exactly one spread table. The block's other tables must be present on
+every executor. After FROM and WHERE, each row derives from one row of the spread table. The block's
+rows are therefore the union of the executors' rows.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class AggregateCall:
 
 @dataclass(slots=True)
 class Block:
-    """A SELECT that several executors can compute in parts, each on its own shards of one table."""
+    """A SELECT that is split across executors. Each executor reads its own shards of one table."""
 
     select: exp.Select
     scope: SelectScope
@@ -243,9 +243,9 @@ class BlockReader:
         return Block(select, scope, scan, tuple(self._others(parts, scan)))
 
     def _others(self, parts: list[exp.Expr], spread: Scan) -> Iterator[Scan]:
-        """Yield the scan of each table that the clauses in `parts` read.
+        """Yield a scan for each table that is read by the clauses in `parts`.
 
-        The scan of the distributed table, which is passed as `spread`, is skipped.
+        Skip `spread`, which is the scan of the distributed table.
         """
         for table in (table for part in parts for table in part.find_all(exp.Table)):
             if is_generated(table):

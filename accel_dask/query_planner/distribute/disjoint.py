@@ -1,4 +1,4 @@
-"""Finds columns whose value ranges do not overlap between the executors that read a table."""
+"""Finds a table's columns for which each executor has a separate range of values."""
 
 from __future__ import annotations
 
@@ -58,9 +58,10 @@ def _is_disjoint(bounds: Bounds, shards: Sequence[tuple[int, int]]) -> bool:
 
 
 def _are_apart(ranges: Sequence[tuple[Any, Any, int]]) -> bool:
-    """Return whether no range overlaps a range that belongs to another executor.
+    """Return whether the ranges of different executors never overlap.
 
-    Each range is (lower bound, upper bound, executor number). They must be sorted by lower bound.
+    Each range is (lower bound, upper bound, executor number). `ranges` must be sorted by lower
+    bound.
     """
     reach: dict[int, Any] = {}
     """The largest upper bound seen so far for each executor."""

@@ -1,9 +1,11 @@
 """Determines which rows and columns other executors must send to the coordinating executor.
 
-Conditions that hold for every row that the query uses are pushed down to the sending executors. If
-a condition refers only to the table being sent, it is then removed from the coordinator's query,
-and columns that only this condition uses are not sent. A join with a filtered table that every
-executor has is pushed down as a semi-join, `key IN (SELECT ...)`.
+A condition is pushed down to the sending executors if every row needed by the query satisfies it.
+If the condition refers only to the table being sent, it is also removed from the coordinator's
+query. A column is then not sent unless the rest of the query uses it.
+
+A join is pushed down as a semi-join, `key IN (SELECT ...)`, if the joined table is filtered and is
+present on every executor.
 """
 
 from __future__ import annotations
@@ -70,9 +72,9 @@ class Conditions:
                 yield Condition(self._text.cut(*span), span=None if stays else span)
 
     def _joined(self, scan: Scan, seen: frozenset[int]) -> Iterator[Condition]:
-        """Yield a condition `key IN (SELECT ...)` for each filtered table that `scan` is joined to.
+        """Yield a condition `key IN (SELECT ...)` for each join of `scan` with a filtered table.
 
-        With these conditions, executors do not send rows that have no match in the join.
+        These conditions let executors skip the rows that have no match in the join.
         """
         select = own_select(scan.reference.node)
         if select is None or len(seen) > _MAX_DEPTH:
@@ -160,10 +162,10 @@ def may_be_distinct(types: Iterator[str]) -> bool:
 
 
 def _outer(select: exp.Select) -> Iterator[exp.Select]:
-    """Yield each outer SELECT whose WHERE clause or select list contains the subquery `select`.
+    """Yield each outer SELECT that contains the subquery `select` in WHERE or in its select list.
 
-    The result of the subquery is irrelevant for rows that an outer SELECT discards. The conditions
-    of the outer SELECTs can therefore be used to filter the subquery's tables.
+    If an outer SELECT discards a row, the subquery's result for that row is irrelevant. The
+    conditions of the outer SELECTs can therefore be used to filter the subquery's tables.
     """
     node: exp.Expr = select
     while node.parent is not None:

@@ -1,4 +1,4 @@
-"""Names and rewrites the select list of a SELECT that is split across executors."""
+"""Rewrites the select list, and names its columns, when a SELECT is split across executors."""
 
 from __future__ import annotations
 
@@ -69,10 +69,10 @@ def item_name(item: exp.Expr, block: Block, text: SplicedText) -> str:
 
 
 def check_order(block: Block, names: Sequence[str]) -> None:
-    """Check that ORDER BY does not use a name that several result columns share.
+    """Check that ORDER BY does not use an ambiguous result column name.
 
     `names` lists the quoted names of the result columns. The coordinator's query gives every column
-    an alias, which would change the column that a shared name refers to.
+    an alias. If two columns share a name, these aliases would change which one ORDER BY sorts by.
 
     Raises:
         NotMergeable: If ORDER BY uses such a name.
@@ -138,9 +138,9 @@ class SourceWriter:
 
     @property
     def width(self) -> int:
-        """The minimum size in bytes of a row that is sent to the coordinator.
+        """The minimum size in bytes of each row sent to the coordinator.
 
-        Only the columns of the table that is spread over executors are counted.
+        Only the distributed table's columns are counted.
         """
         spread = self._block.spread
         name = folded(spread.reference.node.alias_or_name)
@@ -204,7 +204,7 @@ class SourceWriter:
     def _replace_column(self, node: exp.Column, key: Key) -> None:
         span = span_of(node, self._text)
         if key not in self._known:
-            # The executor removes the prefix from error messages, which then name the column.
+            # The executor strips this prefix from error messages, so users see the column's name.
             self._known[key] = quoted(f"{_COLUMN}{len(self.columns)}:{node.name}")
             self.columns.append((self._known[key], span))
         self.edits.append(Edit(start=span[0], end=span[1], replacement=self._known[key]))

@@ -24,9 +24,9 @@ _NOT_PER_ROW: Final = AGGREGATES | {"unnest"}
 def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
     """Return how many rows of `query` are enough to fill its LIMIT, or None if all are needed.
 
-    The count includes the OFFSET. The LIMIT may also belong to an enclosing query, provided that
-    this query neither filters nor aggregates the rows. Examples are a plain SELECT, a UNION ALL,
-    and a query that contains the only reference to a CTE.
+    The count includes the OFFSET. The LIMIT may also belong to an enclosing query that neither
+    filters nor aggregates the rows. The enclosing query can be a plain SELECT or a UNION ALL. If
+    `query` is a CTE, it must be referenced only once.
     """
     node: exp.Expr | None = query
     while node is not None and not node.args.get("order"):
@@ -39,7 +39,7 @@ def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
 
 
 def may_skip_parts(draft: QueryDraft) -> bool:
-    """Return whether a LIMIT may let the statement finish without all rows of a table."""
+    """Return whether a LIMIT may let the statement finish before it has read a whole table."""
     assert draft.parsed is not None
     text = SplicedText(draft.parsed, ())
     selects = filter(None, (own_select(scan.reference.node) for scan in draft.scans))
@@ -47,7 +47,7 @@ def may_skip_parts(draft: QueryDraft) -> bool:
 
 
 def is_projection(select: exp.Select, text: SplicedText) -> bool:
-    """Return whether `select` produces one result row for each row of its FROM and WHERE."""
+    """Return whether `select` produces one result row for each row that passes FROM and WHERE."""
     if not has_only(select, "expressions", "from_", "joins", "where", *_TAIL):
         return False
     return all(_is_per_row(node, text) for item in select.expressions for node in item.walk())

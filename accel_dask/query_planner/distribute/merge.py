@@ -54,7 +54,7 @@ _KEY, _PARTIAL, _ITEM, _ORDER = "accel_k", "accel_p", "accel_c", "accel_o"
 
 @dataclass(frozen=True, slots=True)
 class PartColumn:
-    """An output column of the partial query that each executor runs."""
+    """An output column of a partial query. Each executor runs such a query on its own shards."""
 
     name: str
     template: str
@@ -92,11 +92,11 @@ class Merge:
     is_distinct: bool = False
     """Whether the executors may remove duplicate rows, because they do not affect the result."""
     enough_rows: int | None = None
-    """The number of rows that fill a LIMIT without ORDER BY, or None if all rows are needed."""
+    """The number of rows needed for a LIMIT without ORDER BY, or None if all rows are needed."""
     width: int = 0
-    """The minimum size in bytes of a row that is sent to the coordinator.
+    """The minimum size in bytes of each row sent to the coordinator.
 
-    Only the columns of the table that is spread over executors are counted.
+    Only the distributed table's columns are counted.
     """
     columns: list[PartColumn] = field(default_factory=list)
     items: list[tuple[str, str]] = field(default_factory=list)
@@ -112,7 +112,7 @@ class Merge:
     edits: list[Edit] = field(default_factory=list)
     """The edits that make the merge query read from the executors' partial results."""
     first: FirstRows | None = None
-    """A filter that lets each executor discard rows that sort too late to be within the LIMIT.
+    """A filter with which each executor discards the rows that sort beyond the LIMIT.
 
     It is unused if the merge query aggregates.
     """
@@ -125,8 +125,8 @@ class Merge:
 def prepare(block: Block, text: SplicedText, names: Names) -> Merge:
     """Prepare the SELECT `block` to run on several executors.
 
-    The returned `Merge` has everything needed to generate each executor's partial query and the
-    query that merges their results.
+    The returned `Merge` is used to generate the executors' partial queries. It is also used to
+    generate the merge query, which combines the partial results.
 
     Raises:
         NotMergeable: If a name or expression cannot be preserved.
@@ -442,10 +442,10 @@ class _Writer:
         return PartColumn(name, _BRACED.sub(r"{of_\1}", template), spans, call.phases.state)
 
     def _piece(self, call: exp.Expr, word: str) -> tuple[int, int]:
-        """Return the start and end of one piece of the aggregate call `call` in the SQL text.
+        """Return the start and end offsets of one piece of the aggregate `call` in the SQL text.
 
-        `word` names the piece. It is "call", "rest", "filter" or the index of an argument. These
-        words are the placeholders of the templates in `Aggregate.parts`.
+        `word` selects the piece, and is "call", "rest", "filter" or the index of an argument. The
+        templates in `Aggregate.parts` use these words as placeholders.
         """
         start, end = span_of(call, self._text)
         if word == "call":

@@ -1,7 +1,7 @@
-"""Finds the conditions of a query that can be applied to a table before its rows are sent.
+"""Finds the conditions that an executor can apply to a table before it sends the table's rows.
 
-A condition qualifies only if it uses nothing but the table's own columns and constants. It must
-never remove a row that the query needs.
+A condition qualifies if it uses only constants and the table's own columns. It must also never
+remove a row that the query needs.
 """
 
 from __future__ import annotations

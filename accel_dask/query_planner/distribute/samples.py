@@ -26,8 +26,8 @@ class Sample:
     key: str
     """A unique name, used for the random sort column or as a table alias.
 
-    The name also makes the SQL of each sample unique. The planner runs identical queries only once,
-    so two samples of one table would otherwise return the same rows.
+    The name also makes the SQL of each sample unique. Without it, two samples of one table would
+    return identical rows, because the planner runs identical queries only once.
     """
     size: str
     """The sample size as written in the query."""

@@ -1,4 +1,4 @@
-"""Rewrites the ORDER BY of a UNION, INTERSECT or EXCEPT whose branches were rewritten.
+"""Fixes the ORDER BY of a UNION, INTERSECT or EXCEPT after its branches have been rewritten.
 
 DuckDB looks for each ORDER BY expression in the select lists of the branches. A rewritten branch
 keeps its column names but not its expressions, so that search would fail. The ORDER BY expression
@@ -21,9 +21,9 @@ from accel_dask.query_planner.plan import Edit
 def order_edits(
     tree: exp.Expr, text: SplicedText, names: Names, replaced: frozenset[int]
 ) -> Iterator[Edit]:
-    """Yield edits that replace the sort expressions of set operations with positions.
+    """Yield edits that replace the sort expressions of set operations with column positions.
 
-    `replaced` has the node IDs of the SELECTs whose select lists were rewritten.
+    `replaced` identifies, by node ID, each SELECT that has a rewritten select list.
     """
     words = text.text.lower()
     if not any(word in words for word in ("union", "intersect", "except")):
@@ -52,9 +52,9 @@ def _selects(node: exp.Expr) -> Iterator[exp.Select]:
 
 
 def _place_of(by: exp.Expr, selects: list[exp.Select], names: Names) -> int | None:
-    """Return the 1-based position of the select-list item that equals the sort expression `by`.
+    """Find the sort expression `by` in the select lists, and return its 1-based position.
 
-    Return None if there is no such item, or if `by` is already a position or a result column name.
+    Return None if `by` is not found, or if it is already a position or a result column name.
     """
     if ordered_by(by, [folded(item.alias_or_name) for one in selects for item in one.expressions]):
         return None

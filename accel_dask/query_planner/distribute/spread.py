@@ -4,10 +4,10 @@ One executor, the coordinator, runs the user's query. It reads data from the oth
 An input is a named table made up of parts, and a part is a query that one executor runs on its
 shards.
 
-Each SELECT that can be computed in parts (see `blocks`) is rewritten to read an input with the
-partial results. Every other table is gathered: it becomes the union of the coordinator's shards and
-an input with the remaining rows. Only the columns that the query uses and the rows that may satisfy
-its conditions are transferred.
+If a SELECT can be computed in parts (see `blocks`), it is rewritten to read the partial results
+from an input. Any table outside such a SELECT is gathered. That is, the table is replaced with the
+union of the coordinator's shards and an input that holds the remaining rows. Unused columns are not
+transferred, and neither are rows that are known to fail the query's conditions.
 """
 
 from __future__ import annotations
@@ -73,10 +73,10 @@ _Reads = list[tuple[DatasetRoute, tuple[ShardId, ...]]]
 _Shares = list[tuple[tuple[ExecutorRoute, ...], tuple[ShardId, ...]]]
 
 _MAX_OWN_PART_ROWS: Final = 20_000
-"""The largest LIMIT for which the coordinator queries its own shards as if they were remote.
+"""Up to this LIMIT, the coordinator queries its own shards as if they were remote.
 
-Its own rows then count toward the LIMIT, so the query may finish without waiting for other
-executors. See `_Splitter._shares_of`.
+The coordinator's rows then count toward the LIMIT, so the query may finish without waiting for
+other executors. See `_Splitter._shares_of`.
 """
 
 
@@ -141,7 +141,7 @@ class _Splitter:
         ] = {}
         """The minimum (rows, bytes) that the coordinator will receive for each table.
 
-        The key consists of the dataset and the shards that the other executors read.
+        The key is (dataset, shards read by the other executors).
         """
         self.inputs: list[PartInput] = []
 
@@ -233,10 +233,10 @@ class _Splitter:
         return enough_rows(select, self._text) if are_result_rows[block.kind] else None
 
     def _enough_gathered(self, scan: Scan, conditions: list[Condition]) -> int | None:
-        """Return the number of rows of `scan` that is enough to satisfy the LIMIT.
+        """Return how many rows the LIMIT needs from `scan`, or None if it needs all rows.
 
-        Return None if the coordinator needs all rows. `conditions` are the filters that the
-        executors apply. Unless they cover the whole WHERE clause, all rows are needed.
+        `conditions` are the filters that the executors apply. If these filters cover only part of
+        the WHERE clause, all rows are needed.
         """
         select = own_select(scan.reference.node)
         if select is None or not is_projection(select, self._text):
@@ -373,15 +373,14 @@ class _Splitter:
         self._text.edits.append(table_edit(scan.reference, f"({relation})"))
 
     def _shares_of(self, scan: Scan, enough: int | None) -> tuple[tuple[ShardId, ...], _Shares]:
-        """Decide which shards of `scan` the coordinator reads directly, and which need a query.
+        """Split the shards of `scan` into those read directly and those read by separate queries.
 
-        Return a pair. The first element lists the shards that are read directly. The second lists
-        (executors, shards) for each separate query.
+        Return a pair. The first element lists the shards that the coordinator reads directly. The
+        second lists (executors, shards) for each separate query.
 
-        `enough` is the number of rows that satisfies the query's LIMIT, or None if all rows are
-        needed. If that number is small, the coordinator's own shards also get a separate query.
-        Their rows then count toward the LIMIT, so the query may finish without waiting for other
-        executors.
+        `enough` is the number of rows needed for the LIMIT, or None if all rows are needed. If
+        `enough` is small, the coordinator's own shards also get a separate query. Their rows then
+        count toward the LIMIT, so the statement may finish without waiting for other executors.
         """
         own, shares = self._by_executor(scan)
         max_rows = min(_MAX_OWN_PART_ROWS, self._limits.max_gather_rows // (len(shares) + 1))
@@ -403,9 +402,10 @@ class _Splitter:
     def _input(
         self, scan: Scan, parts: tuple[_PartSql, ...], description: str, enough: int | None
     ) -> str:
-        """Return the name of the table in which the coordinator receives the results of `parts`.
+        """Register the queries `parts`, and return the name of the table for their results.
 
-        If identical queries have already been registered, their table is reused.
+        The coordinator reads this table. If identical queries are already registered, their table
+        is reused.
         """
         known = self._input_names.get(parts)
         if known is not None:
@@ -470,9 +470,9 @@ class _Splitter:
 
 
 def _coordinator_clauses(block: Block) -> list[exp.Expr]:
-    """Return the clauses of a distributed SELECT that the coordinator evaluates itself.
+    """Return the clauses that the coordinator evaluates itself when `block` is distributed.
 
-    The caller searches them for subqueries that must be distributed too.
+    The caller searches these clauses for subqueries, which may also need to be distributed.
     """
     select = block.select
     if block.kind is BlockKind.GROUPS:
@@ -513,10 +513,10 @@ def _rows_sql(
     sample: Sample | None,
     is_distinct: bool = False,
 ) -> str:
-    """Return SQL that selects `columns` from the rows of `shards` that satisfy `conditions`.
+    """Return SQL that reads `columns` from `shards` and filters the rows by `conditions`.
 
-    The table has the same name or alias as in the user's query. The argument `named` lists every
-    column that the user's query reads from the table, including those in `conditions`.
+    The table keeps the name or alias from the user's query. `named` lists all of the table's
+    columns used in that query, including the columns in `conditions`.
     """
     name = quoted(scan.reference.node.alias_or_name)
     where = " AND ".join(f"({condition.sql})" for condition in conditions)

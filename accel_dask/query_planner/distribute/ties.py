@@ -1,9 +1,9 @@
 """Breaks ties in `ORDER BY ... LIMIT`, so that results and pages are repeatable.
 
-The order of rows with equal sort keys would otherwise depend on threads, executors and replicas.
-All result columns are therefore appended to ORDER BY, and rows that still tie are identical. The
-extra keys would defeat DuckDB's top-N optimization, so the rows of a single table are preselected
-by their first sort key.
+Without tie-breaking, the order of rows with equal sort keys depends on threads, executors and
+replicas. All result columns are therefore appended to ORDER BY, so only identical rows can still
+tie. The extra keys would defeat DuckDB's top-N optimization. To compensate, a single-table query
+first filters its rows by the first sort key.
 """
 
 from __future__ import annotations
@@ -46,10 +46,10 @@ class FirstRows(NamedTuple):
     where: exp.Expr | None
 
     def condition(self, text: SplicedText, shards: Sequence[ShardId]) -> str:
-        """Return a WHERE condition that discards rows that sort too late to be within the LIMIT.
+        """Return a WHERE condition that discards the rows beyond the LIMIT.
 
-        The condition keeps a row if its sort column is NULL or has one of the first `self.rows`
-        values in `shards`.
+        A row is kept if its sort value is NULL, or is among the first `self.rows` sort values in
+        `shards`.
         """
         where = self.where
         names = {self.key}
@@ -115,9 +115,9 @@ def first_rows_edits(tree: exp.Expr, text: SplicedText, names: Names) -> Iterato
 
 
 def more_places(query: exp.Expr, names: Names) -> list[int]:
-    """Return the positions of the result columns that must be appended to ORDER BY to break ties.
+    """Return the column positions to append to ORDER BY in order to break ties.
 
-    The list is empty if the query has no LIMIT or is already ordered by all columns.
+    The list is empty if the query has no LIMIT or is already ordered by all result columns.
     """
     if not _is_top_n(query) or _is_by_all(query):
         return []
@@ -227,7 +227,7 @@ def _is_of_table(where: exp.Expr, scope: SelectScope) -> bool:
 def _column(by: exp.Expr, scope: SelectScope, result: Output) -> Column | None:
     """Return the dataset column that the sort key `by` refers to, or None if there is none.
 
-    As in SQL, the name of a result column takes precedence over that of a table column.
+    If a result column and a table column share a name, the result column takes precedence.
     """
     places = ordered_by(by, result.order_names)
     if not places:

@@ -1,7 +1,7 @@
 """The SQL writers for the supported fallback engines.
 
-Differential tests compare each writer's results with DuckDB's. Writers that no test covers are
-marked as unverified and are used only if the operator opts in.
+Differential tests compare the results of each writer's SQL with DuckDB's results. A writer without
+such tests is marked as unverified, and the operator must opt in to use it.
 """
 
 from __future__ import annotations
@@ -247,10 +247,10 @@ class MariaDbWriter(Writer):
         return self._in_calendar(f"DATE_ADD({value}, INTERVAL ({node.text}) DAY)", value, node.type)
 
     def _in_calendar(self, moved: str, value: str, kind: SqlType) -> str:
-        """Wrap the date arithmetic `moved` so that it fails if the result is out of range.
+        """Wrap the date arithmetic `moved` in SQL that fails if the result is out of range.
 
-        MariaDB returns NULL for a result outside the years 1 to 9999. The wrapper then raises an
-        overflow error, unless the original date `value` is NULL too.
+        MariaDB returns NULL for a result outside the years 1 to 9999. The wrapper raises an
+        overflow error if `moved` is NULL but the original date, `value`, is not.
         """
         return f"COALESCE({moved}, {self.cast(f'EXP(1000 + YEAR({value}))', kind)})"
 

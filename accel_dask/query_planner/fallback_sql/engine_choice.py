@@ -82,8 +82,8 @@ def engine_table(
 ) -> EngineTable:
     """Return the table that holds the dataset at the fallback engine.
 
-    If `pins` is true, the table is read as of `snapshot`. `renamed` then lists the columns that had
-    other names in that snapshot.
+    If `pins` is true, the table is read as of `snapshot`. In that case, `renamed` lists the columns
+    whose names in the snapshot differ from their current names.
 
     Raises:
         NotPortable: If `pins` is true but the snapshot is unknown.

@@ -21,9 +21,8 @@ _ARROW_INT: Final = re.compile(r"u?int(?:8|16|32)|int64")
 def _decimal(kind: SqlType, name: str) -> bool:
     """Return whether the fallback engine's type `name` is compatible with the decimal `kind`.
 
-    It must be a decimal whose scale is no larger than the scale of `kind`. With a larger scale, the
-    values would have been rounded when they were loaded into memory. They would then differ from
-    the values in the fallback engine.
+    `name` must be a decimal type, and its scale must not exceed the scale of `kind`. With a larger
+    scale, the values in memory would be rounded and would differ from the fallback engine's values.
     """
     match = _NUMBER.fullmatch(name)
     return match is not None and int(match[2]) <= kind.scale

@@ -63,7 +63,7 @@ _KNOWN: Final = _AGGREGATES | {
     exp.Escape, exp.Filter, exp.Subquery,
 }  # fmt: skip
 _SUM_BITS: Final = 34
-"""The number of bits by which a sum can exceed its largest input, for up to 17 billion rows."""
+"""The extra bits that a sum may need beyond its largest input, for up to 17 billion rows."""
 _SUM_DIGITS: Final = 10
 
 
@@ -440,9 +440,9 @@ def contains_aggregate(node: Node) -> bool:
 def check_subqueries(condition: Node | None) -> None:
     """Check that `IN (SELECT ...)` occurs only at the top level of the WHERE condition.
 
-    It may be the whole condition, or be joined to the rest with AND. If the subquery contains a
-    NULL, some databases return FALSE where DuckDB returns NULL. At the top level, both values
-    discard the row, so the difference does not matter.
+    The IN test may be the whole condition or an operand of a top-level AND. If the subquery returns
+    a NULL, the test is FALSE in some databases but NULL in DuckDB. At the top level, FALSE and NULL
+    both discard the row, so the difference does not matter.
     """
     if condition is None:
         return
@@ -577,8 +577,8 @@ def _decimal_digits(op: str, left: Node, right: Node) -> int:
 def _narrowed(node: Node) -> Node:
     """Cast a decimal expression to the precision that it would have in DuckDB.
 
-    The cast is added only if the fallback engine could produce more digits. It fails on overflow,
-    which is acceptable because DuckDB fails for the same values.
+    The cast is added only if the fallback engine could produce more digits than DuckDB. The cast
+    fails on overflow. This is acceptable because the expression would also overflow in DuckDB.
     """
     if node.type.kind is not TypeKind.DECIMAL or node.size <= node.type.width:
         return node

@@ -77,9 +77,9 @@ class ScannedColumn:
 
 @dataclass(frozen=True, slots=True)
 class Scan:
-    """A read of a dataset's table at the fallback engine.
+    """A scan of a dataset's table at the fallback engine.
 
-    It applies the dataset's row filter, so that it returns the same rows as the copy in memory.
+    The scan applies the dataset's row filter, so its rows match the dataset's rows in memory.
     """
 
     alias: str

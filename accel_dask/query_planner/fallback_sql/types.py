@@ -10,10 +10,10 @@ from typing import Final
 
 MAX_DIGITS: Final = 38
 _SMALL_DIGITS: Final = 18
-"""The largest precision of a DECIMAL that DuckDB stores in 64 bits.
+"""The maximum DECIMAL precision that fits in DuckDB's 64-bit storage.
 
-If both factors of a multiplication have at most this precision, DuckDB limits the product to this
-precision too.
+If both factors of a multiplication are within this limit, DuckDB applies the limit to the product
+too.
 """
 
 

@@ -45,9 +45,10 @@ class EngineTable:
     snapshot: str | None = None
     """The snapshot to read, or None to read the table's current state."""
     renamed: tuple[tuple[str, str | None], ...] = ()
-    """The columns whose names differ at the fallback engine, as (dataset's name, table's name).
+    """The columns that have one name in the dataset and a different name at the fallback engine.
 
-    The second name is None if the table lacks the column, which is then read as NULL.
+    Each element is (name in the dataset, name at the fallback engine). The second name is None if
+    the fallback engine's table lacks the column. Such a column is read as NULL.
     """
 
     def name_of(self, column: str) -> str | None:
@@ -223,9 +224,10 @@ class Writer:
         return f"{name} {self.as_of.format(table.snapshot)}"
 
     def scanned(self, column: ScannedColumn) -> str:
-        """Return SQL that reads a column so that it behaves like the copy in memory.
+        """Return SQL that reads a column and makes its values behave as they do in memory.
 
-        Dialects override this to turn NaN into NULL and to make strings compare byte by byte.
+        Dialects override this method to turn NaN into NULL and to make strings compare byte by
+        byte.
         """
         return self.quote(column.name)
 

@@ -11,11 +11,11 @@ from accel_dask.query_planner.plan import FormFacts, ParsedQuery
 
 
 def copy_parsed(parsed: ParsedQuery) -> ParsedQuery:
-    """Return a copy of `parsed` that shares no syntax node with it.
+    """Return a deep copy of `parsed`, with its own syntax nodes.
 
-    The caller must set the literals of the copy, because another thread may be changing those of
-    the original. sqlglot's own `copy` cannot be used. It also copies the CTE that each table refers
-    to, so it never terminates for a recursive CTE.
+    The caller must set the literals of the copy, because another thread may be changing the
+    original's literals. sqlglot's `copy` method is not used, because it follows each table's
+    reference to its CTE. It would never terminate for a recursive CTE.
     """
     nodes = list(parsed.tree.walk())
     copies = {id(node): type(node)() for node in nodes}

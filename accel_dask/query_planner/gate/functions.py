@@ -1,10 +1,11 @@
 """The allowlist of functions, and the keywords that may precede a parenthesis.
 
-The gate rejects every function that is not listed here. Three kinds are deliberately omitted:
-functions whose result size depends on an argument and uses memory that DuckDB does not track;
-functions with more than linear cost, such as those that apply a lambda to several elements at once;
-and functions that read files, settings, the catalog or the running statement. Some functions of the
-first kind are allowed with extra checks; see `SIZED`.
+The gate rejects every function that is not listed here. Three kinds are deliberately omitted. The
+first kind builds a result whose size depends on an argument, in memory that DuckDB does not track.
+The second kind has more than linear cost, for example because it applies a lambda to several
+elements at once. The third kind reads files, settings, the catalog or the running statement.
+
+Some functions of the first kind are allowed with extra checks; see `SIZED`.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
-# A function belongs in one of the next seven lists only if its result depends on nothing but its
-# arguments and the tenant, because results are cached. DuckDB's `stability` is no guide: it marks
-# `age` as consistent. Add any other function to its group in `GROUPS` separately.
+# Results are cached, so a function in the next seven lists must depend only on its arguments and
+# the tenant. Do not rely on DuckDB's `stability` property, which marks even `age` as consistent.
+# Add any other function directly to its group in `GROUPS`.
 _AGGREGATES = """
 any_value approx_count_distinct approx_quantile approx_top_k arbitrary arg_max arg_max_null arg_min
 arg_min_null argmax argmin array_agg avg bit_and bit_or bit_xor bool_and bool_or corr count count_if
@@ -126,7 +127,10 @@ REPEATABLE: Final = SIZED.union(
 CLOCK_WORDS: Final = frozenset(
     ["current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"]
 )
-"""The words that read the clock without parentheses, unless a column has the same name."""
+"""The keywords that return the current date or time without parentheses.
+
+If a column has the same name as the keyword, the column takes precedence.
+"""
 CLOCK_FUNCTIONS: Final = frozenset(_names(_CLOCK))
 """The functions that can read the clock."""
 UNREPEATABLE: Final = CLOCK_WORDS.union(CLOCK_FUNCTIONS, _names(_UUIDS, "random"))

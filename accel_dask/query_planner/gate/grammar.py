@@ -22,8 +22,8 @@ IS_PLUS: Final = "is_plus"
 LACKS_FROM: Final = "lacks_from"
 """The `meta` key that marks the table `t` in `SUMMARIZE t`.
 
-DuckDB accepts only a table name there. When the planner replaces the name with a subquery over
-shards, it must therefore insert FROM before it.
+DuckDB accepts only a table name there. The planner replaces the name with a subquery over shards,
+so it must also insert FROM before the subquery.
 """
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)

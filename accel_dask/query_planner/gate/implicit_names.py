@@ -1,10 +1,10 @@
-"""Names that DuckDB derives from the text of an expression, which no rewrite may change.
+"""Preserves the names that DuckDB derives from SQL text when an expression is rewritten.
 
 DuckDB derives a name for a select-list item without an alias, for a PIVOT aggregate without an
 alias, and for a `struct_pack` argument without a name. Such a name can become part of a value, for
 example in `to_json(t)`, UNPIVOT or SUMMARIZE. A rewrite that changes the expression must therefore
-make the name explicit. If the name is not known, an optional rewrite is skipped, and a required one
-refuses the query.
+make the name explicit. If the planner cannot predict the name, it skips the rewrite. If the rewrite
+is required, it rejects the query.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def is_unnamed_field(node: exp.Expr) -> bool:
 
     DuckDB derives the field name from the argument, so rewriting the argument could rename the
     field. The derived name is hard to predict: its letter case may come from the table, the query
-    or an alias. Lambda parameters are excluded, because they are never rewritten.
+    or an alias. Return False for a lambda parameter, because those are never rewritten.
     """
     call = node.parent
     if node.arg_key != "expressions" or isinstance(node, exp.PropertyEQ | exp.Kwarg):
@@ -138,7 +138,7 @@ def _is_named_by_text(item: exp.Expr) -> bool:
     owner = item.parent
     if item.arg_key != "expressions" or not isinstance(owner, exp.Select | exp.Pivot):
         return False
-    # The columns of a single aggregate are named after the pivoted values alone.
+    # If a PIVOT has only one aggregate, its column names consist of the pivoted values alone.
     if isinstance(owner, exp.Pivot) and (
         owner.unpivot or (owner.fields and len(owner.expressions) == 1)
     ):

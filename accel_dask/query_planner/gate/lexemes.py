@@ -90,7 +90,7 @@ _KEYWORDS_BEHIND: Final = {
     "sample": ("using",),
     **dict.fromkeys(["bernoulli", "reservoir", "system"], ("sample", "tablesample")),
 }
-"""Maps each context-dependent keyword to the preceding words that make it a keyword.
+"""The words that are keywords only after certain other words, mapped to those other words.
 
 For example, `sample` is a keyword in `USING SAMPLE (10)`. Elsewhere, `sample(10)` is a function
 call.
@@ -225,8 +225,8 @@ def _check_nesting(lexemes: list[Lexeme]) -> None:
 def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
     """Check that the SQL text calls only allowed functions.
 
-    A word before a parenthesis must be an allowed function, a type or a keyword. `declared` lists
-    the indexes of lexemes that are exempt: table aliases with a column list, and calls that were
+    A word before a parenthesis must be an allowed function, a type or a keyword. The lexemes at the
+    indexes in `declared` are exempt. They are table aliases with a column list, or calls that were
     checked separately.
 
     Raises:

@@ -63,7 +63,7 @@ KEYWORDS: Final = frozenset(_KEYWORD_LIST.split())
 """DuckDB's keywords, which it quotes when it prints them as names."""
 
 _SHOWN: Final = {"coalesce": "COALESCE", "grouping": "GROUPING", "ifnull": "COALESCE", "try": "TRY"}
-"""Functions that DuckDB prints under a different spelling."""
+"""The functions whose printed name in DuckDB differs from the name written in the query."""
 _CALLED_OTHERWISE: Final = frozenset(["date", "position", "unnest"])
 """The functions for which `derived_name` cannot predict the name of the result column.
 

@@ -1,8 +1,8 @@
 """Reuses one parse for all statements that differ only in the values of their conditions.
 
-A *place* is a literal or an IN list in a WHERE or ON condition, whose value neither the parser nor
-the gate examines. Substituting other values in the places is equivalent to parsing the other
-statement. All remaining literals are *fixed*: two statements can share a parse only if their fixed
+A *place* is a literal or an IN list in a WHERE or ON condition. Neither the parser nor the gate
+examines the value of a place. New values can therefore be substituted without parsing the statement
+again. All remaining literals are *fixed*: two statements can share a parse only if their fixed
 literals are equal. In `SELECT x FROM t WHERE y = 5 LIMIT 10`, 5 is a place and 10 is fixed.
 """
 
@@ -27,7 +27,7 @@ _CONDITIONS: Final = (
 )  # fmt: skip
 _AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With)
 _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
-"""The clauses of a SELECT in which literals may be replaced without parsing again.
+"""The SELECT clauses in which literals may be replaced without parsing again.
 
 In other clauses, a literal may determine a column name, or its value may need to be validated.
 """
@@ -67,9 +67,9 @@ def fits(parsed: ParsedQuery, form: Form) -> bool:
 
 
 def values_of(parsed: ParsedQuery, form: Form) -> list[str]:
-    """Return the literals of the statement `form` that must be substituted into `parsed`.
+    """Return the literals to substitute into `parsed`, taken from the statement `form`.
 
-    Each is returned as SQL text. `fits(parsed, form)` must be true.
+    Each literal is returned as SQL text. `fits(parsed, form)` must be true.
     """
     literals = form.literals
     return [
@@ -83,8 +83,8 @@ def values_of(parsed: ParsedQuery, form: Form) -> list[str]:
 def with_values(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
     """Return `parsed` with its substitutable literals replaced by `values`, given as SQL text.
 
-    This modifies the tree, which the result shares with `parsed`. The caller must ensure that only
-    one statement uses the tree at a time.
+    The syntax tree is modified in place, so the result and `parsed` share it. The caller must
+    ensure that only one statement uses the tree at a time.
     """
     for place, value in zip(parsed.places, values, strict=True):
         set_value(place, value)
@@ -144,8 +144,9 @@ def _relocated(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
 def _place(parsed: ParsedQuery, form: Form, number: int, first: exp.Literal) -> ValuePlace | None:
     """Locate the literal `form.literals[number]` in the SQL text and syntax tree of `parsed`.
 
-    `first` is the literal's node. For an IN list, it is the node of the first element. Return None
-    if the parser and the regular expressions that produced `form` disagree about the literal.
+    `first` is the literal's node, or the first element's node for an IN list. `form` comes from
+    regular expressions, which may read the literal differently from the parser. Return None in that
+    case.
     """
     written = form.literals[number]
     node: exp.Literal | exp.In = first
@@ -192,11 +193,11 @@ def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
 
 
 def is_value(literal: exp.Expr) -> bool:
-    """Return whether `literal` can be replaced with another value without parsing again.
+    """Return whether the value of `literal` can be changed without parsing the statement again.
 
-    It must be an operand in a condition, and must not be inside a function call or another
-    construct whose parsing or validation may depend on the value. The functions with which clients
-    compute the limits of a period accept any date or timestamp.
+    The literal must be an operand in a condition. It must not be inside a function call or a
+    similar construct, where the value could affect parsing or validation. As an exception, a date
+    or timestamp may be inside the time functions that clients use to compute a period's limits.
     """
     node: exp.Expr = literal
     cast = literal.parent

@@ -1,8 +1,8 @@
 """Computes a statement's shape: its SQL text without values, used to group similar queries.
 
-A shape is still valid SQL. It retains what determines whether a rollup can be used: date parts,
-format strings, ORDER BY positions, and whether a timestamp is the start of a minute, hour, day,
-month, quarter or year.
+A shape is still valid SQL. It keeps date parts, format strings and ORDER BY positions, because they
+determine whether a rollup can be used. For the same reason, it preserves whether a timestamp is the
+start of a minute, hour, day, month, quarter or year.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final
 from accel_dask.model.names import folded
 
 MAX_CHARACTERS: Final = 2000
-"""The length in characters of the longest statement that `shape_of` processes."""
+"""The maximum statement length, in characters. `shape_of` returns None for longer statements."""
 
 _TOKEN: Final = re.compile(
     r"""(?P<space>(?:\s|--[^\n]*|/\*.*?\*/)+)|(?P<text>'(?:[^']|'')*')|(?P<quoted>"(?:[^"]|"")*")
@@ -71,8 +71,8 @@ def shape_of(sql: str) -> str | None:
 def _placeholder_string(text: str) -> str:
     """Return a fixed string literal that stands in for the string `text`.
 
-    A date or timestamp is replaced with one that falls on the same kind of boundary. For example,
-    '2024-05-01' becomes '2000-02-01', which is also the start of a month.
+    If `text` is a date or timestamp at the start of a calendar unit, so is its replacement. For
+    example, '2024-05-01' becomes '2000-02-01', which is also the start of a month.
     """
     if not _TIME.fullmatch(text):
         return "''"

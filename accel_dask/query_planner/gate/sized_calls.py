@@ -22,7 +22,7 @@ For a format string, the limit applies to the sum of all widths and precisions.
 MAX_LAMBDA_SIZE: Final = 50
 """The maximum number of names, values and operators in a lambda."""
 MAX_LIST: Final = 1000
-"""The maximum length of a list that is built again for each row, such as `range(10)`."""
+"""The maximum length of a list, such as `range(10)`, if the list is built once per row."""
 
 _FIELDS: Final = {
     "format": re.compile(r"\{\{|\{((?:t\}|[^}])*)"),
@@ -30,9 +30,9 @@ _FIELDS: Final = {
 }
 """For each formatting function, a regular expression that finds widths in a format string.
 
-It captures the part of a format field that holds the width. It also matches `{{` or `%%`, so that
-these escapes are skipped. In `format`, the character after `t` is a thousands separator, so `t}`
-does not end the field.
+The expression captures the width part of each format field. It also matches the escapes `{{` and
+`%%`, so that they are skipped. In `format`, the character after `t` is a thousands separator, so
+`t}` does not end the field.
 """
 _NUMBER: Final = re.compile(r"[0-9]+")
 _VARYING: Final = (

@@ -34,7 +34,7 @@ UNSUPPORTED_STATEMENTS: Final = {
     "table": "write SELECT * FROM ... instead",
     "explain": "use the action accel.explain or `accel-dask query --explain`",
 }
-"""The first word of each unsupported statement, with the advice that its error message gives."""
+"""Maps the first word of each unsupported statement to the advice in its error message."""
 _CHANGE_WORDS: Final = """
     alter analyze attach begin call checkpoint comment commit connect copy create deallocate
     delete detach disconnect drop execute export force grant import insert install kill load
@@ -101,7 +101,7 @@ _STRUCTURE: Final = frozenset([
     "all", "and", "as", "by", "distinct", "from", "group", "having", "in", "is", "join", "limit",
     "not", "null", "on", "or", "order", "select", "union", "using", "where", "with",
 ])  # fmt: skip
-"""The common keywords for which a syntax error does not suggest quoting the word as a name."""
+"""Common keywords. A syntax error at one of these words does not suggest quoting it."""
 
 
 def _check_nested_with(lexemes: list[Lexeme]) -> None:
@@ -192,8 +192,8 @@ def _syntax_error(error: ParseError) -> str:
 
 _CHANGING: Final = (exp.DML, exp.DDL, exp.Command, exp.Into, exp.Lock, exp.Merge, exp.Set)
 
-# A tree may contain only these nodes, functions and operators. Function names are checked on the
-# lexemes.
+# A tree may contain only functions, operators and the nodes below. Function names are checked
+# separately, on the lexemes.
 _ALLOWED_NODES: Final = """
     Alias All Any AtTimeZone Bracket CTE Case Column ColumnDef Cube DataType DataTypeParam
     Distinct Dot Except Filter From Group GroupingSets Having HavingMax Identifier IgnoreNulls

@@ -1,7 +1,7 @@
 """Marks words that DuckDB reads as names but sqlglot would read as keywords or types.
 
-sqlglot supports many dialects. This module corrects the token type of keywords that DuckDB lacks,
-and of keywords that are special only in certain positions.
+sqlglot supports many dialects, so it has keywords that DuckDB lacks. Other words are keywords in
+DuckDB only in certain positions. This module corrects the token type in both cases.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ _CALLED: Final = frozenset([
 ])  # fmt: skip
 """The keywords that are treated as names unless a parenthesis follows.
 
-If no column has a name such as `current_user`, the `session` pass later substitutes its value.
+An example is `current_user`. The `session` pass later replaces it with its value, unless a column
+has that name.
 """
 _NESTED_TYPES: Final = frozenset([_T.LIST, _T.STRUCT])
 _BEFORE_TYPES: Final = frozenset([_T.ALIAS, _T.DCOLON])

@@ -26,7 +26,10 @@ two ends differ only if the value cannot be represented exactly.
 """
 
 _MAX_DATASETS: Final = 256
-"""The number of datasets whose bounds are cached. A column takes about 50 KiB for 500 shards."""
+"""The maximum number of datasets in the bounds cache.
+
+The bounds of one column take about 50 KiB for 500 shards.
+"""
 
 
 class _Entry(NamedTuple):
@@ -92,7 +95,7 @@ _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), (NULL,))
 
 
 class NullRow(NamedTuple):
-    """A pseudo-shard with one row of NULLs, which an outer join produces if there is no match."""
+    """A pseudo-shard with one row of NULLs, like the padding that an outer join adds."""
 
     table: int
 
@@ -176,9 +179,9 @@ _INSTANTS: Final[dict[str, _Parse]] = {
 
 
 def _stepped(bounds: Bounds, step: Step) -> Bounds:
-    """Return the bounds of a function of a column, such as `year(x)`, in each shard.
+    """Return the minimum and maximum that a function such as `year(x)` can have in each shard.
 
-    `bounds` has the column's minimum and maximum in each shard, and `step` is the function.
+    `step` is the function. `bounds` has the minimum and maximum of its argument in each shard.
     """
     pairs = [
         (lower, upper)

@@ -34,7 +34,7 @@ _DECIMAL: Final = re.compile(r"(\d*)\.(\d*)", re.ASCII)
 _DOUBLE: Final = re.compile(r"\d+(?:\.\d*)?[eE][+-]?\d+", re.ASCII)
 _MAX_INTEGER: Final = 2**63
 _MAX_DECIMAL_DIGITS: Final = 18
-"""The maximum number of digits of a decimal constant that is used for pruning.
+"""Pruning uses a decimal constant only if it has at most this many digits.
 
 With more digits, DuckDB might have to round the values to compare them.
 """

@@ -50,9 +50,9 @@ def table_instances(
 
 
 def filtered_by(condition: Filter, predicate: Predicate) -> Iterator[int]:
-    """Yield the index of each table reference whose shards `condition` may prune.
+    """Yield the index of each table reference that `condition` may be used to prune.
 
-    `predicate` is the same condition after conversion by `predicate_of`.
+    `predicate` is the result of converting `condition` with `predicate_of`.
     """
     resolver = condition.resolver
     tables: Set[int] = {place.table for used in operands(predicate) for place in used.places}

@@ -1,8 +1,8 @@
 """Predicates on one table's columns, evaluated against the bounds of its shards.
 
-For each shard, a predicate yields the set of truth values (TRUE, FALSE, NULL) that its rows may
-produce. A value is included unless it is provably impossible, so a shard without TRUE has no
-matching row. This module performs no I/O.
+For each shard, a predicate yields the truth values (TRUE, FALSE, NULL) that it may have for the
+shard's rows. A value is included unless it is provably impossible. If TRUE is not included, the
+shard has no matching row. This module performs no I/O.
 """
 
 from __future__ import annotations

@@ -13,9 +13,10 @@ from accel_dask.query_planner.prune.shards import RemainingShards, prune_shards
 
 
 def prune(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Choose the shards of each scan that may contain a row that satisfies the query's conditions.
+    """Choose the shards that each scan must read.
 
-    If the caller requested a single shard of a dataset, choose only that shard.
+    A shard is chosen if any of its rows may satisfy the query's conditions. If the caller requested
+    a single shard of a dataset, only that shard is chosen.
 
     Raises:
         EpochRetired: If the requested shard's epoch is no longer served.
@@ -65,9 +66,10 @@ def _index_of(route: DatasetRoute, only: ShardRef) -> int:
 def _fencing_shard(route: DatasetRoute) -> tuple[int, ...]:
     """Return the index of one shard to read even though pruning has ruled out all shards.
 
-    The gateway may have pruned with the statistics of an outdated epoch, in which case an empty
-    result could be wrong. Reading one shard detects this, because executors reject requests for a
-    retired epoch. The shard with the most replicas is chosen, with ties going to the smallest.
+    The gateway may have pruned with the statistics of an outdated epoch, so an empty result could
+    be wrong. Reading one shard reveals an outdated epoch, because executors reject requests for a
+    retired epoch. The shard with the most replicas is chosen. In a tie, the smallest shard is
+    chosen.
     """
     holders = Counter(
         attachment.shard_id

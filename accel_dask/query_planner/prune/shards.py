@@ -29,7 +29,7 @@ BOUNDS: Final = BoundsCache()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemainingShards:
-    """The shards of one table reference that remain after pruning."""
+    """The result of pruning one table reference: the shards that must still be read."""
 
     shards: tuple[int, ...]
     """The indexes of the shards in `DatasetRoute.shards`, in ascending order."""
@@ -45,8 +45,8 @@ def prune_shards(
 ) -> tuple[RemainingShards, ...]:
     """Return the shards to read for each table in `tables`.
 
-    `tables` must list every table node of `tree` that refers to a dataset rather than a CTE.
-    `facts` caches the result of name resolution.
+    `tables` must list every dataset reference in `tree`, but no CTE references. `facts` caches the
+    result of name resolution.
     """
     try:
         instances = table_instances(bind(tree, tables, facts or FormFacts()), tables)

@@ -1,13 +1,15 @@
 """Proves that an expression on a time column is constant within each bucket of a rollup.
 
-A rollup stores the start of each bucket under the time column's own name. An expression that is
-constant within a bucket, such as `year(ts)` for the grain month, can therefore remain in the query
-unchanged.
+A rollup stores the start of each bucket under the time column's own name. If an expression is
+constant within a bucket, it can therefore remain in the query unchanged. An example is `year(ts)`
+with monthly buckets.
 
-The proof evaluates the expression for an arbitrary bucket. Each subexpression is either constant,
-or advances with the time in a known way, or is unknown. Rounding an advancing value down to a
-multiple of the bucket's length makes it constant. This covers shifts, time zones and arithmetic on
-epochs in any combination. An infinite time is a bucket of its own, so only finite times matter.
+The proof evaluates the expression for an arbitrary bucket. Each subexpression is classified as
+constant, advancing or unknown. An advancing value increases with the row's time in a known way, and
+becomes constant when it is rounded down to a multiple of the bucket's length. These rules cover any
+combination of shifts, time zones and arithmetic on Unix times. An infinite time has its own bucket,
+so only finite times matter.
+
 Executors run in UTC, so a cast between TIMESTAMP and TIMESTAMP WITH TIME ZONE changes nothing.
 """
 
@@ -53,10 +55,9 @@ _PARTS: Final = {
     "quarter": "quarter",
     **dict.fromkeys(["year", "decade", "century", "millennium"], "year"),
 }
-"""For each date part or function, the coarsest grain from which it can still be computed.
+"""Maps each date part or function to the coarsest grain that is sufficient to compute it.
 
-For example, the day of the week can be computed from timestamps that are truncated to the day, but
-not to the month.
+For example, the day of the week can be computed from daily buckets, but not from monthly ones.
 """
 _FORMATS: Final = {
     **dict.fromkeys("Yy", "year"),
@@ -77,7 +78,10 @@ _UNIT_ARGUMENT: Final = re.compile(
 _INTERVAL: Final = re.compile(r"\s*(-?\d{1,9})\s*([a-z]+?)s?\s*", re.IGNORECASE | re.ASCII)
 _INTEGER_TYPES: Final = frozenset([exp.DType.INT, exp.DType.BIGINT])
 _EXACT_IN_DOUBLE: Final = 4_102_444_800 * SECOND
-"""The year 2100. Until then, two divisions of doubles cannot round a time up to the next bucket."""
+"""The start of the year 2100, in microseconds since 1970.
+
+An earlier time stays in its bucket despite the rounding errors of two DOUBLE divisions.
+"""
 
 TimeRange = tuple[int, int]
 """The earliest and the latest time, in microseconds since 1970."""
@@ -98,11 +102,11 @@ class _Advancing:
     """A value that is the row's time plus a constant multiple of the bucket's length."""
 
     form: Literal["time", "integer", "double", "interval"]
-    """The type. An interval may differ from the row's time by any constant."""
+    """The type of the value. An interval may differ from the row's time by any constant."""
     range: TimeRange | None
     """The bounds of the value in all buckets, or None if they are unknown."""
     unit: int = 1
-    """For a number, the microseconds in which it increases by one."""
+    """If the value is a number, the length of its unit in microseconds."""
 
 
 _Value = _Constant | _Advancing | None
@@ -184,7 +188,7 @@ class BucketProof:
         return self._grain in UNIFORM_GRAINS and microseconds % self._length == 0
 
     def _rounded(self, grain: str | None) -> _Value:
-        """Return the result of a function of the time that needs only the grain `grain`."""
+        """Evaluate a time function whose result depends only on the time truncated to `grain`."""
         return _CONSTANT if grain and serves(self._grain, grain) else None
 
     # Functions
@@ -253,7 +257,8 @@ class BucketProof:
         if zone.name.upper() == "UTC":
             return time
         times = _widened(time.range, DAY_MICROSECONDS)
-        # Python's and DuckDB's time zone rules can differ by an hour, which only days would notice.
+        # Python's and DuckDB's time zone rules can differ by an hour. That difference matters only
+        # for buckets of a day or longer.
         if times is None or not serves(self._grain, "hour"):
             return None
         seconds, first, last = (one // SECOND for one in (self._length, *times))
@@ -278,8 +283,13 @@ class BucketProof:
     # Arithmetic
 
     def _folded(self, node: exp.Expr) -> _Constant:
-        """Evaluate a node with constant operands, as far as divisors and guards require."""
-        # A cached plan is reused for other values of a condition's literals, so ignore those.
+        """Evaluate a node with constant operands.
+
+        The exact value is computed only for the kinds of node that occur in divisors and CASE
+        conditions.
+        """
+        # Ignore the values of literals in conditions, because a cached plan is reused when they
+        # change.
         if isinstance(node, exp.Literal) and not node.is_string and not is_value(node):
             return _Constant(_whole(node.name), node.name.isdigit())
         operands = list(node.iter_expressions())
@@ -381,10 +391,10 @@ class BucketProof:
             return _Advancing("integer", (0, step.number))
         return None
 
-    # The guards that the translators of other dialects write
+    # Checks that are added when SQL is translated from other dialects
 
     def _range_test(self, node: exp.Between | exp.LT) -> _Value:
-        """Evaluate a comparison of a number that the statistics decide for all rows."""
+        """Evaluate a numeric comparison if the statistics prove that all rows give one result."""
         value = self._of(node.this)
         if not isinstance(value, _Advancing) or value.form in {"time", "interval"}:
             return None
@@ -399,7 +409,7 @@ class BucketProof:
         return _Constant(1) if low * value.unit < first and last < high * value.unit else None
 
     def _case(self, node: exp.Case) -> _Value:
-        """Evaluate a CASE without the branches that a finite time cannot reach."""
+        """Evaluate a CASE, ignoring the branches that are unreachable for finite times."""
         reached: list[exp.Expr] = []
         for branch in node.args["ifs"]:
             truth = self._number(branch.this).number
@@ -413,7 +423,7 @@ class BucketProof:
         values = [self._of(one) for one in reached]
         if all(isinstance(value, _Constant) for value in values):
             return _CONSTANT
-        # The other branches could change the type of a number, but not the value of a time.
+        # The ignored branches could change the type of a number, but not the value of a time.
         return values[0] if len(values) == 1 and getattr(values[0], "form", "") == "time" else None
 
     def _coalesce(self, node: exp.Coalesce) -> _Value:

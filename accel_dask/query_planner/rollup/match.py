@@ -1,12 +1,12 @@
 """Determines whether a SELECT can read a rollup instead of a table's rows, and rewrites it.
 
-One row of a rollup represents all rows with the same dimension values. An aggregating SELECT has
-the same result on either if it uses only the dimensions, which keep their names in the rollup, and
-aggregates that can be computed from the rollup's measures. Only those aggregates are rewritten, and
-the rest of the SQL text is preserved.
+One row of a rollup represents all table rows with one combination of dimension values. An
+aggregating SELECT can read the rollup under two conditions. Its aggregates must be computable from
+the rollup's measures, and it must otherwise use only the dimensions. The dimensions keep their
+names in the rollup, so only the aggregates are rewritten. The rest of the SQL text is preserved.
 
-Joined tables are treated as additional columns of the same rows. The join keys must be dimensions,
-and no join may produce rows that do not derive from a row of the rollup.
+The columns of joined tables are treated as additional columns of the rollup's rows. The join keys
+must be dimensions, and every joined row must derive from a row of the rollup.
 """
 
 from __future__ import annotations
@@ -290,9 +290,10 @@ class RollupMatch:
         return Edit(start=start, end=end, replacement=new)
 
     def _over_measures(self, call: exp.Expr, end: int, fact: Fact) -> str | None:
-        """Return SQL that computes `call` from the rollup's measures, or None if it has none.
+        """Return SQL that computes the aggregate `call` from the rollup's measures.
 
-        The text of the call after the offset `end` is a FILTER clause that is copied unchanged.
+        Return None if `call` cannot be computed from the measures or needs no rewrite. Any text of
+        the call after the offset `end` is a FILTER clause, which is copied unchanged.
         """
         start, last = self._span(call)
         rewrite = AggregateRewrite(fact.name, fact)

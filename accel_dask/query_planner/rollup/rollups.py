@@ -63,7 +63,10 @@ class _Chosen:
 
 
 class _Periods:
-    """Finds the edges of a statement's periods, once for each scan, column and grain."""
+    """Finds the time buckets that a statement selects only in part (its edges).
+
+    The edges are computed once for each scan, column and grain.
+    """
 
     def __init__(self, parsed: ParsedQuery) -> None:
         self._spell = partial(limit_sql, SplicedText(parsed, parameter_edits(parsed)))
@@ -75,7 +78,10 @@ class _Periods:
         return tuple(period for period, _, _ in self._known.values() if period.limits)
 
     def edges(self, match: KnownMatch, scan: Scan, table: RollupTable) -> tuple[Edges | None, int]:
-        """Return the rows that `scan` must read beside `table`, and their estimated number.
+        """Return the dataset rows that `scan` needs in addition to the rollup `table`.
+
+        The result is (edges, estimated row count). An edge is a time bucket that the query selects
+        only in part.
 
         Raises:
             NoMatch: If reading the edges would not be cheaper than reading the period's rows.
@@ -110,7 +116,11 @@ class _Periods:
         return Edges(route=scan.route, buckets=tuple(buckets), measures=measures), rows
 
     def _cut(self, match: KnownMatch, scan: Scan, name: str, grain: str) -> tuple[Period, Cut, int]:
-        """Return a period, its cut, and the `EdgeBucket.number` of its first edge."""
+        """Return (period, cut, number) for the time column `name` of `scan`.
+
+        The cut lists the partly selected buckets. The number is the `EdgeBucket.number` of the
+        first such bucket.
+        """
         key = id(scan), name, grain
         if key not in self._known:
             period = match.times.period(name, grain)
@@ -121,10 +131,10 @@ class _Periods:
 
 
 def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Replace each table with the smallest of its rollups that gives the same query result.
+    """Replace each table with the smallest rollup that leaves the query's result unchanged.
 
-    A rollup is used only if its files are in memory for all shards that the query reads. The shards
-    themselves may be cold.
+    A rollup has one file per shard. It is used only if the files for all required shards are in
+    memory. The shards themselves need not be in memory.
     """
     if not context.use_rollups or not any(scan.route.rollups for scan in draft.scans):
         return draft
@@ -179,7 +189,7 @@ def _reading(scan: Scan, rollup: _Chosen | None) -> Scan:
 
 
 def _candidates(draft: QueryDraft) -> Iterator[tuple[exp.Select, Scan]]:
-    """Yield each scan of a dataset that has rollups, with the SELECT that reads it."""
+    """Yield (SELECT, scan) for each scan whose dataset has rollups."""
     for scan in draft.scans:
         select = own_select(scan.reference.node)
         if scan.route.rollups and select is not None:

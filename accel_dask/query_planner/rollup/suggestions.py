@@ -1,4 +1,4 @@
-"""Derives from a query the dimensions and measures that a rollup must have to serve it.
+"""Derives the dimensions and measures that a rollup needs in order to replace a query's table.
 
 Automatic rollups and `accel-dask suggest` are both based on these needs.
 """
@@ -37,20 +37,23 @@ from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
 from accel_dask.query_planner.session import replace_session_values
 
 _MAX_EDGE_ROWS = 50_000
-"""The most rows in a day for which a column that is filtered by a period gets daily buckets."""
+"""The maximum number of rows per day for daily buckets on a filtered time column.
+
+Above this limit, hourly buckets are suggested.
+"""
 
 
 class FoundNeed(NamedTuple):
-    """What one SELECT of a statement needs from a rollup of one dataset."""
+    """The dimensions and measures that one SELECT needs in a rollup of one dataset."""
 
     dataset: DatasetId
     need: Need
     share: float
-    """The fraction of the statement's scanned rows that this SELECT reads from the dataset."""
+    """The rows that this SELECT reads from the dataset, as a fraction of all scanned rows."""
 
 
 def needs_of(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
-    """Return a need for each table in `sql` that a rollup could replace.
+    """Return a `FoundNeed` for each table in `sql` if a rollup could replace that table.
 
     The result is empty if the statement is no longer valid, for example because its dataset was
     dropped.
@@ -63,7 +66,7 @@ def needs_of(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
         return ()
     assert draft.parsed is not None
     text, names = SplicedText(draft.parsed, numbered_marks(draft.parsed)), Names(draft)
-    # Pruning is ignored, because the result also stands for statements with other periods.
+    # Pruning is ignored, because the result must also apply to other time ranges.
     rows = [max(1, sum(shard.rows or 0 for shard in scan.route.shards)) for scan in draft.scans]
     found = []
     for scan, own_rows in zip(draft.scans, rows, strict=True):
@@ -97,10 +100,11 @@ class _Uses:
 
 
 class _AnyRollup(Fact):
-    """An imaginary rollup that has whichever measures and dimensions are best for a SELECT.
+    """A hypothetical rollup that has the best measures and dimensions for a SELECT.
 
-    A measure adds no rows to a rollup, so it is preferred to a dimension. The exception is a
-    comparison of a time with a constant, because that constant changes from query to query.
+    A measure is preferred to a dimension, because a measure adds no rows to a rollup. However, a
+    time column becomes a dimension if it is compared with a constant, because the constant changes
+    from query to query.
     """
 
     __slots__ = ()
@@ -156,7 +160,8 @@ class _Requirements(RollupMatch):
             return
         grains = {g for g in grains_of(fact.columns[own].type) if self.times.allows(column, g)}
         if grains and self.times.is_compared(column):
-            # Any grain gives the right result, but each period reads up to two buckets of rows.
+            # Any grain gives the right result. However, a time range reads up to two partly
+            # selected buckets from the dataset's rows, so the buckets should be small.
             is_dense = self.times.rows_per_day(own) > _MAX_EDGE_ROWS
             grains = {grain for grain in grains if serves(grain, "hour" if is_dense else "day")}
         self._record_use(own, {"", *grains})
