@@ -65,8 +65,8 @@ class MasterSettings:
     load_attempts: int = 3
     """Number of attempts to load a shard on a host before the epoch fails."""
     idle_host_seconds: float = 600.0
-    """Time limit for a host with free threads to start loading an epoch's shards. If the host
-    starts none of them within this time, the epoch fails.
+    """Time limit for a host to start loading an epoch's shards. The limit applies only if the host
+    has free threads. If the host starts no load within this time, the epoch fails.
     """
     plan_seconds: float = 600.0
     """Time limit for listing and planning a source's snapshot. If it is exceeded, the publish
@@ -83,11 +83,11 @@ class MasterSettings:
     serves the merged shards as a new epoch of the same snapshot.
     """
     keep_failed: int = 5
-    """Number of FAILED epochs per dataset that are retained for troubleshooting."""
+    """Number of FAILED epochs to retain for each dataset. They are useful for troubleshooting."""
     residency_seconds: float = 30.0
-    """Interval at which the master reconsiders which shards are in memory, for datasets with
-    `cold=allow`. Each time, it collects access statistics from the gateways and then loads or
-    evicts shards. With 0, shards stay as they were published.
+    """Interval at which the master decides again which shards to keep in memory. This applies only
+    to datasets with `cold=allow`. The master collects access statistics from the gateways, and then
+    loads or evicts shards. With 0, shards stay as they were published.
     """
     turnover_per_hour: float = 1.0
     """Limits how fast shards in memory are replaced by more useful shards. The value is the
@@ -189,13 +189,14 @@ class GatewaySettings:
     result_cache: bool = True
     """Whether the gateway caches query results. The `result_cache_bytes` quota sets the size."""
     warm_seconds: float = 2.0
-    """Maximum time for which a gateway keeps serving a replaced epoch while it recomputes popular
-    cached results on the new epoch. The maximum is 2. With 0, the gateway switches immediately.
+    """Maximum time for which a gateway delays its switch to a new epoch. The gateway uses this time
+    to recompute popular cached results on the new epoch. The value can be at most 2. With 0, the
+    gateway switches immediately.
     """
     verify_cpu_percent: float = 1.0
-    """Percentage of one core that a gateway may use, on average, to recompute samples of cached
-    results and rollup results from the rows. This includes the executors' CPU time. With 0, nothing
-    is verified.
+    """Average CPU use that a gateway may spend on verifying results, as a percentage of one core.
+    The gateway takes a sample of cached results and rollup results, and recomputes them from the
+    rows. The executors' CPU time counts toward the limit. With 0, nothing is verified.
     """
     compile_cpu_percent: float = 5.0
     """Maximum percentage of a gateway's time that one tenant may spend on parsing. Only large,
@@ -205,9 +206,9 @@ class GatewaySettings:
     retry_seconds: float = 5.0
     """How long a gateway retries a query while the executors that it needs are unavailable."""
     token_seconds: float = 0.0
-    """Lifetime of a Flight SQL session token, which is renewed while it is in use. With 0, a
-    session lasts as long as the user's token. Drivers log in only once per connection, so a
-    connection that is idle for longer than this must be reopened.
+    """Lifetime of a Flight SQL session token. The token is renewed while the session is in use.
+    Drivers log in only once per connection, so a connection must be reopened if it is idle for
+    longer than this lifetime. With 0, a session lasts as long as the user's token.
     """
     frozen_serving_seconds: float = 3600.0
     """How long the gateway keeps using its last routing table while the metastore is unreachable.
@@ -230,7 +231,7 @@ class GatewaySettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WebSettings:
-    """Access to the scheduler's HTTP pages and to the metrics of the scheduler and gateways."""
+    """Access control for the scheduler's HTTP pages, scheduler metrics and gateway metrics."""
 
     token_file: str = ""
     """File that contains the token required for pages and metrics. If not set, only requests from
@@ -287,7 +288,7 @@ def load_settings(
 
 
 def read_file_bytes(file: str, description: str) -> bytes:
-    """Read a file whose path comes from a setting. Error messages call the file `description`.
+    """Read a file whose path comes from a setting. `description` names the file in error messages.
 
     Raises:
         ConfigError: If the file cannot be read.

@@ -7,14 +7,20 @@ AccelError
 ├─ IllegalTransition · InvariantViolated
 ├─ LoadError                SourceUnavailable · SnapshotGone · NotAcceleratable ·
 │                           SchemaUnsupported · ValidationFailed · ShardDamaged ·
-│                           LoaderCrashed ├─ AdmissionError           QuotaExceeded ·
-ResourceExhausted ├─ AuthError                Unauthenticated ├─ QueryError
-InvalidQuery · UnknownTable · UnsupportedQuery · │                           ReadOnly │  └─
-LimitExceeded         RowLimit · ByteLimit · ScanLimit · CpuLimit · MemoryLimit · │
-DeadlineExceeded · TextLimit ├─ RoutingError             NotResident · StaleEpoch · EpochRetired · │
-ExecutorUnavailable │  └─ ColdReadFailed        ColdStoreUnavailable ├─ FallbackError
-NotPortable · EngineUnavailable · EngineFailed · │                           EngineDisagrees ├─
-QueryCancelled └─ ClientError              UnsupportedOperation · OrderRequired · AlignmentError ·
+│                           LoaderCrashed
+├─ AdmissionError           QuotaExceeded · ResourceExhausted
+├─ AuthError                Unauthenticated
+├─ QueryError               InvalidQuery · UnknownTable · UnsupportedQuery ·
+│  │                        ReadOnly
+│  └─ LimitExceeded         RowLimit · ByteLimit · ScanLimit · CpuLimit · MemoryLimit ·
+│                           DeadlineExceeded · TextLimit
+├─ RoutingError             NotResident · StaleEpoch · EpochRetired ·
+│  │                        ExecutorUnavailable
+│  └─ ColdReadFailed        ColdStoreUnavailable
+├─ FallbackError            NotPortable · EngineUnavailable · EngineFailed ·
+│                           EngineDisagrees
+├─ QueryCancelled
+└─ ClientError              UnsupportedOperation · OrderRequired · AlignmentError ·
                             UnknownColumn · UnknownLabel · ResultTooLarge ·
                             SchemaChanged · FallbackForbidden
 
@@ -37,7 +43,10 @@ _SIGNED_QUERY: Final = re.compile(
 
 
 def without_signatures(text: str) -> str:
-    """Remove the query strings of signed URLs, which grant access to anyone who reads them."""
+    """Remove the query string from each signed URL in `text`.
+
+    The query string contains the signature, so anyone who reads it could access the file.
+    """
     return _SIGNED_QUERY.sub("?...", text)
 
 
@@ -52,8 +61,8 @@ class AccelError(Exception):
     """The remedy for errors of this class, as shown in the error reference."""
     code: ClassVar[str] = "ACCEL_ERROR"
     query_id: str = ""
-    """The ID of the failed query. The gateway sets it after recording the error in the query's
-    receipt.
+    """The ID of the failed query. The gateway first records the error in the query's receipt, and
+    then sets this ID.
     """
 
     def __init__(self, *args: object, **kwargs: Any) -> None:
@@ -376,8 +385,8 @@ class ScanLimit(LimitExceeded):
         "Filter on the dataset's sort column. An operator can raise the limit named in the message."
     )
     reads: tuple[Any, ...] = ()
-    """The shards that the query would have read, as `ShardReads`. It is set only if the query was
-    rejected for reading too many shards that are not in memory.
+    """The shards that the query would have read, as `ShardReads`. This is set only if the query was
+    rejected because too many of these shards are not in memory.
     """
 
 
@@ -521,7 +530,7 @@ class OrderRequired(ClientError):
 
 
 class AlignmentError(ClientError):
-    """Two series do not come from the same rows, so they cannot be aligned."""
+    """Two series cannot be aligned, because each comes from a different set of rows."""
 
     advice = "Merge the two frames, or compute one of them first."
 
@@ -555,7 +564,7 @@ class SchemaChanged(ClientError):
 
 
 class FallbackForbidden(ClientError):
-    """The result came from the fallback engine, which the session does not allow."""
+    """The result came from the fallback engine, but the session does not allow fallback results."""
 
     advice = "Wait until the data is in memory, or set `options.fallback` to `warn`."
 

@@ -178,8 +178,8 @@ class ExecutorProcess:
     def _check_address_space(self) -> None:
         """Exit if the address space stays nearly exhausted while the executor is idle.
 
-        In that state, the executor cannot start threads and so cannot run queries. The host would
-        not replace such an executor, because it would still respond to pings.
+        In that state, the executor cannot start threads and so cannot run queries. It still
+        responds to pings, however, so the host would not replace it.
         """
         assert self._handler is not None
         left = self._address_space_bytes - virtual_bytes()

@@ -10,8 +10,8 @@ from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import MIB, Quota
 
 HOOK_VARIABLE = "ACCEL_EXECUTOR_HOOK"
-"""The name of the environment variable that sets `ExecutorSpec.statement_hook` on a host. It is
-meant for fault injection. For security, it is the only way to enable a hook.
+"""The name of the environment variable that sets `ExecutorSpec.statement_hook` on a host. The hook
+is meant for fault injection. For security, only this variable can enable a hook.
 """
 
 
@@ -25,8 +25,7 @@ class ColdShard:
     links: tuple[tuple[str, str], ...] = ()
     """Pairs of a file's location in an object store and its signed URL."""
     distrusted: tuple[str, ...] = ()
-    """The columns whose Parquet statistics must not be used, because they were found to be wrong.
-    """
+    """The columns that have incorrect Parquet statistics. These statistics must not be used."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,14 +35,14 @@ class Inspection:
     dataset: str
     epoch: EpochNumber
     shards: tuple[tuple[ShardId, str | None], ...]
-    """The shards that are not in memory. Each is paired with the maximum of the `watermark` column
-    according to the source's statistics, or None if that is unknown.
+    """The shards that are not in memory, as pairs of a shard and its maximum value in the
+    `watermark` column. The maximum comes from the source's statistics, and is None if unknown.
     """
     watermark: str = ""
     """The column whose maximum is to be measured, if any."""
     samples: tuple[LoadTask, ...] = ()
-    """A sample of source files whose rows are compared with their statistics. Each task contains
-    one file.
+    """A sample of the source files, with one file per task. The rows of each file are compared with
+    that file's statistics.
     """
 
 
@@ -64,9 +63,9 @@ class ExecutorSpec:
     shard files in memory.
     """
     unread: tuple[tuple[str, str], ...] = ()
-    """The failures to read source files that the tenant's earlier executors on this host reported.
-
-    The new executor keeps reporting these failures until they are resolved. See `Executor.unread`.
+    """Read failures inherited from the tenant's earlier executors on this host. Each is a failure
+    to read source files. The new executor keeps reporting a failure until it is resolved. See
+    `Executor.unread`.
     """
     inspections: tuple[Inspection, ...] = ()
     quota: Quota
@@ -78,16 +77,16 @@ class ExecutorSpec:
     grace_seconds: float = 300.0
     """How long the executor keeps serving after the host's lease has expired.
 
-    If the host has not yet reported when its lease expires, this period starts when the executor
-    starts.
+    Until the host reports the lease's expiry time, this period is counted from the start of the
+    executor.
     """
     stuck_seconds: float = 1.0
     """The executor exits if a query uses this much CPU time after being interrupted."""
     join_files: tuple[str, ...] = ()
     """The `cgroup.procs` files of the control groups that the executor joins at startup."""
     address_space_slack_bytes: int = 512 * MIB
-    """Address space allowed in addition to the startup size and DuckDB's memory limit. It covers
-    results, threads and allocations that DuckDB does not track.
+    """Extra address space for results, threads and allocations that DuckDB does not track. The
+    total limit is the sum of this value, the size at startup and DuckDB's memory limit.
     """
     statement_hook: str = ""
     """A function, as `module:name`, that is called with the SQL of each query before it runs."""

@@ -65,7 +65,8 @@ class StartExecutor:
 class DrainExecutor:
     """An instruction to shut down an executor after its running queries have finished.
 
-    It is issued if the executor's plan was removed, or was changed by a restore of the metastore.
+    It is issued if the executor's plan was removed. It is also issued if restoring the metastore
+    has changed the plan.
     """
 
     tenant: TenantId
@@ -107,7 +108,7 @@ class FailReplica:
 
 @dataclass(frozen=True, slots=True)
 class RemoveReplica:
-    """An instruction to delete the record of an unneeded replica that has no file."""
+    """An instruction to delete a replica's record. The replica is unneeded and has no file."""
 
     shard_id: ShardId
 
@@ -149,8 +150,8 @@ def decide(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> tuple[Inst
 def _can_write(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> bool:
     """Return whether `view` is recent enough to justify deleting files or stopping executors.
 
-    `view` must contain this host's current registration. If it does not, it is either outdated or
-    comes from a metastore that has lost its data.
+    `view` must contain this host's current registration. A view without the registration is either
+    outdated or comes from a metastore that has lost its data.
     """
     registered = view.workers.get(worker)
     return (
@@ -257,8 +258,8 @@ def _merges(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[
 def _wanted(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> frozenset[ShardId]:
     """Return the shards whose files this host must keep.
 
-    These are the shards that are assigned to the host, are being loaded, or are used by a planned
-    or running executor.
+    A shard is kept if it is assigned to the host or is being loaded. It is also kept if a planned
+    or running executor uses it.
     """
     wanted = set(view.wanted_shards.get(worker, frozenset())) | facts.loads
     hot = [p.attachments for p in _plans(view, worker) if p.kind is ExecutorKind.HOT]

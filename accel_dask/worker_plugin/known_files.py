@@ -60,7 +60,10 @@ class ShardFiles:
             return known.manifest if known and known.state is ShardFileState.VERIFIED else None
 
     def failure(self, shard_id: ShardId) -> AccelError | None:
-        """Return why a shard's file is missing (it was damaged, or its load failed), if known."""
+        """Return the error that explains why a shard's file is missing, or None if it is not known.
+
+        The cause is either a damaged file or a failed load.
+        """
         with self._lock:
             return self._failures.get(shard_id)
 
@@ -146,7 +149,7 @@ class ShardFiles:
             self._failures.pop(manifest.shard_id, None)
 
     def load_failed(self, shard_id: ShardId, failure: AccelError) -> None:
-        """Record that a load failed. If its file exists anyway, the file is verified again."""
+        """Record that a load failed. If the shard's file exists anyway, it is verified again."""
         with self._lock:
             self._failures[shard_id] = failure
             self.recheck(shard_id)

@@ -1,4 +1,4 @@
-"""The integration of a host with Dask, which runs in the nanny process.
+"""The integration of a host with Dask. This code runs in the nanny process.
 
 The nanny owns the host agent, so executors survive restarts of the Dask worker and scheduler.
 """
@@ -52,8 +52,8 @@ SCHEDULER_LOST: Final = frozenset(
         "worker-heartbeat-missing",
     }
 )
-"""The close reasons that a Dask worker reports when it loses its scheduler. By default, Dask would
-then also close the nanny, which would stop the executors.
+"""A Dask worker reports one of these reasons when it closes after losing its scheduler. By default,
+Dask would then also close the nanny, which would stop the executors.
 """
 
 _SCHEDULER_RETRY_SECONDS: Final = 1.0
@@ -230,7 +230,7 @@ async def _respond(work: Callable[[], object]) -> Response:
 
 
 def _outlive_scheduler(nanny: HostNanny) -> None:
-    """Keep the nanny running when its worker exits because the scheduler was lost.
+    """Keep the nanny running if its worker loses the scheduler and exits.
 
     The nanny then starts a new worker, which waits for the scheduler to return.
     """
@@ -269,8 +269,8 @@ def tolerate_scheduler_restart(nanny: HostNanny) -> None:
 
     Registration has two steps on one connection. The nanny first announces itself, and seconds
     later confirms that its worker has started. If the scheduler restarts in between, the
-    confirmation fails, and Dask would stop the nanny. The failure is harmless, because the worker
-    connects to the new scheduler, so it is ignored.
+    confirmation fails, and Dask would stop the nanny. This function makes the nanny ignore the
+    failure. That is safe, because the worker connects to the new scheduler.
     """
     connect = nanny.rpc.connect
 
@@ -295,9 +295,9 @@ def tolerate_scheduler_restart(nanny: HostNanny) -> None:
 
 
 async def _keep_worker(nanny: HostNanny) -> None:
-    """Start a new Dask worker if Dask has stopped restarting it, such as after a failed spawn.
+    """Start a new Dask worker whenever Dask gives up on restarting the worker.
 
-    Without a Dask worker, the host cannot load any shards.
+    Dask gives up after a failed spawn, for example. Without a worker, the host cannot load shards.
     """
     missing = 0
     while nanny in _HOSTS:

@@ -32,7 +32,7 @@ _BIND_TCP: Final = 1 << 0
 _SCOPED: Final = 0b11
 """Scope flags that restrict signals and abstract UNIX sockets."""
 _FILE_RIGHTS: Final = ((1, 13), (2, 14), (3, 15), (5, 16))
-"""Pairs of a Landlock version and the number of file access rights that it supports."""
+"""Each pair is a Landlock version and the number of file access rights in that version."""
 _NET_VERSION, _SCOPE_VERSION = 4, 6
 
 # System paths that Python and DuckDB read at run time. They contain no tenant data or secrets.

@@ -27,8 +27,8 @@ def die_with(read_end: int) -> int:
     closed.
     """
     try:
-        # The kernel stores the signal and its recipient per open file, and forked processes share
-        # open files. Each process must therefore reopen the pipe.
+        # The kernel stores the signal and its recipient with the open file. Forked processes share
+        # their open files, so each process must reopen the pipe.
         own = os.open(f"/proc/self/fd/{read_end}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         fcntl.fcntl(own, fcntl.F_SETOWN, os.getpid())
         fcntl.fcntl(own, fcntl.F_SETSIG, signal.SIGKILL)

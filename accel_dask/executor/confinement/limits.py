@@ -24,8 +24,8 @@ ENGINE_STACK_BYTES = 16 * MIB
 but not in 2 MiB.
 """
 CONNECTION_STACK_BYTES = MIB // 2
-"""The stack size of threads that handle connections. It is small because there can be hundreds of
-these threads, and they do not recurse deeply.
+"""The stack size of a connection thread. The stack is small because there can be hundreds of these
+threads, and they do not recurse deeply.
 """
 _PTHREAD_ATTR_BYTES = 256
 
@@ -53,9 +53,9 @@ class Limits:
 def apply_limits(memory_bytes: int, slack_bytes: int) -> Limits:
     """Limit the address space to its current size plus `memory_bytes` and `slack_bytes`.
 
-    DuckDB's own memory limit does not cover string functions, lists or plans. With an address space
-    limit, a query that uses too much of such memory fails with an error. Without it, the kernel
-    would kill the whole process.
+    DuckDB's own memory limit does not cover string functions, lists or plans. If these use too much
+    memory, the address space limit makes the query fail with an error. Without this limit, the
+    kernel would kill the whole process.
     """
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     wanted = virtual_bytes() + memory_bytes + slack_bytes
@@ -77,7 +77,7 @@ def allow_more_open_files() -> None:
 
 
 def join_groups(files: Iterable[str]) -> None:
-    """Move this process into the control groups whose `cgroup.procs` files are given.
+    """Move this process into control groups. `files` lists each group's `cgroup.procs` file.
 
     Raises:
         ExecutorUnavailable: If the kernel refuses. The process must not run without its limits.

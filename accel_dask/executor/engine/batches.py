@@ -43,7 +43,7 @@ class SentSchema:
     is_unchanged: bool
     """Whether DuckDB's batches already match the schema and need no conversion."""
     intervals: tuple[int, ...] = ()
-    """The positions of the columns that contain intervals at any depth."""
+    """The position of each column that contains intervals, directly or inside a nested type."""
 
 
 class SentSchemas:
@@ -56,8 +56,8 @@ class SentSchemas:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._cache: dict[tuple[bytes, tuple[int, ...]], SentSchema] = {}
-        """The converted schemas. Each key consists of DuckDB's serialized schema and the positions
-        of its 128-bit integer columns.
+        """The converted schemas. Each key has two parts: DuckDB's serialized schema, and the
+        positions of the 128-bit integer columns.
         """
 
     def of(self, schema: pa.Schema, wide: tuple[int, ...] = ()) -> SentSchema:
@@ -96,8 +96,8 @@ def read_some(
     """Read about `max_bytes` from `reader` and convert the rows to `sent.schema`.
 
     Returns:
-        A tuple of one batch with the rows, its size in bytes, and whether the reader is exhausted.
-        The batch is None if there were no rows.
+        A tuple `(batch, size, is_exhausted)`. `batch` contains the rows, or is None if there were
+        none. `size` is in bytes. `is_exhausted` is True if the reader has no more rows.
     """
     batches: list[pa.RecordBatch] = []
     rows = size = 0

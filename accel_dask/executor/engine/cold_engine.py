@@ -62,16 +62,16 @@ log = logging.getLogger(__name__)
 
 _LOCK_POLL_SECONDS: Final = 0.02
 _REHEARSAL_SECONDS: Final = 10.0
-"""The time allowed for reading Parquet footers at startup. It must be well below the 30 seconds
-within which an executor must be READY.
+"""The time allowed for reading Parquet footers at startup. An executor must be READY within 30
+seconds, so this value must be much lower.
 """
 _SAMPLING_SECONDS: Final = 3.0
 """The time limit for sampling source files to verify their statistics. No further file is opened
 after this time.
 """
 _CHECKING_SECONDS: Final = 8.0
-"""The time limit for verifying the statistics of source files against their rows. After this time,
-the statistics are trusted.
+"""The time limit for comparing the rows of source files with the files' statistics. After this
+time, the statistics are trusted without a check.
 """
 _INSPECTION_SECONDS: Final = 25.0
 """The total time limit for inspecting source files at startup. It starts when the `ColdEngine` is
@@ -82,15 +82,15 @@ _MAY_BE_FILE: Final = re.compile(
     r"""(?:'((?:[^']|'')*)'|"((?:[^"]|"")*)")""",
     re.IGNORECASE,
 )
-"""Matches the parts of a statement that can contain a file name. Comments are not matched, because
-`check_select` rejects them.
+"""Matches the places where a SQL statement can contain a file name. The pattern ignores SQL
+comments, because `check_select` rejects any statement that has one.
 """
 _PYTHON_TRACEBACK: Final = "Traceback"
 _UNRESPONSIVE_STORE: Final = re.compile(
     rf"the object store of (\S.*?) {NOT_RESPONDING} ([^\s\"']+)"
 )
 _LISTED: Final = re.compile(r"([^*?\[]*)/[^/*?\[]*[*?\[]")
-"""Captures the directory that precedes the first path component containing a glob character."""
+"""Captures the leading directories of a path, before the first component with a glob character."""
 _FILE_SCHEME: Final = re.compile(r"^file:(//(localhost)?)?(?=/)")
 
 
@@ -149,7 +149,8 @@ class ColdEngine(Engine):
         return read_part(path, start, end)
 
     def rehearse(self) -> int:
-        """Check that the required shards can be read, and return the number of rows in their files.
+        """Check that the required shards can be read, and return the total row count of their
+        files.
 
         A shard is required if its `is_needed` flag is set. The check reads the Parquet footers of
         the shards' source files.
@@ -277,8 +278,8 @@ class ColdEngine(Engine):
 
     def ended(self, ticket: Ticket, error: BaseException | None) -> None:
         if isinstance(error, ColdReadFailed):
-            # A query can read several datasets. If the error names some of them, record the failure
-            # only for those.
+            # A query can read several datasets. If the error names specific datasets, record the
+            # failure only for the named datasets.
             owner = rf"\b{re.escape(self.spec.tenant)}\.(%s)\b"
             text = str(error)
             named = [t for t in ticket.tokens if re.search(owner % re.escape(t.dataset), text)]
@@ -338,8 +339,8 @@ class ColdEngine(Engine):
             return isinstance(error, duckdb.Error | OSError) and "bad_alloc" not in text
         if kind == "invalid":  # While streaming, a Python exception means an object store error.
             return _PYTHON_TRACEBACK in text
-        # A mistake in the query can also cause an "invalid input" error, so check the message for
-        # signs of a file.
+        # A mistake in the query can also cause an "invalid input" error, so check whether the
+        # message refers to a file.
         if kind == "invalid input":
             return "Parquet" in text or any(path in text for path in self._paths)
         return kind in {"io", "serialization"}
@@ -462,10 +463,9 @@ def _file_id(path: str) -> tuple[int, int] | None:
 
 
 def source_paths(shards: Iterable[ColdShard]) -> tuple[frozenset[str], frozenset[str]]:
-    """Return the source files of `shards`, and the directories that DuckDB must be able to list.
+    """Return the source files of `shards`, and the directories that DuckDB needs to list.
 
-    If a file's path contains glob characters, DuckDB lists directories in order to expand the
-    pattern.
+    DuckDB treats a path with glob characters as a pattern, and lists directories to expand it.
     """
     paths = frozenset(_paths(shard.task for shard in shards))
     return paths, frozenset(match[1] or "/" for path in paths if (match := _LISTED.match(path)))

@@ -24,17 +24,16 @@ from accel_dask.errors import InvariantViolated
 from accel_dask.executor.parts.part_types import typed_columns, types_to_cast
 
 SMALL_ROWS: Final = 10_000
-"""The maximum number of rows that a query may fetch from other executors and still use a pooled
-connection.
+"""A query cannot use a pooled connection if it fetches more rows than this from other executors.
 
-With larger tables, DuckDB needs their row counts to choose a good plan. The views of a pooled
+To choose a good plan for large tables, DuckDB needs their row counts. The views of a pooled
 connection do not provide row counts.
 """
 _MAX_IDLE: Final = 32
 
 _Key = tuple[tuple[str, bytes], ...]
-"""The key of a pooled connection: the name and serialized schema of each table that is registered
-in it.
+"""The key of a pooled connection. It lists the name and the serialized schema of each registered
+table.
 """
 
 
@@ -59,7 +58,7 @@ class _TableSlot:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PooledConnection:
-    """A DuckDB connection with views of the tables that a query fetched from other executors."""
+    """A DuckDB connection that has one view for each table fetched from other executors."""
 
     cursor: duckdb.DuckDBPyConnection
     key: _Key | None

@@ -37,9 +37,9 @@ class CpuMeter:
         self._open: list[CpuAccount] = []
         self._seen_ns = time.process_time_ns()
         self._ahead_ns = 0
-        """CPU time that was charged to queries too early, as a negative number. The next update
-        deducts it. The thread clocks are read after the process clock, so they can include time
-        that the process clock has not counted yet.
+        """A correction for the next update, as a negative amount of CPU time. The thread clocks are
+        read after the process clock, so they can be slightly ahead of it. Queries are then charged
+        too early, and the next update deducts the difference.
         """
 
     def begin(self, account: CpuAccount, clock: int | None) -> None:

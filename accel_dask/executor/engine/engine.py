@@ -175,14 +175,14 @@ class Engine:
     ) -> RunningQuery:
         """Start the query in `ticket`, and return a `RunningQuery` once the first batch is ready.
 
-        The caller must close the query or read it to the end. Until then, another thread polls
-        `is_cancelled`.
+        The caller must close the query or read it to the end. While the query is open, another
+        thread polls `is_cancelled`.
 
         Raises:
             QueryError: If the query is invalid or exceeds a limit.
             ResourceExhausted: If no thread is available.
             QueryCancelled: If the query was canceled.
-            ExecutorUnavailable: If another executor that the query needs is unavailable.
+            ExecutorUnavailable: If the query needs another executor, and that one is unavailable.
             StaleEpoch: If another executor no longer serves an epoch that the query reads.
         """
         started_at = time.monotonic() if started_at is None else started_at

@@ -21,7 +21,8 @@ from accel_dask.model.tenant import MIB, Quota
 
 MAX_TEXT: Final = 400
 
-# Errors from an open result are raised as Arrow exceptions, so the kind is parsed from the message.
+# An open result raises its errors as Arrow exceptions. The exception class therefore does not show
+# the kind of error, so the kind is parsed from the message.
 _KIND = re.compile(r"^\s*([A-Za-z][A-Za-z -]*?) Error: (.*)", re.DOTALL)
 _INVALID: Final = frozenset(
     {
@@ -56,9 +57,12 @@ _PATH = re.compile(
     r"(?<![\w)])(?:file://)?(?:\.{0,2}/)+[\w.@+~%-]+(?:/[\w.@+~%-]*)*|\b[\w.-]+\.duckdb\b[.\w]*"
 )
 _COLUMN_PREFIX = re.compile(r"\baccel_c\d+:")
-"""Matches the prefix that the planner adds to columns gathered from several executors."""
+"""Matches a prefix in column names. The planner adds this prefix when it gathers a column from
+several executors.
+"""
 _PART_COLUMN = re.compile(r'"?\baccel_[ckop]\d+(?:_\d+)?\b"?')
-"""Matches the column names that the planner generates for the partial results of other executors.
+"""Matches generated column names. The planner uses such names in the partial results that executors
+send to each other.
 """
 _READ_ONLY = re.compile(r"read-only mode")
 

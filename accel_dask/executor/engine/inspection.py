@@ -39,8 +39,8 @@ from accel_dask.readers.source_rows import SourceRows, open_rows
 log = logging.getLogger(__name__)
 
 ROWS_READ_REGARDLESS: Final = 20_000_000
-"""The number of rows that are read to find a column's maximum without relying on statistics. After
-this many rows, shards are skipped if their statistics rule out a greater value.
+"""The number of rows to read before the search for a column's maximum starts to use statistics.
+After this many rows, a shard is skipped if its statistics rule out a new maximum.
 """
 _INTERRUPT_SECONDS: Final = 0.05
 _GROUPS_SQL: Final = (
@@ -56,7 +56,7 @@ ignored, because DuckDB uses backslashes to escape bytes that are not valid UTF-
 
 @contextmanager
 def interrupted_from(cursor: duckdb.DuckDBPyConnection, deadline: float) -> Iterator[None]:
-    """Interrupt every statement of `cursor` that runs after the monotonic time `deadline`."""
+    """Interrupt the statements that run on `cursor`, starting at the monotonic time `deadline`."""
     done = threading.Event()
 
     def interrupt() -> None:
@@ -76,7 +76,7 @@ def interrupted_from(cursor: duckdb.DuckDBPyConnection, deadline: float) -> Iter
 def check_sample(
     cursor: duckdb.DuckDBPyConnection, sample: LoadTask, read: ReadPart
 ) -> tuple[Contradiction, ...]:
-    """Return the statistics of a source file that do not match the file's actual rows.
+    """Compare a source file's statistics with its actual rows, and return the mismatches.
 
     `sample` contains exactly one file. Both the table format's statistics and the Parquet footer's
     statistics are checked.
@@ -98,7 +98,7 @@ def check_sample(
 
 
 def _check_footer(cursor: duckdb.DuckDBPyConnection, source: SourceRows) -> Iterator[Contradiction]:
-    """Yield the statistics in a Parquet footer that do not match the file's actual values.
+    """Compare a Parquet footer's statistics with the file's actual values, and yield mismatches.
 
     DuckDB relies on these statistics to skip row groups.
     """

@@ -1,8 +1,8 @@
 """Track the epochs that a cold executor cannot read, for `accel-dask status`.
 
-A failure is cleared when the same query later succeeds. The success of another query proves
-nothing, because that query may have skipped the broken file. A background check (a *probe*) also
-clears the failure once the files are readable again.
+A failure is cleared when the query that failed is run again and succeeds. The success of any other
+query proves nothing, because that query may have skipped the broken file. A background check (a
+*probe*) also clears the failure once the files are readable again.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ class _Failure:
     failed_at: float
     is_probed: bool = False
     broken_shard: ShardId | None = None
-    """The shard whose files could not be opened in the last background check. None after a check
-    means that all files could be opened. In that case, either the problem is gone or a file's
+    """The shard that the last background check could not open. It is None if no check has run yet,
+    or if the check opened all files. If all files opened, either the problem is gone or a file's
     contents are damaged.
     """
 
@@ -74,7 +74,7 @@ class ReadFailures:
     def succeeded(self, token: EpochToken, sql: str) -> None:
         """Record that the query `sql` has succeeded.
 
-        If the same query failed earlier on the same shards, that failure is cleared.
+        If this query failed earlier while it read the shards in `token`, the failure is cleared.
         """
         with self._lock:
             known = self._failures.get(_key(token))

@@ -91,8 +91,8 @@ class RunningQuery:
         the time by which the client must read the batch.
         """
         self._seconds_left: float | None = None
-        """The seconds that remain of the query's timeout. Set only while the query waits for its
-        client to read a batch.
+        """The remaining time of the query's timeout, in seconds. It is set only while the query
+        waits for the client to read a batch.
         """
         self.stopped_at: float | None = None
         self._stop_reason: StopReason | None = None
@@ -146,8 +146,9 @@ class RunningQuery:
         if (fetch := self._fetch) is not None:
             fetch.stop()
         if self._lock.acquire(blocking=False):
-            # Closing a stream blocks on DuckDB, and the watchdog must never block. The query's own
-            # thread cannot close it either, because that thread may be waiting for the client.
+            # Close the stream on a new thread. Closing blocks on DuckDB, and the watchdog must
+            # never block. The query's own thread is not an option, because it may be waiting for
+            # the client.
             if self._reader is None or not _start_thread(self._release_and_unlock):
                 self._release_and_unlock()
         elif (connection := self._connection) is not None:
@@ -469,8 +470,8 @@ def _start_thread(work: Callable[[], None]) -> bool:
 def _max_rows(ticket: Ticket, spec: ExecutorSpec) -> int:
     """Return the maximum number of rows that the requested query may return.
 
-    The tenant's quota applies to a final result. It does not apply to a partial result for another
-    executor, which has only the limit that is stated in the request (`ticket`).
+    A final result is limited by the tenant's quota. A partial result for another executor is
+    limited only by the value in the request (`ticket`).
     """
     if ticket.is_part:
         return ticket.max_result_rows

@@ -13,9 +13,10 @@ from accel_dask.errors import AccelError, InvalidQuery, ReadOnly, TextLimit, Uns
 from accel_dask.model.tenant import MIB
 
 MAX_TEXT: Final = MIB // 2
-"""The maximum length of the SQL that an executor accepts. It is much higher than the limit on a
-user's statement, because the planner lists every shard in the SQL. Parsing this much SQL holds the
-GIL for a quarter of a second. That time must stay below the timeout of the host's health checks.
+"""The maximum SQL length that an executor accepts. It is much higher than the limit on a user's
+statement, because the planner lists every shard in the SQL. Parsing SQL of this length holds the
+GIL for a quarter of a second. The parse time must stay below the timeout of the host's health
+checks.
 """
 
 # Functions and views that expose the process's internals or read files. DuckDB itself denies access
@@ -30,7 +31,9 @@ _SHARD_FILE: Final = re.compile(
     r"""(?:\bFROM|\bJOIN|,)\s*(?:'[^']*\.duckdb\b|"[^"]*\.duckdb\b)""", re.IGNORECASE
 )
 _STRING: Final = re.compile(r"""("[^"]*")|'[^']*(?:''[^']*)*'""")
-"""Matches a string literal, or a quoted name (group 1), which may contain apostrophes."""
+"""Matches a string literal or a quoted name. Group 1 captures the quoted name, because a name may
+contain apostrophes.
+"""
 _NUMBER: Final = re.compile(r"""("[^"]*")|(?<![\w.#])[0-9]+(?![\w.])""")
 _CHANGES_CONNECTION: Final = re.compile(r"setseed|_profiling", re.IGNORECASE)
 _QUOTED: Final = re.compile(r"""'(?:[^']|'')*'|"(?:[^"]|"")*\"""")
@@ -110,8 +113,8 @@ def _check(sql: str) -> Select:
         raise ReadOnly(f"{kind} would modify data, but only read-only queries are supported.")
     if kind != "SELECT":
         raise UnsupportedQuery(f"{kind} statements are not supported. Only SELECT is allowed.")
-    # A string may contain any word. If the statement uses a quoting style that could hide the end
-    # of a string, all of its text is treated as code.
+    # Words inside string literals are harmless, so they are normally ignored. Some quoting styles
+    # can hide the end of a string. If the statement uses such a style, its entire text is checked.
     code = sql if _HIDES_QUOTES.search(sql) else _without_strings(sql)
     _reject_internals(sql, code)
     return Select(len(statements[0].named_parameters), bool(_CHANGES_CONNECTION.search(code)))

@@ -1,9 +1,9 @@
-"""The pools of query threads, on which all calls into DuckDB run.
+"""The pools of query threads. All calls into DuckDB run on these threads.
 
-An executor has one thread per concurrent query of its tenant, and a second pool of the same size
-for the partial results that it computes for other executors. The address space is limited, so only
-these few query threads have the large stacks that deeply nested plans need. The many connection
-threads have small stacks.
+An executor has two pools. Each has one thread for every concurrent query that the tenant may run.
+The first pool runs whole queries, and the second computes partial results for other executors.
+Deeply nested plans need large stacks, but the address space is limited. Therefore only these few
+threads have large stacks, and the many connection threads have small ones.
 
 A free query thread can be *parked* on a connection, which means that it waits for that connection's
 next ticket. It then reads and runs the ticket itself, which saves a switch between threads. Other
@@ -45,7 +45,7 @@ _Done = SimpleQueue[BaseException | None]
 
 
 class EngineThread:
-    """A query thread, which runs one task at a time for one query at a time."""
+    """A thread that makes calls into DuckDB. Only one query uses the thread at a time."""
 
     def __init__(self, name: str) -> None:
         self.reservation: Reservation | None = None
@@ -140,8 +140,8 @@ class EngineThreads:
         self._by_ident = {thread.ident: thread for thread in self._all}
         self._lock = threading.Lock()
         self.free = list(self._all)
-        """The free threads. Threads that are waiting on a connection are at the front of the list.
-        The pool takes threads from the end of the list, so it takes the waiting threads last.
+        """The free threads. The pool takes threads from the end of this list. Threads that are
+        waiting on a connection are kept at the front, so they are taken last.
         """
         self._queue: deque[_Waiter] = deque()
         self._is_closed = False

@@ -1,4 +1,4 @@
-"""Stop queries that exceed their deadline or CPU limit, or whose client has disconnected."""
+"""Stop a query if it exceeds its deadline or CPU limit, or if its client disconnects."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ FROZEN_SECONDS = 5
 
 
 STARVED_TIMES = 10
-"""Multiplier for `stuck_seconds`. An interrupted query that gets little CPU time is considered
-stuck only after this longer time.
+"""A multiplier for `stuck_seconds`. If an interrupted query gets little CPU time, the watchdog
+waits this many times longer before it considers the query stuck.
 """
 
 
@@ -55,11 +55,11 @@ class Watched(Protocol):
 
 
 def is_stuck(stuck_seconds: float, seconds: float, cpu_seconds: float) -> bool:
-    """Return whether a query that keeps running after an interrupt should be considered stuck.
+    """Return whether a query is stuck, given that it is still running after an interrupt.
 
-    `seconds` is the time that has elapsed since the interrupt, and `cpu_seconds` is the CPU time
-    that the query has used since then. CPU time matters because, on a busy machine, the query may
-    simply not have been scheduled.
+    `seconds` is the elapsed time since the interrupt. `cpu_seconds` is the query's CPU time since
+    the interrupt. CPU time matters because, on a busy machine, the query may simply not have been
+    scheduled.
     """
     if seconds <= stuck_seconds:
         return False

@@ -53,16 +53,14 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.1
 _GRACE_SECONDS: Final = 0.02
-"""How long to let a request to another executor continue after its result is no longer needed.
-
-Canceling the request would close its connection. If the request finishes instead, the connection
-can be reused.
+"""How long a request to another executor may continue once its result is no longer needed. A
+request that finishes leaves its connection reusable, whereas canceling closes the connection.
 """
 _THREADS_PER_QUERY: Final = 16
 _SPARE_THREADS: Final = 16
 _FRAME_SPARE_BYTES: Final = MIB
-"""The number of bytes that are deducted from a frame's size, as protocol overhead, before the size
-is compared with a memory limit.
+"""An allowance for protocol overhead, in bytes. It is subtracted from a frame's size before the
+size is compared with a memory limit.
 """
 
 _RETRYABLE_ERRORS: Final = (
@@ -72,7 +70,9 @@ _RETRYABLE_ERRORS: Final = (
     ResourceExhausted,
     ColdReadFailed,
 )
-"""The errors after which a request is retried on another executor that has the same data."""
+"""If a request fails with one of these errors, it is retried on another executor with a copy of the
+data.
+"""
 
 
 class Peers:
@@ -125,12 +125,12 @@ class _PieceFetch:
         self.attempts = 0
         """The number of executors that have been tried."""
         self.hung_up: Source | None = None
-        """The executor that closed its connection without responding, if any. Such an executor is
-        retried only once.
+        """The executor, if any, that closed its connection without responding. The request is sent
+        to this executor again, but only once.
         """
 
     def measured(self, call: PartCall) -> MeasuredPart:
-        """Return the rows, bytes and timings of `call`, which has delivered its entire result."""
+        """Return the row count, size and timings of `call`. The call must have finished."""
         measured = call.measured()
         return MeasuredPart(
             address=call.source.address,
@@ -145,7 +145,7 @@ class _PieceFetch:
 
 @dataclass(frozen=True, slots=True)
 class _Sent:
-    """A message from a helper thread that reports whether it could send a request."""
+    """A helper thread's report of whether it succeeded in sending a request."""
 
     piece_fetch: _PieceFetch
     call: PartCall
@@ -398,10 +398,10 @@ class Fetch:
         self._peers.memory.check(content)
 
     def _take_schema(self, piece_fetch: _PieceFetch, schema: pa.Schema) -> bool:
-        """Check that a partial result has the same schema as the other partial results of the same
-        table.
+        """Check that all partial results of one table have matching schemas.
 
-        Return True if the query needs the rows, and False if it needs only the schema.
+        `schema` belongs to the partial result that is arriving now. Return True if the query needs
+        the rows, and False if it needs only the schema.
         """
         piece_fetch.schema = schema
         others = [

@@ -31,19 +31,20 @@ from accel_dask.wire.ticket_calls import Connections, TicketCall
 log = logging.getLogger(__name__)
 
 _QUERY_ERRORS: Final = (QueryError, StaleEpoch, ResourceExhausted, NotResident)
-"""The errors from another executor that are passed to the client unchanged, because the query or
-its plan caused them.
+"""If another executor returns one of these errors, the client receives it unchanged. These errors
+are caused by the query or its plan.
 """
 _FRAMES_AT_ONCE: Final = 64
-"""The maximum number of frames that one call of `advance` reads. The limit keeps a fast response
-from delaying the other responses.
+"""The maximum number of frames to read in one call of `advance`. Without this limit, one fast
+executor could delay the responses of the others.
 """
 
 
 class PartCall:
-    """A non-blocking request to another executor for a partial result, used by one thread.
+    """A request to another executor for a partial result. Only one thread may use the object.
 
-    Only `send` blocks, and it may be called on another thread.
+    The exception is `send`, which may be called on another thread. It is the only method that
+    blocks.
     """
 
     def __init__(

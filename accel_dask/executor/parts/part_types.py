@@ -25,7 +25,9 @@ _LOST: Final = re.compile(r"\b(?:UHUGEINT|BIT|TIME WITH TIME ZONE)\b")
 
 
 def with_types(schema: pa.Schema, types: Sequence[object]) -> pa.Schema:
-    """Return `schema` with metadata that records the DuckDB `types` that Arrow would lose.
+    """Return `schema` with metadata that records the original DuckDB types of the columns.
+
+    `types` lists these types. The metadata is needed because Arrow only approximates some of them.
 
     Raises:
         UnsupportedQuery: If the values of a type cannot be transferred without loss.

@@ -1,4 +1,4 @@
-"""A connection from a gateway or another executor, which carries one request at a time.
+"""A connection from a gateway or another executor. It carries one request at a time.
 
 Passing work between two threads takes as long as a small query. To avoid this, one query thread
 handles a request (a *ticket*) from start to finish. It then waits for the connection's next
@@ -84,7 +84,9 @@ class _Reply:
 
 
 Threads = Mapping[FrameKind, EngineThreads]
-"""Maps each kind of request, whole query or partial result, to the thread pool that runs it."""
+"""The thread pool for each kind of request. A request is for either a whole query or a partial
+result.
+"""
 
 
 class TicketConnection:
@@ -179,10 +181,10 @@ class TicketConnection:
     def _serve_on_query_thread(
         self, kind: FrameKind, reservation: Reservation, ticket: bytes
     ) -> None:
-        """Run the request `ticket` on this query thread, and then the connection's later requests.
+        """Run the request `ticket` on this query thread, and continue with the next requests.
 
-        Return when a response cannot be sent without blocking, when another kind of request
-        arrives, or when another query needs the thread.
+        Return in any of three cases: sending a response would block, a request needs the other
+        thread pool, or another query needs this thread.
         """
         threads = self._threads[kind]
         following: tuple[Reservation, bytes] | None = (reservation, ticket)

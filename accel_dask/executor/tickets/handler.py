@@ -39,9 +39,9 @@ class LeaseStatus:
     def check_metastore_lost(self) -> None:
         """Decide whether to accept a query from a gateway that cannot reach the metastore.
 
-        Such a gateway may have outdated information. Its query is accepted only if this host cannot
-        reach the metastore either. A connected host renews its lease before half of the lease time
-        has passed. If this host has not done so, it counts as disconnected.
+        Such a gateway may have outdated information. Its query is accepted only if this host is
+        also disconnected from the metastore. The host counts as disconnected if more than half of
+        its lease time has passed without a renewal.
 
         Raises:
             StoreUnavailable: If this host can reach the metastore.

@@ -21,11 +21,13 @@ from accel_dask.wire.frames import end, prepare
 log = logging.getLogger(__name__)
 
 MAX_CONNECTIONS: Final = 192
-"""The maximum number of connections. Each connection has its own thread. A gateway uses one
-connection per concurrent query, and another executor uses one per partial result that it requests.
+"""The maximum number of connections. Each connection has its own thread. A gateway needs one
+connection for each concurrent query. Another executor needs one for each partial result.
 """
 MAX_UNAUTHENTICATED: Final = 64
-"""The maximum number of connections that have not yet sent a validly signed ticket."""
+"""The maximum number of unauthenticated connections. A connection becomes authenticated when it
+sends a validly signed ticket.
+"""
 AUTHENTICATION_SECONDS: Final = 5.0
 """The time within which a new connection must send a validly signed request. It can be short,
 because gateways connect only when they have a request to send.

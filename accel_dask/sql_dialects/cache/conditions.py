@@ -21,8 +21,8 @@ _C = TypeVar("_C")
 _C_contra = TypeVar("_C_contra", contravariant=True)
 
 Values = Sequence[Any]
-"""The values of a statement's literals, followed by the values of its parameters. A *slot* is an
-index into this sequence.
+"""A sequence of values: first those of a statement's literals, then those of its parameters. A
+*slot* is an index into this sequence.
 """
 
 
@@ -35,10 +35,10 @@ def identity(values: Values, slots: Sequence[int]) -> str:
 
 
 class Verbatim(NamedTuple):
-    """A set of values, such as all strings, that can be copied into SQL without translation.
+    """A class of literals that can be copied into SQL without translation.
 
-    For example, if `name` is a string column, the translation of `name = 'x'` is the same for every
-    string, apart from the string itself.
+    An example is the class of all strings. If `name` is a string column, every string in
+    `name = 'x'` gives the same translation, except for the string itself.
     """
 
     render: Callable[[Any], str | None]
@@ -104,10 +104,10 @@ class Term(Protocol[_C_contra]):
         """
 
     def verbatim(self, slot: int) -> Verbatim | None:
-        """Return the set of values that need no translation when used for one literal or parameter.
+        """Return the values that one literal or parameter can have without needing translation.
 
-        `slot` is the index of the literal or parameter. Return None unless the predicate compares
-        it directly with an integer or string column.
+        `slot` is the index of the literal or parameter. The predicate must compare that literal or
+        parameter directly with an integer or string column. Otherwise, return None.
         """
 
 
@@ -118,7 +118,7 @@ class Condition(Generic[_C]):
     term: Term[_C]
     slots: tuple[int, ...]
     first_values: str
-    """The cache key of the literal values that `first_sql` was translated with (see `identity`)."""
+    """A cache key that identifies the literal values in `first_sql`. See `identity`."""
     first_sql: str
     reads: Reads
     """The session state, such as settings, on which `first_sql` and `template` depend."""
@@ -176,8 +176,8 @@ def _verbatim_template(
 ) -> SqlTemplate | None:
     """Return SQL for a comparison such as `id = 7`, with a placeholder for each value.
 
-    As a check, the template is filled with extreme values and compared with the ordinary
-    translation of the same values. Return None if the two differ.
+    As a check, extreme values are translated in two ways: by filling in the template, and by the
+    ordinary rules. Return None if the two results differ.
     """
     samples, low, high = list(values), list(values), list(values)
     for slot, kind in classes:

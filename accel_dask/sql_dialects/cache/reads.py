@@ -17,13 +17,13 @@ _C = TypeVar("_C")
 _MISSING: Final = object()
 
 Reads = Sequence[tuple[Callable[[Any], object], object]]
-"""Recorded reads of a context. Each pairs a function that repeats the read with the value that was
-read.
+"""A record of what a translation has read from its context. Each item is a pair: a function that
+repeats one read, and the value that the read returned.
 """
 
 
 def are_unchanged(reads: Reads, context: object) -> bool:
-    """Repeat the recorded `reads` on `context`, and return whether all results are the same."""
+    """Repeat the recorded `reads` on `context`, and return whether the results are unchanged."""
     try:
         for read, expected in reads:
             found = read(context)
@@ -43,7 +43,7 @@ class ReadLog:
         self.excluded: Final = excluded
         self._reads: dict[tuple[object, ...], tuple[Callable[[Any], object], object]] = {}
         self.is_repeatable = True
-        """False if a read raised an error, or if the same read returned two different results."""
+        """False if a read raised an error, or if repeating a read changed its result."""
 
     @property
     def reads(self) -> Reads:

@@ -98,10 +98,10 @@ class TemplateBuilder(Generic[_C]):
         return marker(len(self.conditions) - 1)
 
     def fixed_slots(self) -> tuple[int, ...]:
-        """Return the indexes of the literals and parameters whose values belong in the cache key.
+        """Return the indexes of the literals and parameters that must be part of the cache key.
 
-        A value is left out of the key only if every use of it is in a predicate that is translated
-        separately (see `defer`).
+        Some predicates are translated separately (see `defer`). A value that occurs only in such
+        predicates is left out of the key.
         """
         deferred = Counter(slot for slots in self._deferred.values() for slot in slots)
         free = {slot for slot, count in deferred.items() if count == self.uses[slot]}
@@ -139,8 +139,8 @@ class TranslationCache(Generic[_C, _R]):
         """
         self._excluded, self._volatile = excluded, tuple(volatile)
         self._fixed = BoundedCache[Hashable, tuple[int, ...] | bool](budget.split(4))
-        """Maps each statement form to the indexes of the literals whose values belong in its cache
-        key. The value is False if the form cannot be cached.
+        """For each statement form, the indexes of the literals that must be part of the cache key.
+        A form that cannot be cached maps to False.
         """
         self._templates = BoundedCache[Hashable, tuple[_Template[_C, _R], ...]](
             CacheBudget(budget.entries, budget.bytes * 3 // 4)

@@ -38,8 +38,8 @@ class Rows:
     over: str
     """The OVER clause, or the empty string for an aggregate over a group."""
     anchor: str = ""
-    """An always-true FILTER clause that ties the aggregate to one of several nested SELECTs. The
-    clause names a column of that SELECT, which makes DuckDB aggregate that SELECT's rows.
+    """An always-true FILTER clause for an aggregate inside nested SELECTs. The clause names a
+    column of the intended SELECT. This forces DuckDB to aggregate the rows of that SELECT.
     """
     accumulates: bool = False
     """Whether MySQL stores the aggregate's intermediate result in a temporary table."""

@@ -171,11 +171,11 @@ def _argument_scope(scope: Scope) -> Scope:
 def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
     """Determine which SELECT an aggregate belongs to. Return its scope and a FILTER clause.
 
-    An aggregate that is written in a subquery can belong to an enclosing SELECT. MySQL starts at
-    the innermost SELECT whose columns the arguments reference, and moves inward until it finds a
-    clause that allows aggregates.
+    An aggregate that is written in a subquery can belong to an enclosing SELECT. MySQL first finds
+    the innermost SELECT that provides a column to the aggregate's arguments. From there, it moves
+    inward until it finds a clause that allows aggregates.
 
-    DuckDB ignores references inside subqueries, so it could choose another SELECT. The FILTER
+    DuckDB ignores references inside subqueries, so it could choose the wrong SELECT. The FILTER
     clause prevents that by naming a column of the right SELECT. The clause is always true, and is
     the empty string if it is not needed.
 

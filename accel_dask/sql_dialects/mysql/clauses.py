@@ -72,9 +72,9 @@ def _name(item: exp.Expr) -> str:
 def conditions(condition: exp.Expr, scope: Scope) -> list[str]:
     """Translate a WHERE or ON condition to a list of predicates that must all be true.
 
-    If a predicate refers to only one subquery in FROM, MySQL evaluates it inside that subquery. The
-    predicate then sees the subquery's aggregates before they are rounded, and so does its
-    translation.
+    A predicate may use only the columns of one subquery in FROM. MySQL evaluates such a predicate
+    inside the subquery, where the aggregates are not yet rounded. The translated predicate
+    therefore also uses the unrounded values.
     """
     unrounded = {column.value.sql: column.unrounded for column in scope.columns if column.unrounded}
     if not unrounded:
@@ -105,12 +105,11 @@ def _key(node: exp.Expr, scope: Scope) -> Value:
 
 
 def _reference(key: Value, outputs: Sequence[Named]) -> str:
-    """Return the SQL with which GROUP BY or ORDER BY refers to the expression `key`.
+    """Return the SQL for the expression `key` in a GROUP BY or ORDER BY clause.
 
-    This is the expression's position in the select list if it is selected, and otherwise its own
-    SQL.
-    A constant that is not selected becomes a CAST, because DuckDB would read a number as a
-    position.
+    If the expression is in the select list, the result is its position there. Otherwise, the result
+    is the expression's own SQL. In that case, a constant is wrapped in a CAST, because DuckDB would
+    read a bare number as a position.
     """
     for position, output in enumerate(outputs, 1):
         if output.value.sql == key.sql:
@@ -129,7 +128,7 @@ def group_keys(node: exp.Expr, scope: Scope) -> list[Value]:
 
 
 def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[str, Value]:
-    """Return the unrounded value of each GROUP BY column that is computed by a division.
+    """Find the GROUP BY columns that come from a division, and return their unrounded values.
 
     MySQL groups by the rounded value of such a column. The select list, however, uses the unrounded
     value from one row of the group. The result maps each column's SQL to that unrounded value.
@@ -148,9 +147,9 @@ def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[
 def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequence[Named]) -> str:
     """Translate GROUP BY and HAVING.
 
-    In HAVING, a name refers to a column if the query groups by that column, and otherwise to an
-    alias of that name, if there is one. `exact` contains the selected expressions before they are
-    rounded for display.
+    A name in HAVING can match both a column and an alias. The column takes precedence only if the
+    query groups by it. `exact` contains the selected expressions before they are rounded for
+    display.
     """
     group = node.args.get("group") or exp.Group()
     # The cheaper `group_key` cannot be used in two cases. GROUPING() must repeat a key exactly, and

@@ -167,8 +167,8 @@ def as_moment(value: Value) -> Value:
 def read_moment(value: Value) -> Value:
     """Convert `value` to a date or a datetime, accepting string columns of any date format.
 
-    Unlike `as_moment`, this parses every non-constant string as DATETIME(6). Use it when the
-    caller's result type does not depend on whether the string includes a time.
+    Unlike `as_moment`, this parses every non-constant string as DATETIME(6). Use it only if the
+    caller returns the same type for a date as for a datetime.
     """
     if value.kind is Kind.TEXT and not value.is_constant:
         return checked(value, MOMENT).cast(datetime(6))
@@ -258,7 +258,8 @@ def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
     elif kinds == {Kind.TIME}:
         common = Type(Kind.TIME, "TIME", places)
     elif Kind.TEXT in kinds:
-        # If one branch is an ENUM, the planner gives string constants in other branches that type.
+        # If one branch is an ENUM, the planner would also treat the string constants in the other
+        # branches as ENUM values.
         enums = {value.type for value in values if value.type.engine.startswith("ENUM(")}
         return [as_text(value) for value in values], enums.pop() if len(enums) == 1 else TEXT
     else:

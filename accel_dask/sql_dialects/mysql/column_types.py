@@ -14,7 +14,7 @@ from accel_dask.sql_dialects.mysql.values import Kind, Type
 from accel_dask.wire.arrow_types import result_arrow_type
 
 _TEXT_LENGTH: Final = 16_383
-"""The length reported for string columns, which is that of MySQL's longest VARCHAR.
+"""The length that is reported for string columns. It is the maximum length of a VARCHAR in MySQL.
 
 Longer strings are still sent in full. The columns are not reported as LONGTEXT, because BI tools
 do not group by columns of that type.
@@ -55,7 +55,8 @@ _PLAIN: Final = {
 def mysql_type(arrow: pa.DataType, places: int | None = None) -> MySqlType:
     """Return the MySQL type for an Arrow type.
 
-    `places` is the number of fractional digits of seconds. It defaults to that of the type's unit.
+    `places` is the number of fractional digits of seconds. By default, it is derived from the time
+    unit of the Arrow type.
     """
     if pa.types.is_integer(arrow):
         name, code, length = _INTEGERS[arrow.bit_width]
@@ -90,7 +91,7 @@ def sql_type(engine: str) -> Type:
 def definition(name: str, kind: MySqlType, *, is_listed: bool = False) -> bytes:
     """Return the MySQL protocol packet that describes a column.
 
-    Set `is_listed` for a response to COM_FIELD_LIST, whose packet format differs.
+    Set `is_listed` when responding to COM_FIELD_LIST. That command uses its own packet format.
     """
     is_text = kind.code is ColumnType.VAR_STRING
     flags = ColumnDefinition(0) if is_text else ColumnDefinition.BINARY_FLAG

@@ -41,7 +41,7 @@ _COMPARISONS: Final[dict[type[exp.Expr], str]] = {
 _BARE_FUNCTIONS: Final = frozenset(["UTC_DATE", "UTC_TIME", "UTC_TIMESTAMP"])
 """Functions that can be called without parentheses. sqlglot parses such a call as a column name."""
 _PREDICATES: Final = (exp.Between, exp.In, exp.Like, exp.RegexpLike)
-"""The predicates that MySQL and sqlglot group differently when they follow BETWEEN.
+"""The predicates that are ambiguous after BETWEEN, as in `a BETWEEN b AND c IN (...)`.
 
 MySQL applies such a predicate to the upper bound, but sqlglot applies it to the whole BETWEEN
 expression.
@@ -176,8 +176,9 @@ def _compare_with_subquery(left: Value, operator: str, query: exp.Expr, scope: S
     test = _quantified(left, operator, column, rows)
     if as_shown(column) == column or operator not in {"IN", "= ANY", "<> ALL"}:
         return test
-    # MySQL rounds the subquery's quotients only if it chooses to store them in a temporary table,
-    # which cannot be predicted. Compare both ways, and fail the query if the results differ.
+    # MySQL rounds the subquery's quotients only if it stores them in a temporary table, and that
+    # choice cannot be predicted. Compare with both the rounded and the unrounded quotients, and
+    # fail the query if the two results differ.
     rounded = _quantified(left, operator, as_shown(column), rows)
     error = (
         "error: the result of IN depends on whether MySQL rounds the quotients of the subquery; "
@@ -280,7 +281,7 @@ def _trim(node: exp.Expr, scope: Scope) -> Value:
 def _call_rule(name: str, *keys: str) -> Callable[[exp.Expr, Scope], Value]:
     """Return a translation rule that treats a syntax node as a call of the function `name`.
 
-    `keys` are the entries of the node's `args` that contain the function's arguments.
+    The function's arguments are read from `node.args`, using the given `keys`.
     """
 
     def rule(node: exp.Expr, scope: Scope) -> Value:

@@ -110,7 +110,7 @@ _FIXED: Final[dict[str, list[Row]]] = {
 def metadata_table(name: str, session_rows: Iterable[Row]) -> Relation:
     """Return the information_schema table with the lowercase name `name`.
 
-    `session_rows` supplies the rows of a table whose contents depend on the session.
+    If the table's contents depend on the session, the rows are taken from `session_rows`.
     """
     if name not in _TABLES:
         raise UnknownTable(
@@ -132,7 +132,7 @@ def _select(table: str, rows: Iterable[Row]) -> str:
 
 
 def column_row(column: Column) -> Row:
-    """Return the row of information_schema.columns that describes `column`.
+    """Describe `column` as a row of information_schema.columns.
 
     The caller must add the table's name and the column's position.
     """

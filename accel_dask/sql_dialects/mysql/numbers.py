@@ -62,8 +62,8 @@ def arithmetic(operator: str, left: Value, right: Value) -> Value:
 def _wide(number: Value) -> Value:
     """Cast an integer to BIGINT, so that arithmetic on it has MySQL's 64-bit range.
 
-    DuckDB would otherwise compute with the operands' own, narrower types. An expression in
-    parentheses is the result of earlier arithmetic, and so needs no cast.
+    Without the cast, DuckDB would compute in the operand's own type, which may be narrower. A
+    parenthesized expression is not cast, because earlier arithmetic has already widened it.
     """
     is_computed = number.sql.startswith("(") and not number.sql.startswith("(SELECT")
     return number.cast(INTEGER) if number.kind is Kind.INTEGER and not is_computed else number
@@ -113,8 +113,8 @@ def divide(left: Value, right: Value) -> Value:
 def _narrow_quotient(a: Value, b: Value, places: int, otherwise: str) -> str:
     """Return SQL for `a / b`, rounded to `places` decimal places.
 
-    The SQL uses fast 64-bit arithmetic when `a` is small enough, and the expression `otherwise` for
-    all other rows.
+    For rows where `a` is small enough, the SQL uses fast 64-bit arithmetic. For all other rows, it
+    evaluates the SQL in the `otherwise` argument.
     """
     factor = 2 * 10 ** (places - a.type.carried + b.type.carried)
     limit = 10**_BIGINT_DIGITS // factor
@@ -144,8 +144,8 @@ def _is_repeatable(number: Value) -> bool:
 def _rounded_ratio(function: str, dividend: str, divisor: Fraction) -> str:
     """Return SQL that computes `dividend / divisor` as an integer, using only integer arithmetic.
 
-    `function` selects the rounding: `round`, `trunc`, `floor` or `ceil`. The SQL relies on DuckDB's
-    `//` truncating toward zero, and on its `%` having the sign of the dividend.
+    `function` selects the rounding: `round`, `trunc`, `floor` or `ceil`. The SQL relies on two
+    properties of DuckDB: `//` truncates toward zero, and `%` keeps the sign of the dividend.
     """
     if divisor.denominator > 1:
         narrow, wide = (

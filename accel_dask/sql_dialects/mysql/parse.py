@@ -17,15 +17,15 @@ from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 VERSION: Final = 80036
 """The emulated MySQL version, in the notation of `/*!80036 ... */` comments."""
 WRITTEN: Final = "written"
-"""The key under which a syntax node's `meta` stores the original text of a selected expression.
-MySQL uses that text as the column name.
+"""A key in the `meta` dictionary of a syntax node. Its value is the original text of an expression
+in the select list. MySQL uses that text as the column name.
 """
 OFFSET: Final = "offset"
-"""The key under which a syntax node's `meta` stores the offset of a `?` in the SQL text."""
+"""A key in the `meta` dictionary of a `?` node. Its value is the node's offset in the SQL text."""
 
 _DIALECT: Final = MySQL()
 _MAX_RETREAT: Final = 50_000
-"""The maximum number of tokens that the parser may backtrack over, which bounds its run time."""
+"""The parser may backtrack over at most this many tokens. The limit bounds the parsing time."""
 _MAX_CACHED: Final = 2000
 _PIECES: Final = re.compile(
     r"""'(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?|`[^`]*`?"""

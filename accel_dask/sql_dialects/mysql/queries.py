@@ -294,8 +294,9 @@ def _rounded(outputs: Sequence[Named]) -> list[Named]:
 def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: bool) -> list[Named]:
     """Return the output columns of a SELECT, with decimals rounded wherever MySQL would round them.
 
-    `exact` contains the unrounded columns. Whether MySQL rounds them depends on `use`, which says
-    whether the rows go to the client, to an outer FROM clause or into an expression.
+    `exact` contains the unrounded columns. The rounding depends on where the rows go: to the
+    client, to an outer FROM clause or into an expression. The `use` argument specifies this
+    destination.
     """
     is_mergeable = has_tables and all(c.subqueries is not Subqueries.PER_ROW for c in exact)
     if keeps_places(node, use) and (is_mergeable or use is Use.VALUES):
@@ -316,7 +317,7 @@ def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: b
 def _nested_operation(node: exp.Expr) -> exp.Expr | None:
     """Return `node` without its parentheses if it is a set operation, such as a UNION.
 
-    Return None for any other node, and for a set operation with its own clauses, such as LIMIT.
+    Return None if it is not a set operation, or if it has clauses of its own, such as LIMIT.
     """
     while not any(node.args.get(name) for name in _MODIFIERS):
         if not isinstance(node, exp.Subquery):
@@ -327,7 +328,7 @@ def _nested_operation(node: exp.Expr) -> exp.Expr | None:
 
 
 def _operands(node: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield the queries that a tree of set operations combines, from left to right."""
+    """Yield the operand queries of nested set operations, such as UNIONs, from left to right."""
     only(node, "this", "expression", "distinct", *_MODIFIERS)
     for side in node.this, node.expression:
         nested = _nested_operation(side)
@@ -349,9 +350,10 @@ def _combined(node: exp.Expr, parts: Iterator[str]) -> str:
 
 
 def _stored(values: Sequence[Value]) -> tuple[list[Value], Type]:
-    """Convert one column of a set operation to a common type, and return the values and the type.
+    """Convert one column of a set operation, such as a UNION, to a common type.
 
-    `values` contains the column's expression in each operand.
+    `values` has one expression for each operand of the set operation. Return the converted values
+    and their common type.
     """
     converted, kind = unified(values)
     if kind.kind is Kind.TEXT and any(as_shown(value) != value for value in values):

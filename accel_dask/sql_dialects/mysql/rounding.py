@@ -1,8 +1,8 @@
 """Predicts where MySQL rounds a quotient to its displayed decimal places.
 
-MySQL computes `1 / 7` as 0.142857142 and displays 0.1429. The additional places are lost wherever
-its plan stores the value in a temporary table. These functions predict those points from the text
-of a SELECT, for MySQL 8.4 with default settings and tables without indexes.
+MySQL computes `1 / 7` as 0.142857142 and displays 0.1429. The additional places are lost whenever
+MySQL stores the value in a temporary table. This module predicts from the text of a SELECT when
+that happens. It assumes MySQL 8.4 with default settings, and tables without indexes.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Rounding:
         return self.has_windows or self.accumulates or self.stores_results
 
     def stores(self, node: exp.Expr) -> bool:
-        """Return whether MySQL rounds the expression `node` by storing it in a temporary table.
+        """Return whether MySQL stores the expression `node` in a temporary table, which rounds it.
 
         This can happen if the expression is combined with a window function or an aggregate. An
         example is `a / b` in `a / b + sum(c) OVER ()`.
@@ -93,10 +93,10 @@ def rounding_of(select: exp.Expr) -> Rounding:
 
 
 def keeps_places(select: exp.Expr, use: Use) -> bool:
-    """Return whether MySQL can pass the decimals of a SELECT to the outer query without rounding.
+    """Return whether the decimal columns of a SELECT can reach the outer query unrounded in MySQL.
 
-    This depends on the clauses of the SELECT. It also depends on the `use` argument, which
-    specifies where the rows of the SELECT go.
+    The result depends on the clauses of the SELECT, and on the destination of its rows (the `use`
+    argument).
     """
     if use is Use.STORED or select.args.get("distinct") or _has_window(select):
         return False
@@ -121,13 +121,13 @@ def accepts_conditions(select: exp.Expr, use: Use) -> bool:
 def is_pushed_down(term: exp.Expr) -> bool:
     """Return whether MySQL pushes the condition `term` down into a subquery in FROM.
 
-    The condition must refer only to the columns of that subquery.
+    The caller must ensure that `term` uses only the columns of that subquery.
     """
     clause = term.find_ancestor(exp.Where, exp.Join)
     if term.find(exp.Select) or clause is None or clause.text("side"):
         return False
-    # A condition that is never true for NULL turns an outer join into an inner join, so MySQL can
-    # move it even if the query has outer joins.
+    # MySQL turns an outer join into an inner join if the condition is never true for NULL. It can
+    # then push the condition down despite the outer join.
     may_accept_null = term.find(exp.Anonymous, exp.Case, exp.If, exp.Is, exp.NullSafeEQ)
     joins = (term.parent_select or term).args.get("joins") or ()
     return not (may_accept_null and any(join.side for join in joins))

@@ -19,8 +19,8 @@ from accel_dask.sql_dialects.mysql.values import Constant, Type, Value
 class Subqueries(Enum):
     """Describes whether an expression in the select list contains subqueries.
 
-    MySQL normally merges a subquery in FROM into the outer query. It does not do so if that
-    subquery selects a `PER_ROW` expression.
+    MySQL normally merges a derived table (a SELECT in FROM) into the outer query. It does not merge
+    the derived table if its select list has a `PER_ROW` expression.
     """
 
     NONE = auto()
@@ -41,8 +41,8 @@ class Output(NamedTuple):
     unrounded: Output | None = None
     """A hidden column that holds this column's value before rounding.
 
-    A condition of the outer query reads the hidden column if MySQL would push the condition down
-    into this query.
+    MySQL can push a condition from the outer query down into this query. The translation of such a
+    condition uses the hidden column.
     """
 
 
@@ -68,8 +68,8 @@ class Context:
     now: Callable[[], dt.datetime]
     """Returns the time of the statement in UTC."""
     parameters: Mapping[int, Constant] | None = None
-    """Maps the offset of each `?` in the SQL text to the parameter's value. It is None while the
-    statement is being prepared.
+    """The value of each `?` parameter, keyed by its offset in the SQL text. This field is None
+    while the statement is being prepared.
     """
     check: Callable[[], None] = lambda: None
     """Raises AccelError if the translation must stop."""
@@ -108,7 +108,9 @@ class Usage:
     """Records the column references and aggregates found so far while translating one SELECT."""
 
     references: list[Named] = field(default_factory=list)
-    """The columns of this SELECT that were referenced, in order, including from subqueries."""
+    """The references to this SELECT's columns, in the order in which they were found. References
+    from subqueries are included.
+    """
     has_aggregates: bool = False
 
 
@@ -123,20 +125,21 @@ class Scope:
     visible: Sequence[Named] = ()
     """The columns to which `*` expands. A column shared through USING appears once."""
     preferred: Sequence[Named] = ()
-    """The column aliases that take precedence over table columns with the same name.
+    """The aliases that take precedence when a name matches both an alias and a table column.
 
     Aliases have this precedence in HAVING, for example.
     """
     aliases: Sequence[Named] = ()
     """The select list aliases. A name refers to one of them only if no column has that name."""
     keys: Mapping[str, Value] = field(default_factory=dict)
-    """Replacement values for columns, keyed by the column's SQL. They are needed when MySQL rounds
-    the result of a division differently in the current clause.
+    """Replacement values for columns, keyed by the column's SQL. MySQL can round the result of a
+    division in one clause but not in another. A replacement has the rounding that applies in the
+    current clause.
     """
     parses_formatted_dates: bool = False
-    """Whether STR_TO_DATE(DATE_FORMAT(d, ...)) must really parse the string. Normally the
-    translation uses the date `d` directly. That is not possible if the query groups by the string,
-    because `d` is then not a grouped column.
+    """Whether STR_TO_DATE(DATE_FORMAT(d, ...)) must really parse the string. Normally, the
+    translation skips the string and uses the date `d` directly. If the query groups by the string,
+    this shortcut is invalid, because `d` is not in GROUP BY.
     """
     rounding: Rounding = field(default_factory=Rounding)
     allows_aggregates: bool = False

@@ -1,4 +1,4 @@
-"""Rewrites SHOW and DESCRIBE as queries of information_schema in MySQL's dialect."""
+"""Rewrites SHOW and DESCRIBE as SELECTs on information_schema. The SELECTs use MySQL's dialect."""
 
 from __future__ import annotations
 
@@ -44,10 +44,10 @@ _LISTS: Final = {
     "Table=event_object_table, Statement=action_statement, Timing=action_timing, Created, Definer",
     "VARIABLES": "{scope}_variables: Variable_name, Value=variable_value",
 }
-"""The information_schema table and the output columns of each SHOW statement.
+"""For each SHOW statement, the information_schema table to query and the output columns.
 
-A column is written `Heading=column` if the two names differ. Columns marked `+` appear only with
-FULL.
+A column is written `Heading=column` if its heading differs from its name in the table. Columns
+marked `+` appear only with FULL.
 """
 _SYNONYMS: Final = {
     "CHARSET": "CHARACTER SET", "FIELDS": "COLUMNS", "SCHEMAS": "DATABASES", "INDEXES": "INDEX",

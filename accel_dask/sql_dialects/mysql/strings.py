@@ -78,10 +78,10 @@ def _concat(first: Value, *others: Value) -> Value:
 
 
 def _with_suffix(first: Value, *others: Value) -> tuple[Value, str] | None:
-    """Express the concatenation of a DATE_FORMAT result and constants as a single DATE_FORMAT.
+    """Rewrite `CONCAT(DATE_FORMAT(...), constant, ...)` as a single DATE_FORMAT.
 
-    Return the date and the format. For `CONCAT(DATE_FORMAT(d, '%Y-%m'), '-01')`, they are `d` and
-    `'%Y-%m-01'`. Return None if the arguments do not have this form.
+    Return the date and the new format. For example, `CONCAT(DATE_FORMAT(d, '%Y-%m'), '-01')` gives
+    `d` and `'%Y-%m-01'`. Return None if the arguments do not have this form.
     """
     suffixes = [part.constant for part in others if isinstance(part.constant, str)]
     if not first.formatted or len(suffixes) < len(others):

@@ -25,8 +25,8 @@ from accel_dask.sql_dialects.mysql.values import BOOLEAN, Kind, Value
 from accel_dask.sql_text.forms import MYSQL, Form
 
 NOT_INPUTS: Final = frozenset(["parameters", "check"])
-"""The attributes of `Context` that the cache need not check on a hit. They either do not affect the
-translation or are part of the cache key.
+"""These `Context` attributes are not checked on a cache hit. Each of them either does not affect
+the translation or is already part of the cache key.
 """
 
 _SIMPLE: Final[tuple[type[exp.Expr], ...]] = (
@@ -43,8 +43,8 @@ _LITERAL_PARENTS: Final = (
     *_SIMPLE, exp.Add, exp.Anonymous, exp.Cast, exp.Div, exp.Like, exp.Mul, exp.Neg, exp.Paren,
     exp.Sub,
 )  # fmt: skip
-"""The syntax nodes whose literal operands the cache can replace. sqlglot builds these nodes in the
-same way whatever the literal's value is.
+"""The cache can replace a literal if it is an operand of one of these syntax nodes. The structure
+of these nodes in sqlglot does not depend on the literal's value.
 """
 _AROUND_SELECTS: Final[tuple[type[exp.Expr], ...]] = (
     exp.Subquery,
@@ -82,10 +82,11 @@ def translate_template(
 
 
 def _predicates(node: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield the predicates in the WHERE clauses of a query, except those that contain subqueries.
+    """Yield the WHERE predicates of a query, skipping any predicate that contains a subquery.
 
-    Only the SELECTs in FROM, WITH and WHERE are searched. A subquery in the select list is skipped,
-    because MySQL can use its text, including its literals, as the name of a column.
+    The search includes nested SELECTs in FROM, WITH and WHERE. It excludes subqueries in the select
+    list. MySQL can use the text of such a subquery as a column name, so its literals must not
+    change.
     """
     if isinstance(node, exp.Select):
         for child in node.iter_expressions():
@@ -123,9 +124,10 @@ class _Slots:
         self._values = MYSQL.values(form)
 
     def of(self, node: exp.Expr) -> int | None:
-        """Return the index of the value of `node` in the statement's list of values.
+        """Return the index at which the statement's list of values stores the value of `node`.
 
-        Return None unless `node` is a literal, a parameter or an IN with a list of literals.
+        Only literals, parameters and IN lists of literals have an index. Return None for any other
+        node.
         """
         value: object
         if isinstance(node, exp.Placeholder):

@@ -46,13 +46,13 @@ _TRUNCATIONS: Final = {
     ("%Y-%m-%d %H", "%Y-%m-%d %H"): "hour",
     ("%Y-%m-%d %H:%i", "%Y-%m-%d %H:%i"): "minute",
 }
-"""Maps pairs of format strings to the time unit to which they truncate a date.
+"""The format pairs that Metabase uses to truncate dates, and the resulting time unit.
 
-Metabase uses these pairs in STR_TO_DATE(DATE_FORMAT(...)) to truncate dates.
+In `STR_TO_DATE(DATE_FORMAT(d, first), second)`, the key is `(first, second)`.
 """
 _WEEK_STARTS: Final = {"%X%V %W": ("Sunday", 7), "%x%v %W": ("Monday", 4)}
-"""The format strings that Metabase uses to compute the start of a week. Each maps to the first day
-of the week, and to a day in January that is always in week 1.
+"""The format strings that Metabase uses to compute the start of a week. Each maps to a pair: the
+weekday on which weeks start, and a day of January that always falls in week 1.
 """
 
 

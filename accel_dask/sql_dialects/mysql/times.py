@@ -45,7 +45,7 @@ _MICROSECONDS: Final = {
 _MONTHS: Final = {"MONTH": 1, "QUARTER": 3, "YEAR": 12}
 UNITS: Final = (*_MICROSECONDS, *_MONTHS)
 _LAST_SECOND: Final = 32_536_771_199
-"""The largest value of UNIX_TIMESTAMP and FROM_UNIXTIME, which lies in the year 3001."""
+"""The largest Unix time that UNIX_TIMESTAMP and FROM_UNIXTIME support. It is in the year 3001."""
 _ZERO: Final = literal(0)
 _OFFSET: Final = re.compile(r"([-+])(0?\d|1[0-3]):([0-5]\d)", re.ASCII)
 
@@ -127,9 +127,10 @@ def _week_mode(mode: Value) -> int:
 
 
 def _deciding_day(day: Value, mode: int) -> str:
-    """Return SQL for the date that decides which year the week of `day` belongs to.
+    """Return SQL for the date that determines the year of a week.
 
-    Depending on MySQL's week mode, `mode`, this date is the first or the fourth day of that week.
+    A week can span two years, and MySQL assigns it to the year of its first or fourth day. `mode`
+    is MySQL's week mode, which selects between these two days. `day` is any date in the week.
     """
     passed = f"isodow({day}) - 1" if mode % 2 else f"dayofweek({day})"
     return f"({day} - CAST({passed} AS INTEGER) + {3 if mode in {1, 3, 4, 6} else 0})"

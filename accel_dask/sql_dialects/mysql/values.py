@@ -19,7 +19,10 @@ MAX_DIGITS: Final = 38
 
 
 class Kind(StrEnum):
-    """The categories of types that MySQL treats alike. The values are used in error messages."""
+    """The categories of types. MySQL treats all types in one category alike.
+
+    The enum's values appear in error messages.
+    """
 
     NULL = "NULL"
     BOOLEAN = "a condition"
@@ -94,8 +97,8 @@ class Value:
     there is no cheap way to compute them.
     """
     example: str = ""
-    """An example of the value as a string, such as "2001-01-01". It is set only if the value has
-    the same format in every row.
+    """An example of the value as a string, such as "2001-01-01". It is set only if all rows have
+    the format of this example.
     """
     enum: str = ""
     """The DuckDB ENUM type, if the value is an ENUM column. MySQL sorts such a column in the order
@@ -106,21 +109,21 @@ class Value:
     instead.
     """
     double: str = ""
-    """SQL for the value as a double. It is set only if MySQL computes the double directly, instead
-    of converting the decimal result.
+    """SQL for the value as a double. MySQL usually gets a double by converting the decimal result.
+    This field is set only if MySQL computes the double directly instead.
     """
     ratio: tuple[str, Fraction] | None = None
     """The dividend and divisor, if the value is a division by a constant. The dividend is SQL for
-    an integer, and the divisor is positive. They allow rounding the result without slow 128-bit
-    decimal arithmetic.
+    an integer, and the divisor is positive. With this pair, the quotient can be rounded without
+    slow 128-bit decimal arithmetic.
     """
     formatted: tuple[Value, str] | None = None
     """The date and the format, if this string is the result of DATE_FORMAT. Converting the string
     back to a date can then use the original date instead of parsing the string.
     """
     group_key: str = ""
-    """A cheaper expression that can replace `sql` in GROUP BY, because it forms the same groups. It
-    is a part of `sql`, so DuckDB computes the remaining part only once per group.
+    """A cheaper GROUP BY key that forms the same groups as `sql`. The key is a subexpression of
+    `sql`, so DuckDB computes the rest of `sql` only once per group.
     """
 
     @property

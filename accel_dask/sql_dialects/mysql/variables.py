@@ -128,7 +128,8 @@ _SETTABLE: Final[dict[str, Callable[[Constant], Constant]]] = {
     "group_concat_max_len": partial(_number, NO_LIMIT, NO_LIMIT),
     "max_execution_time": partial(_number, 0, 2**32),
     "net_write_timeout": partial(_number, 1, 60),
-    # No connection negotiates CLIENT_SESSION_TRACK, without which MySQL also tracks nothing.
+    # These variables have no effect, because no connection negotiates CLIENT_SESSION_TRACK. Without
+    # that capability, MySQL ignores them too.
     "session_track_schema": _switch,
     "session_track_system_variables": lambda value: str(value)[:1000],
     "sql_mode": _modes,

@@ -153,7 +153,7 @@ def zone_name(text: str) -> str:
     name = text.lower()
     if re.fullmatch(r"(etc/)?(utc|gmt|uct|zulu|z)([-+]00?(:00)?)?|[-+]?00?(:00)?", name):
         return "UTC"
-    # In both notations, offsets west of Greenwich are positive.
+    # In both `UTC+2:00` and `Etc/GMT+2`, a positive offset means west of Greenwich.
     name = re.sub(r"^(?:utc|gmt)?([-+])0?(\d+):00$", r"etc/gmt\1\2", name)
     if name not in _zones():
         raise ValueError("use UTC or a name such as Europe/Berlin")

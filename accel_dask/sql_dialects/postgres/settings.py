@@ -61,9 +61,9 @@ _FIXED: Final = {
     "standard_conforming_strings": ("on", "on|true"),
     "transaction_read_only": ("on", _SWITCH),
 }
-"""The settings that cannot be changed, each with its value and a regular expression.
+"""The fixed settings. Each has its value, and a regular expression for the values that SET accepts.
 
-A SET statement succeeds if the new value matches the expression, but the setting stays the same.
+An accepted SET statement succeeds, but does not change the setting.
 """
 _MAX_VALUE: Final = 256
 

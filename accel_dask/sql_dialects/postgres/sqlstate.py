@@ -12,9 +12,10 @@ from accel_dask import errors
 
 
 class State(StrEnum):
-    """SQLSTATE codes for errors whose exception class is not specific enough to determine the code.
+    """SQLSTATE codes that must be specified explicitly when an error is raised.
 
-    The names are the same as in PostgreSQL.
+    These codes cannot be derived from the exception class. The members have the same names as
+    PostgreSQL's conditions.
     """
 
     PROTOCOL_VIOLATION = "08P01"

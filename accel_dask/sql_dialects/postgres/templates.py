@@ -40,8 +40,8 @@ from accel_dask.sql_text.forms import Form
 NOT_INPUTS: Final = frozenset(
     ["parameters", "datasets", "reads_catalog", "new_alias", "spend", "check"]
 )
-"""The attributes of `Context` that the cache need not check on a hit. They are either outputs of
-the translation or part of the cache key.
+"""These `Context` attributes are not checked on a cache hit. Each of them is either an output of
+the translation or already part of the cache key.
 """
 
 _SIMPLE_OPERATORS: Final = frozenset(["=", "<>", "<", "<=", ">", ">=", "in", "between"])
@@ -77,13 +77,14 @@ def translate_template(
 ) -> tuple[str, Metadata]:
     """Translate the query `tree` a second time, to create a template for the cache.
 
-    `kinds` lists the original parameter types, without the types that the first translation
-    inferred.
+    `kinds` lists the parameter types as they were before the first translation. It does not include
+    inferred types.
     """
     fresh = _new_context(context, Parameters(list(kinds), context.parameters.text_values), {})
     fresh.check = context.check
-    # Predicates are not translated separately in two cases. Inferred parameter types depend on the
-    # order in which expressions are translated, and catalog queries ignore some translation errors.
+    # Predicates must stay in their query in two cases. The first is a query with inferred parameter
+    # types, because inference depends on the order of translation. The second is a catalog query,
+    # because it ignores some translation errors.
     is_typed = types.UNKNOWN not in kinds and len(kinds) == len(context.parameters.kinds)
     has_values = len(context.parameters.text_values or ()) == len(kinds)
     if builder.defers and is_typed and has_values and not context.reads_catalog:
@@ -143,9 +144,10 @@ class _Slots:
             (self._lists if kind.endswith("list") else self._literals)[offset] = slot
 
     def of(self, node: object) -> int | None:
-        """Return the index of the value of `node` in the statement's list of values.
+        """Return the index at which the statement's list of values stores the value of `node`.
 
-        Return None unless `node` is a literal, a parameter or an IN with a list of literals.
+        Only literals, parameters and IN lists of literals have an index. Return None for any other
+        node.
         """
         match node:
             case Constant(offset=offset):
@@ -184,9 +186,9 @@ class _Slots:
 class _Deferrer:
     """Replaces each WHERE predicate by a `Deferred` node, so that it is translated separately.
 
-    Subqueries outside FROM, WITH and WHERE are left unchanged. The translator compares the SQL of
-    such expressions, for example to match GROUP BY keys, so their SQL must not contain
-    placeholders.
+    This includes the predicates of subqueries in FROM, WITH and WHERE. Subqueries in other clauses
+    must not contain placeholders, because the translator compares their SQL, for example to match
+    GROUP BY keys.
     """
 
     def __init__(self, slots: _Slots, context: Context, builder: TemplateBuilder[Context]) -> None:

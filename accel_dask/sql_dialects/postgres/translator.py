@@ -52,11 +52,12 @@ class PostgresTranslator:
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
         self._translations = TranslationCache[Context, Metadata](budget.split(2), NOT_INPUTS)
         self._scripts = BoundedCache[str, tuple[Statement, ...]](budget.split(8))
-        """A cache of parsed statements, for SQL texts that are anything other than a single query.
+        """A cache of parsed statements, keyed by the SQL text. A text that consists of a single
+        query is not stored here.
         """
         self._query_forms = BoundedCache[Hashable, bool](budget.split(8))
-        """The statement forms that are known to be a single query, and so need not be parsed to be
-        split.
+        """The statement forms that are known to consist of a single query. `split` does not need to
+        parse a text that has one of these forms.
         """
         self._trees = BoundedCache[str, QueryTree](budget.split(4))
         """The syntax trees from `split`, so that `translate` need not parse a query again."""
@@ -65,9 +66,8 @@ class PostgresTranslator:
     def split(self, text: str, turn: Turn = nullcontext) -> tuple[Statement, ...]:
         """Split `text` into statements, and check the syntax of each.
 
-        The check is skipped for a single query that differs from an earlier query only in its
-        literals.
-        `translate` then reports any invalid literal.
+        The check is skipped if `text` is a single query that was seen before with other literals.
+        If one of the new literals is invalid, `translate` reports it later.
 
         Raises:
             QueryError: If a statement is invalid, writes or is not supported, or `text` is too
@@ -131,8 +131,8 @@ class PostgresTranslator:
     def _form(self, text: str) -> Form:
         """Return the statement form of `text`, in which placeholders replace the literals.
 
-        The latest result is cached, because `split` and `translate` usually get the same text in
-        turn.
+        The latest result is cached, because a call of `split` is usually followed by a call of
+        `translate` for the same text.
         """
         last_text, form = self._last_form
         if text != last_text:

@@ -69,7 +69,7 @@ _TICK_SECONDS: Final = 0.5
 _FRESH_SECONDS: Final = 5.0
 """The metastore is considered unreachable after this long without contact."""
 _STALLED_SECONDS: Final = 60.0
-"""The host's lease is no longer renewed if the agent's loop has stalled for this long."""
+"""If the agent's loop stalls for this long, the host stops renewing its lease."""
 _START_SECONDS: Final = 30.0
 """The timeout for the metastore's first response, and for an executor's startup."""
 _CHECKERS: Final = 2

@@ -1,4 +1,4 @@
-"""Look up the source files that a cold executor needs, in the load plans of its epochs."""
+"""Find the source files for a cold executor. The files are listed in each epoch's load plan."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ number of files in the sample and their total size.
 
 
 class ColdSources:
-    """Provides the source files of the shards that cold executors read. Thread-safe.
+    """Provides the list of source files for each cold shard. Thread-safe.
 
     The files are listed in each epoch's load plan. The plans are cached, so that a cold executor
     can restart while the metastore is unreachable.
@@ -83,7 +83,7 @@ class ColdSources:
     def inspections(self, view: ClusterView, plan: ExecutorPlan) -> tuple[Inspection, ...]:
         """Return the checks that an executor must run on source files at startup.
 
-        There is one `Inspection` for each epoch in `plan` that is VALIDATING and has cold shards.
+        An epoch in `plan` gets an `Inspection` if the epoch is VALIDATING and has cold shards.
 
         Raises:
             StoreError: If a load plan cannot be read.
@@ -137,7 +137,7 @@ class ColdSources:
 def plan_inspection(epoch: Epoch, cold: Sequence[LoadTask], watermark: str) -> Inspection:
     """Plan the checks that a cold executor runs on the source files of `epoch` at startup.
 
-    The `cold` argument lists the epoch's shards that are not in memory.
+    The `cold` argument lists the cold shards of the epoch. A shard is cold if it is not in memory.
     """
     return Inspection(
         dataset=epoch.dataset,
@@ -183,7 +183,7 @@ def _links(view: ClusterView, dataset: DatasetId, paths: Set[str]) -> Mapping[st
 
 
 def _remote_paths(task: LoadTask) -> frozenset[str]:
-    """Return the paths of the shard's files that are in an object store."""
+    """Return the paths of the shard's remote files, meaning the files in an object store."""
     return frozenset(path for file in task.files for path in file.paths if is_remote(path))
 
 

@@ -58,8 +58,8 @@ _END_SECONDS: Final = 10.0
 _REPORT_SECONDS: Final = 5.0
 """The minimum interval between progress reports to the metastore."""
 _URGENT_SECONDS: Final = 2.0
-"""A rollup build that an epoch waits for reaches the highest urgency after this time, because the
-epoch waits only briefly.
+"""If an epoch is waiting for a rollup build, the build reaches the highest urgency after this time.
+The time is short, because the epoch waits only briefly.
 """
 
 _T = TypeVar("_T")
@@ -245,10 +245,10 @@ class HostLoads:
             self._enforcer.release(confinement)
 
     def _is_wanted(self, order: LoadOrder, placement: Unchanged) -> bool:
-        """Return whether the shard that is being loaded is still needed on this host.
+        """Return whether this host still needs the shard that it is loading.
 
-        The host's copy of the cluster state may not yet include the placement that requested the
-        load. In that case, return True. While the metastore is unreachable, the result does not
+        Also return True if the host's copy of the cluster state is older than `placement`, the
+        record that requested the load. While the metastore is unreachable, the result does not
         change.
         """
         view = self._view()

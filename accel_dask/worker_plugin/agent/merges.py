@@ -1,7 +1,7 @@
 """The part of the host agent that merges small shards into larger ones for the master.
 
-Merges do not run as Dask tasks. They would occupy the Dask threads that load new epochs, and so
-delay publishing.
+Merges do not run as Dask tasks. Such tasks would delay publishing, because they would occupy the
+Dask threads that load new epochs.
 """
 
 from __future__ import annotations

@@ -21,8 +21,8 @@ class HostRegistration:
     """A host's `Worker` record in the metastore. If the record is lost, it is created again.
 
     The caller must hold the lock on the host's shard directory. The lock proves that no other
-    running process uses the directory. An existing record with the same address and directory is
-    therefore stale, and is replaced immediately.
+    running process uses the directory. If a record already has this host's address and directory,
+    it must therefore be stale, and is replaced immediately.
     """
 
     def __init__(

@@ -38,8 +38,8 @@ logger = logging.getLogger(__name__)
 
 _TRIES: Final = 5
 _MAX_STATS_BYTES: Final = 500_000
-"""The maximum size of the column statistics in a replica record. It is a third of etcd's size limit
-for a transaction.
+"""The maximum size of the column statistics in a replica record. The value is one third of the
+largest transaction that etcd accepts.
 """
 
 Change = Callable[[Replica | None], Replica | None]
@@ -194,7 +194,7 @@ class ReplicaRecords:
         self._change(shard_id, failed(new), reason)
 
     def remove(self, shard_id: ShardId, view: ClusterView) -> None:
-        """Delete the replica record of a shard that this host no longer needs.
+        """Delete a shard's replica record, because this host no longer needs the shard.
 
         Raises:
             CommitConflict: If a placement or executor plan has changed since `view` was read. The

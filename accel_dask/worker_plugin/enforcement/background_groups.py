@@ -1,8 +1,8 @@
 """The control groups for background work: the loaders and the Dask worker.
 
-Background work has a minimum CPU rate (see `pace.py`). While it gets that rate, its groups are in
-the kernel's idle scheduling class, so any query preempts it immediately. A low weight would not be
-enough, because the kernel lets a running task finish its time slice.
+Background work has a minimum CPU rate (see `pace.py`). As long as the rate is met, these groups are
+in the kernel's idle scheduling class, so any query preempts them immediately. A low weight would
+not be enough, because the kernel lets a running task finish its time slice.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from accel_dask.worker_plugin.enforcement.pace import DEFAULT_WEIGHT, Pace
 
 DASK_WORKER: Final = "dask-worker"
 LOADERS: Final = "loaders-of-all"
-"""The name of the control group that contains all loaders. Because they share one group, all
-loaders together get no more CPU time than one tenant.
+"""The name of the control group that contains all loaders. The shared group ensures that all
+loaders together get no more CPU time than a single tenant gets.
 """
 
 
@@ -40,7 +40,7 @@ class BackgroundGroups:
     def weigh_loaders(self, loaders: Collection[Confinement]) -> None:
         """Set the CPU weight of each loader.
 
-        The loaders' shared control group gets the weight of its highest-weighted loader.
+        The highest of these weights is also applied to the control group that the loaders share.
         """
         for loader in loaders:
             self._group_cpu.apply(loader.path, GroupShare(weight=loader.weight, limit_percent=0))

@@ -1,8 +1,8 @@
 """A common interface to versions 1 and 2 of Linux control groups.
 
-A `Tree` contains the groups of one host agent, which share a parent directory and a name prefix.
-The groups are deliberately not nested in one common group. Tenants would share that group's weight
-when they compete with other processes on the machine, so one tenant would affect another.
+A `Tree` contains one host agent's groups. These groups share a parent directory and a name prefix,
+but are deliberately not nested in one common group. A common group would compete with the machine's
+other processes as a single unit. The tenants would share its weight, and so affect each other.
 
 A group is identified by a relative path whose first component represents the tenant. In version 1,
 each controller has its own hierarchy, so a group consists of one directory per controller.
@@ -27,11 +27,13 @@ log = logging.getLogger(__name__)
 
 PROCS: Final = "cgroup.procs"
 GROUP_PREFIX: Final = "accel-"
-"""The prefix of the names of all control groups that host agents create. A full name consists of
-this prefix, the agent's name, a dot and the group's path.
+"""Host agents start the name of every control group with this prefix. A full name consists of the
+prefix, the agent's name, a dot and the group's path.
 """
 PROBE: Final = "probe-0"
-"""The name of a temporary control group that a host agent creates to test its permissions."""
+"""The name of a temporary control group. A host agent creates this group to test whether it has the
+necessary permissions.
+"""
 _PREFIX: Final = re.compile(rf"{GROUP_PREFIX}[A-Za-z0-9_-]+\.")
 PERIOD_US: Final = 100_000
 _MAX_WEIGHT: Final = 10_000
@@ -54,7 +56,7 @@ class Tree(Protocol):
     capabilities: CgroupCapabilities
 
     def siblings(self) -> tuple[Tree, ...]:
-        """Return the control groups of the other host agents under the same parent directory."""
+        """Return one `Tree` for each other host agent that uses this tree's parent directory."""
 
     def lock(self, path: str) -> int | None:
         """Lock a group, and return a descriptor that holds the lock until it is closed.
@@ -93,7 +95,7 @@ class Tree(Protocol):
         """Set a hard CPU limit as a percentage of one core, or remove the limit with 0."""
 
     def set_memory_limit(self, path: str, limit_bytes: int) -> None:
-        """Set the memory limit above which the kernel kills a process of the group.
+        """Set the group's memory limit. Above this limit, the kernel kills one of its processes.
 
         Raises:
             OSError: If usage already exceeds the limit and the kernel cannot reduce it.
@@ -111,7 +113,8 @@ class CgroupV2Tree:
     version = 2
 
     def __init__(self, base: Path, prefix: str = "") -> None:
-        """Manage the groups in `base` whose names start with `prefix`.
+        """Manage the groups in `base`. Only groups with names that start with `prefix` are
+        included.
 
         The controllers must already be enabled for the children of `base`; see `find_cgroups.py`.
         """
@@ -185,7 +188,8 @@ class CgroupV1Tree:
     version = 1
 
     def __init__(self, bases: Mapping[str, Path], prefix: str = "") -> None:
-        """Manage the groups in `bases` whose names start with `prefix`.
+        """Manage the groups in `bases`. Only groups with names that start with `prefix` are
+        included.
 
         `bases` maps each usable controller (`cpu`, `memory`, `pids`) to its directory.
         """
@@ -297,7 +301,7 @@ def _own_groups(base: Path, prefix: str) -> tuple[str, ...]:
 
 
 def _other_prefixes(bases: Iterable[Path], prefix: str) -> list[str]:
-    """Return the name prefixes of the other agents that have groups in `bases`."""
+    """Find the groups of other agents in `bases`, and return those agents' name prefixes."""
     names = (name for base in bases for name in _subdirectories(base))
     prefixes = {match[0] for name in names if (match := _PREFIX.match(name))}
     return sorted(prefixes - {prefix})

@@ -21,8 +21,8 @@ from accel_dask.worker_plugin.enforcement.pace import Pace
 log = logging.getLogger(__name__)
 
 _NAMING_KEY: Final = secrets.token_bytes(16)
-"""The random key with which tenant names are hashed into control group names. Without a key, anyone
-could identify a tenant's group by hashing likely names.
+"""A random key for hashing tenant names. The hashes are used as control group names. Without a key,
+anyone could identify a tenant's group by hashing likely names.
 """
 _MAX_THREADS: Final = 4096
 """The maximum number of threads in one process. A busy executor has hundreds."""
@@ -52,7 +52,10 @@ def group_of(tenant: TenantId) -> str:
 
 
 class Confinement:
-    """The limits of one process, created by `Enforcer.confine` and closed after it has exited."""
+    """The resource limits of one process.
+
+    `Enforcer.confine` creates this object. Close it after the process has exited.
+    """
 
     def __init__(
         self,
@@ -159,7 +162,9 @@ class Confinement:
                 )
 
     def check_memory(self) -> None:
-        """Kill the process if it exceeds its memory limit. Do nothing if a cgroup enforces it."""
+        """Kill the process if it exceeds its memory limit. Do nothing if a cgroup enforces the
+        limit.
+        """
         if self.bounds_memory or self._kill is None or not self.pid or self.is_closed:
             return
         used = private_bytes(self.pid)

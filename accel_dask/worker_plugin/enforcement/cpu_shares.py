@@ -22,22 +22,19 @@ AVERAGE_SECONDS: Final = 2.0
 TOLERANCE: Final = 1.2
 """A tenant may use up to this multiple of its CPU share before the excess counts against it."""
 BURST_SECONDS: Final = 0.1
-"""How much excess CPU use is tolerated before a tenant's priority is lowered. One unit is the CPU
-time that the tenant's share provides in one second.
+"""A tenant's priority is lowered when its excess CPU use exceeds this amount. The unit is seconds
+at the tenant's CPU share.
 """
 MAX_DEBT_SECONDS: Final = 2.0
-"""The maximum excess CPU use that is remembered for a tenant. One unit is the CPU time that the
-tenant's share provides in one second. A tenant that is idle for this many seconds therefore always
-regains its normal priority.
+"""The cap on a tenant's recorded excess CPU use. The unit is seconds at the tenant's CPU share. A
+tenant therefore always regains its normal priority after being idle for this many seconds.
 """
 FULL_WEIGHT: Final = 200
 """The CPU weight of the tenant with the largest share. Unrelated processes on the host have a
 weight of 100.
 """
 DEMOTION: Final = 16
-"""The factor by which a tenant's CPU weight is divided while the tenant is demoted for exceeding
-its share.
-"""
+"""While a tenant is demoted for exceeding its CPU share, its weight is divided by this factor."""
 STARVED: Final = 0.1
 """A demoted tenant counts as starved if it gets less than this fraction of its CPU share. A starved
 tenant is taken out of the kernel's idle scheduling class, so that it still makes progress.
@@ -62,8 +59,8 @@ class CpuAccount:
     """The CPU seconds that the tenant used beyond its share while other tenants needed the CPU."""
     is_demoted: bool = False
     yields_cpu: bool = False
-    """Whether the tenant runs only on otherwise idle cores. This applies to a demoted tenant,
-    unless it is getting almost no CPU time.
+    """Whether the tenant may use only cores that no other process needs. This is True for a demoted
+    tenant, unless the tenant is getting almost no CPU time.
     """
 
 

@@ -42,10 +42,10 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.1
 _WATCH_SECONDS: Final = 0.02
-"""The interval for polling the memory use of processes that have no control group."""
+"""The interval for polling memory use. Only processes without a control group are polled."""
 _CONTENDED: Final = 0.1
-"""The CPU counts as contended if tasks had to wait for a core during more than this fraction of the
-sampling interval.
+"""The threshold for CPU contention, as a fraction of the sampling interval. The CPU counts as
+contended if tasks waited for a core for longer than this.
 """
 
 
@@ -150,8 +150,8 @@ class Enforcer:
         self._confinements: list[Confinement] = []
         self._exited: list[Confinement] = []
         self._leftover_groups: set[str] = set()
-        """Control groups from a previous run that could not be removed yet, because they still
-        contained processes.
+        """Leftover control groups that still contained processes, and so could not be removed yet.
+        They were created by a previous run.
         """
         self._groups: set[str] = set()
         self._lifetime = Lifetime(tree) if tree is not None else None

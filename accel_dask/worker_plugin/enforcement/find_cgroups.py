@@ -149,7 +149,8 @@ def _version_2(name: str, parent: str, proc: Path) -> Tree | None:
     if moves:
         _move_to_leaf(delegated, proc)
     _enable_controllers(delegated, wanted)
-    # The agent now has its own group, whose weight matters instead of the agent's nice value.
+    # The agent now has its own group. From now on, its priority depends on the group's weight and
+    # not on its nice value.
     if moves:
         (delegated / _AGENT_LEAF / "cpu.weight").write_text(str(_AGENT_WEIGHT), encoding="ascii")
     return CgroupV2Tree(delegated, name)

@@ -1,6 +1,6 @@
 """Parse the kernel's files about control groups and processes.
 
-The functions take either the text or the root of `/proc`, so that tests can supply their own.
+Each function takes either a file's text or the path of `/proc`, so that tests can supply fake data.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ def private_bytes(pid: int, proc: Path = PROC) -> int | None:
 
 
 def waited_us(proc: Path = PROC) -> int | None:
-    """Return the microseconds since boot during which some task waited for a core.
+    """Return the total time since boot, in microseconds, in which any task was waiting for a core.
 
     Return None if the kernel does not report CPU pressure.
     """

@@ -1,9 +1,9 @@
 """Track the ownership of control groups, and clean up after host agents that were killed.
 
-An agent removes its groups when it stops. A killed agent leaves its groups behind, and may not
-recognize them after a restart with another name or directory. To detect this, each running agent
-holds a lock on one of its groups. A starting agent removes the groups of every agent whose lock is
-not held.
+An agent removes its groups when it stops, but a killed agent leaves them behind. If that agent
+restarts with a new name or directory, it does not recognize its old groups. Each running agent
+therefore holds a lock on one of its groups. At startup, an agent looks for agents that do not hold
+their lock, and removes their groups.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from accel_dask.worker_plugin.enforcement.cgroups import PROBE, Tree
 log = logging.getLogger(__name__)
 
 LOCK_GROUP: Final = "host-agent"
-"""The name of the control group that a host agent keeps locked to show that it is running. No
-tenant's group can have this name.
+"""The name of a control group that serves as a lock. A host agent holds the lock as long as the
+agent is running. No tenant's group can have this name.
 """
 _LOCK_SECONDS: Final = 5.0
 _PAUSE_SECONDS: Final = 0.02
@@ -37,8 +37,8 @@ class Lifetime:
     def begin(self) -> set[str]:
         """Take the lock, and remove the groups of previous runs and of dead agents.
 
-        Return the paths of this agent's groups that could not be removed yet because their
-        processes are still exiting.
+        A group cannot be removed while its processes are still exiting. Return the paths of such
+        groups, but only for this agent.
         """
         self._take_lock()
         left = remove_groups(self._tree, exclude={LOCK_GROUP})

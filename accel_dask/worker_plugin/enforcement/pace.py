@@ -13,23 +13,23 @@ from typing import Final
 from accel_dask.worker_plugin.enforcement.cpu_shares import FULL_WEIGHT
 
 LOW_WEIGHT: Final = FULL_WEIGHT // 10
-"""The low CPU weight that background work has while it gives priority to queries. The weight is
-used only on kernels without an idle scheduling class.
+"""The CPU weight of background work while queries have priority. This low weight is used only on
+kernels without an idle scheduling class.
 """
 DEFAULT_WEIGHT: Final = FULL_WEIGHT // 2
 """The weight of unrelated processes on the host."""
 MIN_CORES: Final = 0.1
-"""The minimum CPU rate, in cores, of background work that is not urgent, such as merges. The
-minimum ensures that this work still makes progress.
+"""The minimum CPU rate, in cores, for non-urgent background work such as merges. The minimum
+ensures that this work still makes progress.
 """
 LOAD_CORES: Final = 0.5
 """The minimum CPU rate, in cores, of a load with an urgency of 0. The rate grows to one full core
 at an urgency of 1.
 """
 _MAX_LAG_SECONDS: Final = 1.0
-"""The maximum number of seconds by which a process can count as behind or ahead of its minimum CPU
-rate. Without this cap, a loader that had waited an hour for its source would then compete with
-queries for an hour to catch up.
+"""A process counts as at most this many seconds behind or ahead of its minimum CPU rate. Without
+this cap, a loader could fall an hour behind while it waits for its source. It would then compete
+with queries for an hour to catch up.
 """
 
 

@@ -114,7 +114,7 @@ class ConfinedExecutors:
         return executor_limit_bytes(quota, self._shard_bytes(view, spec))
 
     def _shard_bytes(self, view: ClusterView, spec: ExecutorSpec) -> int:
-        """Return the total size of the shard files that the tenant's executors use on this host."""
+        """Return the total size of the tenant's shard files that are in use on this host."""
         shards = {attachment.shard_id for attachment in spec.attachments}
         shards |= attached_shards(view, self._worker, spec.tenant)
         manifests = (self._files.manifest(shard) for shard in shards)

@@ -30,20 +30,20 @@ _TICK_SECONDS: Final = 1.0
 _WINDOW_SECONDS: Final = 30.0
 _IMMEDIATE_STARTS: Final = 10
 """How many times an executor is restarted without delay within `_WINDOW_SECONDS`. Fast restarts
-matter because no other executor on this host serves the same shards for the tenant.
+matter because, on this host, only that executor serves its shards to the tenant.
 """
 _CRASH_LOOP_DELAY_SECONDS: Final = 0.2
 """The delay before restarting an executor that keeps crashing. The delay can be short, because the
-crashes and restarts affect only the executor's own tenant. They are typically caused by queries
-that use too much memory.
+crashes and restarts affect only the executor's own tenant. The typical cause of a crash is a query
+that uses too much memory.
 """
 _BACKOFF: Final = Backoff(0.5, 15.0)
 _UNANSWERED_PINGS: Final = 2
-"""An executor's lease is not renewed if it has missed more than this many pings."""
+"""If an executor misses more than this many pings, its lease is no longer renewed."""
 _REPORT_SECONDS: Final = 5.0
 _REPORT_BYTES: Final = 8 * 1024 * 1024
-"""A change in an executor's resident memory is written to the metastore only if it is at least this
-large.
+"""An executor's resident memory is updated in the metastore only if it has changed by at least this
+amount.
 """
 
 

@@ -1,9 +1,9 @@
 """Starts, monitors and stops executor processes. This runs in the Dask nanny.
 
 Executors are forked from the zygote, a template process that has already imported their modules. A
-single thread monitors all executors, and detects an exit within milliseconds when the control
-socket closes. If this process dies for any reason, the kernel kills all executors (see
-`executor/confinement/life_line.py`).
+single thread monitors all executors. When an executor exits, its control socket closes, so the
+thread notices within milliseconds. If the nanny dies for any reason, the kernel kills all executors
+(see `executor/confinement/life_line.py`).
 """
 
 from __future__ import annotations

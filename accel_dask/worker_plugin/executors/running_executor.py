@@ -27,7 +27,10 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class RunningExecutor:
-    """A thread-safe handle to an executor, returned by `ExecutorHost.launch` once it is READY."""
+    """A thread-safe handle to an executor.
+
+    `ExecutorHost.launch` returns the handle once the executor is READY.
+    """
 
     def __init__(self, spec: ExecutorSpec, control: socket.socket, requested_at: float) -> None:
         self.spec = spec
@@ -82,7 +85,10 @@ class RunningExecutor:
         self._send({"lease": deadline})
 
     def drain(self, seconds: float = 30.0) -> None:
-        """Tell the executor to reject new queries, and to exit when idle or after `seconds`."""
+        """Tell the executor to reject new queries and exit.
+
+        The executor exits as soon as it is idle, and at the latest after `seconds`.
+        """
         self._send({"drain": seconds})
 
     def kill(self, reason: str = "it was killed by its host") -> None:

@@ -23,8 +23,9 @@ _FIXED_VARIABLES: Final = {
     "OMP_NUM_THREADS": "1",
     "OPENBLAS_NUM_THREADS": "1",
     "JE_ARROW_MALLOC_CONF": "background_thread:false",
-    # The address space is limited, so allocators must release it. By default, DuckDB's retains it,
-    # Arrow's reserves large chunks, and glibc reserves 64 MiB per arena.
+    # The address space is limited, so allocators must not hold on to it. By default, DuckDB's
+    # allocator retains address space, Arrow's allocator reserves large chunks, and glibc reserves
+    # 64 MiB per arena.
     "DUCKDB_JE_MALLOC_CONF": "retain:false",
     "ARROW_DEFAULT_MEMORY_POOL": "system",
     "MALLOC_ARENA_MAX": "2",

@@ -40,7 +40,7 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
 
 
 def _check_types(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> None:
-    """Verify that DuckDB gives the measures' arguments the types that the planner assumes."""
+    """Verify the type of each measure's argument: DuckDB and the planner must agree on it."""
     for number, (measure, _) in enumerate(table.measures, 1):
         argument = measure.argument
         if argument is None or argument.operator == "COLUMN" or measure.function == "count":

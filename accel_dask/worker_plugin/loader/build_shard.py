@@ -63,8 +63,8 @@ _STRING_BYTES: Final = 24
 _LIST_VALUES: Final = 8
 """The estimated number of elements in a list or map."""
 _SMALL_SOURCE_BYTES = 512 * 1024
-"""A shard whose source files are smaller than this uses a small DuckDB block size. With the default
-block size, even a file with one row takes half a MiB.
+"""If a shard's source files are smaller than this, the shard file uses a small DuckDB block size.
+With the default block size, even a shard file with one row takes half a MiB.
 """
 
 
@@ -75,8 +75,9 @@ class _Filled(NamedTuple):
 
 
 _Fill = Callable[[duckdb.DuckDBPyConnection, int], _Filled]
-"""A function that inserts a shard's rows into `main.data`. Its second argument is the number of key
-ranges (slices) that are sorted and inserted separately to save memory.
+"""A function that inserts a shard's rows into `main.data`. To save memory, it splits the rows into
+key ranges (slices), and sorts and inserts one slice at a time. Its second argument is the number of
+slices.
 """
 
 
@@ -103,8 +104,8 @@ def build(order: LoadOrder, file: Path, spill: Path, path_of: PathOf) -> Loaded:
 def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | None:
     """Build the shard from existing shard files on this host, without reading the source.
 
-    Return None if that is not possible: the task lists no existing shards, one of them is missing,
-    or the result does not match the source's metadata. In that case, no file is left behind.
+    Return None, leaving no file behind, in any of three cases: the task lists no existing shards, a
+    listed shard is missing, or the result does not match the source's metadata.
     """
     task, shards = order.task, ShardDir(Path(order.shard_dir))
     if not task.made_of:
@@ -312,9 +313,10 @@ def _order_by(task: LoadTask) -> str:
 def _slices(
     connection: duckdb.DuckDBPyConnection, task: LoadTask, rows: str, count: int
 ) -> Iterator[str]:
-    """Split a query into up to `count` queries that return similar numbers of rows.
+    """Split a query into at most `count` smaller queries, each with about the same row count.
 
-    The `rows` argument is the SQL of the query. The resulting queries are returned in sort order.
+    The `rows` argument is the SQL of the original query. The smaller queries are returned in sort
+    order.
     """
     if count == 1:
         yield rows

@@ -1,4 +1,4 @@
-"""Download the parts of a shard's source files that a load needs from an object store."""
+"""Download a shard's source files from an object store, skipping the parts that are not needed."""
 
 from __future__ import annotations
 
@@ -73,7 +73,10 @@ def fetch(order: LoadOrder, directory: Path, on_progress: ProgressCallback | Non
 def _unneeded(
     order: LoadOrder, files: Sequence[DataFile], paths: Mapping[str, str]
 ) -> Mapping[str, Sequence[Part]]:
-    """Return the byte ranges of each file that contain only columns the shard does not need."""
+    """Return the byte ranges to skip when downloading each file.
+
+    A range is skipped if the shard needs none of the columns in it.
+    """
     with duckdb.connect(config={"threads": order.threads}) as connection:
         footers = read_footers(connection, files, paths.__getitem__)
         needed = {

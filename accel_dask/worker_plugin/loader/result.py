@@ -1,6 +1,6 @@
 """The messages that a loader process sends to the host agent.
 
-They are in a separate module so that the agent can import them without importing DuckDB.
+This module is separate from the loader so that the agent can import it without importing DuckDB.
 """
 
 from __future__ import annotations

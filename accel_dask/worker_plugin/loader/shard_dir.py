@@ -1,7 +1,8 @@
 """The directory of a host's shard files, shared by the host agent and the loaders.
 
 A shard consists of `<id>.duckdb` and its manifest, `<id>.json`. The manifest is written last and
-deleted first, so a crash can only leave a data file without a manifest, which is ignored.
+deleted first. At worst, a crash therefore leaves a data file without a manifest. Such a file is
+ignored.
 """
 
 from __future__ import annotations
@@ -117,8 +118,8 @@ class ShardDir:
     def publish(self, temporary: Path, manifest: ShardManifest) -> ShardManifest:
         """Move a finished shard file into place and return its manifest.
 
-        If another loader has already stored the same shard, keep the existing file and return its
-        manifest instead.
+        Another loader may have stored this shard first. In that case, keep the existing file and
+        return the existing manifest.
         """
         with self._locked():
             with contextlib.suppress(ShardDamaged):

@@ -1,8 +1,8 @@
-"""Verify the statistics of individual source files against their rows.
+"""Verify the statistics of each source file against the rows of that file.
 
-Each file's minimum and maximum values determine which rows a refresh removes from a shard, and
-which equality deletes apply to the file. These values can be wrong for one file even if they are
-correct for the shard as a whole.
+A file's minimum and maximum values have two uses. They determine which rows a refresh removes from
+a shard, and which equality deletes apply to the file. These values can be wrong for one file even
+if they are correct for the shard as a whole.
 """
 
 from __future__ import annotations

@@ -27,8 +27,8 @@ DATABASE: Final = '"PostgreSQL catalog"'
 _OWNER, _PG_CATALOG, _FIRST_SYSTEM_TABLE = 10, 11, 5000
 INFORMATION_SCHEMA: Final = 13_000
 TENANT_SCHEMA: Final = 16_384
-"""The OID of the tenant's schema. The tables of each schema have OIDs between the schema's own OID
-and the next schema's OID.
+"""The OID of the tenant's schema. A table's OID lies between the OID of its schema and the OID of
+the next schema.
 """
 _IO_FUNCTION_SUFFIXES: Final = {
     "typinput": "in",
@@ -204,8 +204,8 @@ def _tables(tenant: str, routes: Sequence[DatasetRoute]) -> Iterator[_Table]:
         )
     taken = set()
     for route in routes:
-        # The OID is derived from the name. Tools cache OIDs, so they must not change when other
-        # datasets are added or removed.
+        # The OID is derived from the name. Tools cache OIDs, so a table's OID must not change when
+        # other datasets are added or removed.
         name = route.dataset_id.name
         oid = TENANT_SCHEMA + 1 + zlib.crc32(name.encode()) % 2**30
         while oid in taken:

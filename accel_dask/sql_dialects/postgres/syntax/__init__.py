@@ -1,6 +1,7 @@
 """Parses PostgreSQL's SQL into syntax trees. Start reading at `statements`.
 
-sqlglot is not used because it normalizes all dialects to one vocabulary, which loses the spellings
-from which PostgreSQL derives types and column names. PostgreSQL's own parser is not used because it
-would run C code on untrusted input in the process that has the cluster key.
+PostgreSQL derives types and column names from the exact spelling of a query. sqlglot normalizes
+that
+spelling, so it is not used. PostgreSQL's own parser is not used either, because it would run C code
+on untrusted input in the process that has the cluster key.
 """

@@ -56,8 +56,8 @@ class ExpressionParser:
     def __init__(self, tokens: Tokens, query: Callable[[QueryTree | None], QueryTree]) -> None:
         """Create a parser that reads from `tokens`.
 
-        The callback `query` parses subqueries. If the start of the subquery has already been
-        parsed, it is passed to the callback. Otherwise, the callback receives None.
+        The callback `query` parses a subquery. Its argument is the part of the subquery that has
+        already been parsed, or None if parsing has not started.
         """
         self._tokens = tokens
         self._query = query

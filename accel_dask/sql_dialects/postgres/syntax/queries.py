@@ -27,7 +27,8 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
 )
 
 _NOT_ALIASES: Final = ("year", "month", "day", "hour", "minute", "second")
-"""Words that are aliases only after AS. Without AS, they could be the unit in `INTERVAL '1' DAY`.
+"""These words can be used as an alias only with AS. Without AS, such a word could be mistaken for
+an interval unit, as in `INTERVAL '1' DAY`.
 """
 
 

@@ -47,7 +47,7 @@ _SETTING_PHRASES: Final = {
 }
 
 _QueryReader = Callable[[int], QueryText]
-"""Parses the next query, whose text starts at the given offset."""
+"""A function that parses the next query. Its argument is the offset at which the query starts."""
 
 
 class Script(NamedTuple):

@@ -161,9 +161,10 @@ class Tokens:
         return text
 
     def take(self, *phrases: str) -> str:
-        """Consume and return the first of `phrases` that matches the next tokens.
+        """Consume the next tokens if they match one of `phrases`, and return the matching phrase.
 
-        A phrase can have several words, such as `group by`. Return "" if no phrase matches.
+        The phrases are tried in order. A phrase can have several words, such as `group by`. Return
+        "" if no phrase matches.
         """
         first = self.key()
         for phrase in phrases:
@@ -215,7 +216,7 @@ class Tokens:
     def closed(self, inside: T, by: str = ")") -> T:
         """Consume the closing token, which is `)` by default, and return `inside` unchanged.
 
-        `inside` is the result of parsing the text before that token.
+        The caller has already parsed the enclosed text, and passes the result as `inside`.
         """
         self.expect(by)
         return inside

@@ -1,4 +1,4 @@
-"""Translates function calls and operators whose arguments are already translated."""
+"""Translates function calls and operators. The caller must translate the arguments first."""
 
 from __future__ import annotations
 
@@ -53,8 +53,8 @@ _INTERVAL_SUM: Final = (
     " + to_days(CAST(sum(day({0})){tail} AS INTEGER))"
     " + to_microseconds(CAST(sum(epoch_us({0} - date_trunc('day', {0}))){tail} AS BIGINT)))"
 )
-"""SQL that sums the months, days and time of intervals separately. It is also used for averages,
-because DuckDB's own average of intervals differs from PostgreSQL's.
+"""SQL for the sum of intervals. It adds up months, days and time separately. Averages of intervals
+also use this SQL, because DuckDB's `avg` gives a different result than PostgreSQL's.
 """
 
 
@@ -98,8 +98,9 @@ def invoke(
 ) -> Value:
     """Translate a call of the function `name`.
 
-    `clauses` holds the SQL before the arguments (DISTINCT), after the arguments (ORDER BY) and
-    after the closing parenthesis (FILTER and OVER).
+    `clauses` contains three pieces of SQL. The first goes before the arguments (DISTINCT), the
+    second after the arguments (ORDER BY), and the third after the closing parenthesis (FILTER and
+    OVER).
 
     Raises:
         QueryError: If the function does not exist for the argument types.

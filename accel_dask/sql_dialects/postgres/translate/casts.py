@@ -120,8 +120,8 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
     values = [
         value if value.type in compatible else convert(context, value, kind) for value in values
     ]
-    # Write timestamptz constants as plain timestamps, because the planner can evaluate only those.
-    # The meaning is the same, because DuckDB runs in UTC.
+    # Write timestamptz constants as plain timestamps, because the planner cannot evaluate a
+    # timestamptz. The values do not change, because DuckDB runs in UTC.
     return [
         replace(value, sql=constant(value.text, types.TIMESTAMP).sql)
         if value.is_constant and value.type == types.TIMESTAMPTZ
@@ -221,8 +221,8 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
 def to_decimal(value: Value, to: PgType) -> Value:
     """Convert a number to the numeric type `to`, rounding half away from zero.
 
-    Quotients and averages are computed as doubles. For them, the query fails if the result needs
-    more digits than a double has.
+    Quotients and averages are computed as doubles. Converting such a value fails the query if the
+    result needs more digits than a double has.
     """
     if value.type != types.INEXACT:
         return _duckdb_cast(value, to)
@@ -263,21 +263,20 @@ def rounded(function: str, value: Value, to: PgType) -> Value:
             f"{function}({value.estimate or value.sql} * {margin}e{scale})"
             for margin in ("0.999999999999", "1.000000000001")
         )
-        # `high - low = 0` is false for NaN and infinity, so these use the exact method. `high =
-        # low` would be true for them.
+        # NaN and infinity must use the exact method. The test `high - low = 0` ensures this,
+        # because it is false for these values. The test `high = low` would be true.
         digits = f"CASE WHEN {high} - {low} = 0 THEN {high} ELSE {digits} END"
     sql = f"CAST({digits} AS DECIMAL(18,0)) * 0.{1:0{scale}}" if scale else digits
     return Value(f"CAST({sql} AS {to.engine})", to, group_key=digits)
 
 
 def _range_checked(value: Value, scale: int, magnitude: float) -> Value:
-    """Wrap `value` in a check that fails the query if a double cannot hold it accurately.
+    """Add a run-time check that the double `value` is accurate to `scale` decimal places.
 
-    The double must be accurate to `scale` decimal places, which is impossible for large values.
-    `magnitude` is a known upper bound of the value. The check is omitted if that bound is small
-    enough.
+    The check fails the query if the value is too large for that accuracy. `magnitude` is a known
+    upper bound of the value. The check is omitted if this bound is small enough.
     """
-    # Skip the check for random(), whose last digits do not matter and which must not be evaluated
+    # Skip the check for random(). Its last digits do not matter, and it must not be evaluated
     # twice.
     if "random()" in value.sql or magnitude + 1 < 10 ** (_DOUBLE_DIGITS - scale):
         return value

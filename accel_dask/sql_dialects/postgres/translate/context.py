@@ -13,8 +13,8 @@ from accel_dask.sql_dialects.postgres.settings import Settings
 from accel_dask.sql_dialects.postgres.types import PgType
 
 _MAX_WORK: Final = 8_000_000
-"""The maximum number of SQL characters that one translation may generate. The characters of a
-subexpression are counted again for each expression that contains it.
+"""A translation may generate at most this many characters of SQL. A subexpression counts once for
+itself and again for each enclosing expression.
 """
 
 

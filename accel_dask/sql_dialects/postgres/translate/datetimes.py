@@ -149,9 +149,9 @@ def _extracted(context: Context, unit: Value, value: Value) -> Value:
         count = "epoch_us({0})" if places else "epoch({0})"
     if not is_checked:
         return _scaled(count, places, value)
-    # The check for infinity uses truncated values, so that it can be computed from a rollup, which
-    # has only truncated times. It truncates to two different units, because DuckDB would compute an
-    # expression that occurs twice for every row, instead of only when the check needs it.
+    # The check for infinity uses truncated times, so that it also works on a rollup. Its two
+    # operands are truncated to different units on purpose. If they were identical, DuckDB would
+    # compute the shared expression for every row, and not only when the check needs it.
     source, infinite = (
         "{0}" if name == "epoch" else f"date_trunc('{span}', {{0}})"
         for span in ("decade", "century")
@@ -191,9 +191,9 @@ def _is_finite(value: Value) -> bool:
 def _failure(message: str, kind: str, *operands: str) -> str:
     """Return a SQL template that raises the error `message` if one of `operands` is infinite.
 
-    Use it as the last argument of `coalesce`, after a date function. DuckDB's date functions return
-    NULL for infinite input, so the check is not evaluated for finite rows. No error is raised if an
-    operand is NULL.
+    Use it as `coalesce(<date function>, <template>)`. DuckDB's date functions return NULL for
+    infinite input, so the template is skipped for finite input. No error is raised if an operand is
+    NULL.
     """
     text = (
         " || ".join((f"'error: {message}: '", *operands)) if operands[1:] else f"'error: {message}'"
@@ -220,8 +220,9 @@ def _date_part(context: Context, unit: Value, value: Value) -> Value:
 def _has_one_unit(span: Value) -> bool:
     """Return whether the interval `span` is a constant with a single unit, such as '3 days'.
 
-    DuckDB and PostgreSQL give the same result when they add such an interval to a timestamp. With
-    several units, DuckDB may add the time before the months, while PostgreSQL adds the time last.
+    Adding such an interval to a timestamp gives the same result in DuckDB as in PostgreSQL. With
+    several units, the results can differ: PostgreSQL adds the time last, but DuckDB may add it
+    before the months.
     """
     return span.is_constant and (span.text or "").count(" ") <= 1
 

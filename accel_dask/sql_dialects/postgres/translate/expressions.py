@@ -54,8 +54,8 @@ from accel_dask.sql_dialects.postgres.translate.values import (
 Subqueries = Callable[[QueryTree, Scope], Relation]
 _TESTS: Final = (*COMPARISONS, "between", "in", "is null", "is not null")
 _DOUBLE_PLACES: Final = 6
-"""The maximum number of decimal places for which a result of `extract` can be compared as a double
-without losing accuracy.
+"""A result of `extract` can be compared as a double if it has at most this many decimal places.
+With more places, the comparison would lose accuracy.
 """
 _CONCATENATING: Final = ("array_agg", "string_agg")
 
@@ -111,9 +111,9 @@ class Expressions:
         self._context = context
         self._subquery = subquery
         self._unmovable = 0
-        """Counts the window functions and column-free aggregates, such as `count(*)`, translated so
-        far. These calls cannot be moved into a subquery, because they would read different rows
-        there.
+        """The number of calls translated so far that cannot be moved into a subquery. These are
+        window functions, and aggregates without a column, such as `count(*)`. In a subquery, they
+        would read the wrong rows.
         """
         self._unnested: list[Value] = []
 
@@ -179,10 +179,10 @@ class Expressions:
     def _aggregate(self, node: Call) -> Value:
         """Translate a call of an aggregate function.
 
-        In PostgreSQL, an aggregate belongs to the innermost SELECT whose columns it references.
-        DuckDB has the same rule, but ignores references inside subqueries. An aggregate that
-        references an outer SELECT therefore gets an always-true FILTER clause. The clause names a
-        column of the right SELECT, so that DuckDB chooses that SELECT too.
+        In PostgreSQL, an aggregate belongs to the innermost SELECT that provides one of its
+        columns. DuckDB follows this rule too, but ignores column references inside subqueries. If
+        the aggregate uses a column of an outer SELECT, an always-true FILTER clause is added. The
+        clause names a column of the right SELECT, so that DuckDB chooses that SELECT too.
         """
         counts = self.scope.reference_counts()
         inner = self if node.name == "grouping" else self.before_grouping()

@@ -46,7 +46,7 @@ def arithmetic(context: Context, operator: str, left: Value, right: Value) -> Va
         and right.type in types.INTEGERS
         and kind not in types.INTEGERS
     ):
-        # Change the type without a cast, which would keep the query from running on a fallback
+        # Change the type without a cast. A cast would prevent the query from running on a fallback
         # engine.
         right = Value(right.sql, types.NUMERIC if kind == types.NUMERIC else kind)
     left, right = convert(context, left, kind), convert(context, right, kind)
@@ -102,8 +102,9 @@ def _remainder(left: Value, right: Value, kind: PgType) -> Value:
 def _shared_group_key(operator: str, left: Value, right: Value) -> str:
     """Return a cheaper GROUP BY key for an arithmetic result, or "" if there is none.
 
-    Adding a constant, or multiplying by a nonzero constant, does not change which rows are equal.
-    In those cases, the result can use the `Value.group_key` of its other operand.
+    Grouping by `x + 1` or by `x * 2` forms the same groups as grouping by `x`. This holds for
+    adding any constant and for multiplying by a nonzero constant. In those cases, the result reuses
+    the `Value.group_key` of `x`.
     """
     for value, other in (left, right), (right, left):
         if other.text and (operator in ("+", "-") or (operator == "*" and float(other.text))):

@@ -59,8 +59,8 @@ class Translation:
     columns: tuple[Field, ...]
     reads_catalog: bool
     row: tuple[str | None, ...] | None
-    """The query's result, if it is a single row of constants that is known without running the
-    query. An example is `SELECT 1`, which drivers send to test a connection.
+    """The query's result, if it is known without running the query. Such a result is a single row
+    of constants. An example is `SELECT 1`, which drivers send to test a connection.
     """
 
 
@@ -180,8 +180,8 @@ class _Queries:
             )
             return SelectWriter(self._context, node, expressions)
 
-        # In the total rows of grouping sets, a key is replaced by NULL. That works only if the SQL
-        # of each expression contains the key exactly as GROUP BY has it.
+        # With grouping sets, DuckDB replaces a key by NULL in the subtotal rows. It finds the key
+        # in an expression only if the SQL is exactly the same as in GROUP BY.
         writer = new_writer(is_opaque=has_grouping_sets(node))
         rows = writer.relation(order, keeps_unknown=keeps_unknown)
         if writer.groups_by_estimated_value:
@@ -251,10 +251,11 @@ class _Queries:
 
 
 def _continues_chain(left: QueryTree, operator: str) -> bool:
-    """Return whether the left operand of a set operation uses the same set operator itself.
+    """Return whether `left` is itself a set operation with the given `operator`.
 
-    Such a chain, as in `a UNION b UNION c`, is written without parentheses, because the planner
-    limits their nesting depth.
+    `left` is the left operand of `operator`, so the two then form a chain, as in
+    `a UNION b UNION c`. A chain is written without parentheses, because the planner limits the
+    nesting depth.
     """
     return (
         isinstance(left.body, SetOperation)

@@ -51,7 +51,7 @@ class Relation:
 
 
 class NumberedRows(NamedTuple):
-    """A subquery in FROM with an added row number column, which records the order of its rows."""
+    """A subquery in FROM with a column of row numbers. The numbers preserve its row order."""
 
     sql: str
     position: str
@@ -67,8 +67,8 @@ class Source:
     tables: Mapping[str, tuple[Output, ...]] = field(default_factory=dict)
     is_empty: bool = False
     qualifiable: frozenset[str] = frozenset()
-    """The names in `tables` that can be written as `schema.table`. This excludes subqueries and
-    tables that have an alias.
+    """The names in `tables` that may be qualified with a schema, as in `schema.table`. Subqueries
+    and aliased tables cannot be qualified.
     """
     numbered: NumberedRows | None = None
     """A variant of this FROM clause with row numbers. It is set only if FROM is one sorted
@@ -136,7 +136,8 @@ class Scope:
         raise State.UNDEFINED_COLUMN.error(f'column "{".".join(parts)}" does not exist{hint}')
 
     def _columns_with(self, name: str) -> Sequence[Output]:
-        """Return the columns of the innermost scope that has a column called `name`.
+        """Find the innermost scope with a column called `name`, and return all columns of that
+        scope.
 
         If no scope has such a column, return the columns of all scopes.
         """
@@ -161,9 +162,9 @@ class Scope:
         return [level.usage.references for level in self.levels()]
 
     def referenced_since(self, counts: Sequence[int]) -> list[Scope]:
-        """Return the scopes whose columns were referenced since `reference_counts` gave `counts`.
+        """Return the scopes that have had a column referenced since an earlier point.
 
-        The innermost scope comes first.
+        `counts` is the result of `reference_counts` at that point. The innermost scope comes first.
         """
         pairs = zip(self.levels(), counts, strict=True)
         return [level for level, count in pairs if level.usage.references > count]

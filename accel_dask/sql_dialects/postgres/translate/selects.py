@@ -55,15 +55,16 @@ class SelectWriter:
         self._node = node
         self._expressions = expressions
         self._source = expressions.scope.source
-        # Tools query the catalog for indexes and triggers with many unsupported constructs. If FROM
-        # has no rows, these constructs are never evaluated, so their errors are ignored.
+        # Tools use many unsupported constructs when they query the catalog for indexes and
+        # triggers. If FROM has no rows, these constructs are never evaluated, so translation errors
+        # are ignored.
         self._is_empty = self._source.is_empty and not _has_total(node)
         self._outputs: list[Output] = []
         self._positions: dict[Expression, int] = {}
         self.groups_by_estimated_value = False
-        """Whether a GROUP BY key has a fast approximation (`Value.estimate`). The approximation
-        refers to ungrouped columns, which DuckDB would reject. The caller must then translate the
-        SELECT again without approximations (see `Value.opaque`).
+        """Whether a GROUP BY key has a fast approximation (`Value.estimate`). If so, the caller
+        must translate the SELECT again without approximations (see `Value.opaque`). DuckDB would
+        reject the approximation, because it uses columns that are not in GROUP BY.
         """
         for target in node.targets:
             self._add(target)
@@ -153,7 +154,7 @@ class SelectWriter:
         return bool(aggregates) and not any(one.sql in sql for one in aggregates)
 
     def _reject_duplicate_keys(self) -> None:
-        """Reject ROLLUP, CUBE or GROUPING SETS if two different keys have the same expression.
+        """Reject ROLLUP, CUBE or GROUPING SETS if one expression is used as two separate keys.
 
         In `SELECT a, a ... GROUP BY ROLLUP (1, 2)`, PostgreSQL sees two keys but DuckDB sees only
         one.
@@ -207,7 +208,7 @@ class SelectWriter:
 
 
 def output_position(node: Expression, outputs: Sequence[Output]) -> int:
-    """Return the 1-based position of the output column that `node` refers to by name or number.
+    """Return the 1-based position of an output column, given its name or number in `node`.
 
     Return 0 if `node` refers to no output column.
     """

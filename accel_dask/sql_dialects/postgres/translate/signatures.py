@@ -25,8 +25,9 @@ class Signature:
     parameters: tuple[str, ...]
     """The type name of each parameter, or one of the pseudo-types `any` and `array`."""
     result: str
-    """The name of the result type. Three special names refer to the first argument's type: `same`
-    is that type, `array` is an array of it, and `element` is its element type.
+    """The name of the result type. Three special names depend on the type `T` of the first
+    argument. `same` means `T`, `array` means an array of `T`, and `element` means the element type
+    of the array `T`.
     """
     writer: str | Writer
     """How to generate the SQL: either a function or a template string for `composed`. In a

@@ -53,9 +53,10 @@ _PRIVILEGE_OBJECTS: Final = {
     "has_column_privilege": ("regclass", -3),
     "has_schema_privilege": ("regnamespace", -2),
 }
-"""For each privilege function, the type and index of the argument that names the object.
+"""Describes how each privilege function names the object to check, as a `(type, index)` pair.
 
-The index is negative, because it counts from the end of the argument list.
+The index is the position of that argument. It is negative, because it counts from the end of the
+argument list.
 """
 _SIZES: Final = (
     "pg_database_size pg_indexes_size pg_relation_size pg_table_size pg_total_relation_size"
@@ -122,8 +123,8 @@ def _has_privilege(context: Context, name: str, arguments: Sequence[Value]) -> V
     """Translate a `has_*_privilege` function.
 
     Every user may read every object in the catalog. If the object's name is a constant, the SQL
-    also checks that the object exists. Other names are not checked, because tools take them from
-    the catalog.
+    also checks that the object exists. A non-constant name is not checked, because tools take such
+    names from the catalog.
     """
     privileges = (arguments[-1].known("a privilege name") or "").lower().split(",")
     is_granted = any(word.strip() in ("select", "usage", "connect") for word in privileges)

@@ -53,17 +53,18 @@ class Value:
     is_never_zero: bool = False
     """Whether the value cannot be zero, as for `nullif(x, 0)`."""
     template: str = ""
-    """The SQL template, such as `({0} + {1})`, from which the function `composed` built this value.
+    """The SQL template of this value, such as `({0} + {1})`. It is set by the function `composed`.
     """
     as_double: str = ""
-    """SQL that computes the same number as a double. It is set if the number can be infinite,
-    because `sql` computes a decimal and fails for infinity.
+    """SQL that computes this value as a double. It is set if the value can be infinite. In that
+    case, `sql` would fail, because it computes a decimal.
     """
     group_key: str = ""
-    """A cheaper expression that can replace `sql` in GROUP BY, because it forms the same groups.
-    For `floor(n / 10) * 10`, it is `floor(n / 10)`. DuckDB then computes the rest of `sql` only
-    once per group. If `sql` relies on a range check to keep groups apart, this expression must
-    include the check.
+    """A cheaper GROUP BY key that forms the same groups as `sql`.
+
+    For `floor(n / 10) * 10`, the key is `floor(n / 10)`. DuckDB then computes the rest of `sql`
+    only once per group. If a range check in `sql` is needed for correct grouping, the key must
+    include that check.
     """
     unscaled: str = ""
     """SQL that computes a numeric's digits as an integer, such as 1234 for 12.34. It is empty
@@ -154,7 +155,8 @@ def listed(values: Iterable[Value]) -> str:
 def raising(condition: str, message: str, otherwise: str) -> str:
     """Return a SQL expression that fails with the error `message` if `condition` is true.
 
-    For all other rows, it evaluates to the expression `otherwise`, which must be numeric.
+    If the condition is not true, the result is the SQL in the `otherwise` argument. That SQL must
+    be numeric.
     """
     return f"CASE WHEN {condition} THEN CAST('error: {message}' AS SMALLINT) ELSE {otherwise} END"
 
