@@ -76,9 +76,10 @@ def declare_dataset(
 
 
 def _with_automatic_rollups(dataset: Dataset, previous: Dataset | None) -> Dataset:
-    """Return `dataset` with the automatic rollups that the master chose for `previous`.
+    """Copy the automatic rollups from the previous declaration into a copy of `dataset`.
 
-    Declared rollups take precedence if a name is used twice or there are too many rollups.
+    An automatic rollup is dropped if a declared rollup has the same name, or if the dataset would
+    exceed its maximum number of rollups.
     """
     automatic = dataset.automatic_rollups or (previous.automatic_rollups if previous else ())
     declared = {folded(rollup.name) for rollup in dataset.rollups}
@@ -211,7 +212,7 @@ def _check_residency(view: ClusterView, dataset: Dataset, previous: Dataset | No
 
 
 def _check_guarantees(view: ClusterView, dataset: Dataset) -> None:
-    """Check that the tenant's quota covers the memory guaranteed to all of its datasets."""
+    """Check that the memory guarantees of the tenant's datasets add up to at most its quota."""
     tenant = view.tenant(dataset.tenant)
     assert tenant is not None
     hosts, quota = max(1, len(view.workers)), tenant.quota

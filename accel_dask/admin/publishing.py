@@ -84,11 +84,11 @@ def publish_result(view: ClusterView, requested: Requested) -> Published | None:
 
 
 def _set_outcome(view: ClusterView, requested: Requested, serving: Epoch) -> Published | None:
-    """Return the outcome of a publish request for which the dataset needed no new epoch.
+    """Return the outcome of a publish request that created no new epoch for its own dataset.
 
-    If the dataset belongs to an epoch set, the outcome depends on the other datasets in the set.
-    Return None while the set is still being published. If one of those datasets failed to load, the
-    outcome contains its failed epoch.
+    If the dataset belongs to an epoch set, the outcome depends on the other members of the set.
+    Return None while the set is still being published. If a member failed to load, the outcome
+    contains that member's failed epoch.
     """
     if switch_of(view, requested.dataset) is not None:
         return None
@@ -133,10 +133,11 @@ def wait_published(
 
 
 def wait_switched(mirror: Mirror, *tenants: TenantId) -> None:
-    """Wait until every gateway routes the tenants' queries to the epochs that are now serving.
+    """Wait until every gateway has switched to the current epochs of the given tenants.
 
-    Call this after `wait_published`, so that the next query reads the new epoch. A gateway that is
-    down must not fail a publish, so the wait ends silently after a few seconds.
+    Call this function after `wait_published`, so that the next query reads the new epoch. The wait
+    ends without an error after a few seconds, because a publish must succeed even if a gateway is
+    down.
     """
     view = mirror.view
     switches = [

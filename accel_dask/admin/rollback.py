@@ -31,9 +31,11 @@ def roll_back(
 ) -> tuple[Epoch, ...]:
     """Roll back `dataset` and the other datasets in its epoch set.
 
-    The datasets return to their previous epochs, or to `snapshot` if it is given, and are held
-    there. Return the epochs that are served again. If those epochs are no longer retained, change
-    nothing and return an empty tuple.
+    Each dataset goes back to its previous epoch and is held there. If `snapshot` is given, the set
+    goes back to the time when `dataset` served that snapshot.
+
+    Return the restored epochs. If the earlier epochs are no longer retained, change nothing and
+    return an empty tuple.
 
     Raises:
         OutcomeUnknown: If the metastore's response was lost. A retry might roll back twice.
@@ -102,9 +104,9 @@ def _is_newer(view: ClusterView, route: DatasetRoute) -> bool:
 
 
 def _rollback_changes(epoch: Epoch, target: int, now_ns: int) -> tuple[Change, ...]:
-    """Return the metastore changes for one epoch when its dataset is rolled back.
+    """Return the metastore changes that a rollback makes to the given `epoch`.
 
-    `target` is the number of the epoch that will serve again.
+    `target` is the epoch number that the dataset is rolled back to.
     """
 
     def put(state: EpochState) -> Put:

@@ -292,9 +292,9 @@ def _stop_supervisor(current: Current) -> None:
 
 
 def own_command() -> str:
-    """Return the command that the user must type to run this program.
+    """Return the name by which the user can run this program from a shell.
 
-    This is normally `accel-dask`. If the program is not on PATH, it is the program's path.
+    The name is `accel-dask` if the program is on PATH. Otherwise, return the path of the program.
     """
     started = Path(sys.argv[0])
     found = shutil.which("accel-dask")

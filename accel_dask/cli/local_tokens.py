@@ -47,7 +47,7 @@ def credentials(
 
 
 def _missing_user_message(saved: tuple[str, ...], *, is_local: bool) -> str:
-    """Return the error message for a command that needs a user but was given none."""
+    """Return the error message for a command that was run without the required user name."""
     if saved:
         return (
             f"Specify a user, because the saved users ({', '.join(saved)}) belong to different "

@@ -1,7 +1,7 @@
 """The `accel-dask` command.
 
-To keep startup fast, command modules import at the top only what their signatures need. Each
-command imports its other dependencies when it runs.
+To keep startup fast, the command modules import most of their dependencies inside the commands.
+Only the names that appear in function signatures are imported at module level.
 """
 
 from __future__ import annotations
@@ -89,9 +89,10 @@ app.add_typer(configs, name="config")
 
 
 def _hide_token(arguments: list[str]) -> None:
-    """Remove `--token` from the command line, which other users can see in the process list.
+    """Hide the value of `--token` from other users, who could see it in the process list.
 
-    If `arguments` contain a token, the program restarts itself with the token in `ACCEL_TOKEN`.
+    If `arguments` contain a token, the program restarts itself without the flag. It passes the
+    token in the environment variable `ACCEL_TOKEN` instead.
     """
     for at, argument in enumerate(arguments):
         name, equals, token = argument.partition("=")

@@ -30,7 +30,10 @@ if TYPE_CHECKING:
     from accel_dask.client.transport import FlightTransport, ResultStream
 
 _TIMEOUT_MS: Final = 24 * 3600 * 1000
-"""The client's timeout. It is so long that only the tenant's query deadline applies in practice."""
+"""The client-side query timeout.
+
+It is very long, so in practice the tenant's query deadline always expires first.
+"""
 
 _SHOW_TABLES: Final = re.compile(r"\s*show\s+(?:all\s+)?tables\s*;?\s*", re.IGNORECASE)
 _DESCRIBE: Final = re.compile(
@@ -126,11 +129,11 @@ def _print_first(
 ) -> ResultStream:
     """Run the query `sql` and print the first `limit` rows of the result.
 
-    One extra row is requested, to find out whether the result has more rows. If the extra row
-    exceeds the tenant's row limit, the query runs again without it.
+    The query requests `limit + 1` rows, to find out whether the result has more rows. If that
+    number exceeds the tenant's row limit, the query is retried with `limit` rows.
 
     Raises:
-        RowLimit: If even `limit` rows exceed the tenant's row limit.
+        RowLimit: If the result exceeds the tenant's row limit even without the extra row.
     """
     from accel_dask.cli.query_output import first_rows, print_rows
 
@@ -149,10 +152,10 @@ def _print_first(
 def _run_query(
     transport: FlightTransport, headers: Mapping[str, str], sql: str, bounded: str | None
 ) -> tuple[ResultStream, bool]:
-    """Run a query, and return its result and whether a LIMIT was added to it.
+    """Run a query, and return its result and whether a LIMIT was added.
 
-    The `bounded` argument is the same query as `sql`, but with a LIMIT. That version is tried
-    first. The original query runs if `bounded` is None or is rejected by the gateway.
+    The caller passes the original query as `sql`, and a copy with a LIMIT as `bounded`. The copy is
+    tried first. The original runs only if there is no copy or the gateway rejects the copy.
     """
 
     def run(text: str) -> ResultStream:
@@ -196,9 +199,10 @@ def _listing(transport: FlightTransport, sql: str) -> pa.Table | None:
 
 
 def _zones(transport: FlightTransport, table: str) -> dict[str, str]:
-    """Return the time zone that each timestamp column of `table` has at the source.
+    """Return the original time zone of each timestamp column in `table`.
 
-    Query results do not show these time zones, because their timestamps are converted to UTC.
+    The original zone is the one that the source declares. Query results do not show it, because all
+    timestamps in a result are converted to UTC.
     """
     wanted = folded(table[1:-1].replace('""', '"') if table.startswith('"') else table)
     schema = next((one for name, one in transport.tables().items() if folded(name) == wanted), ())

@@ -1,7 +1,7 @@
 """Find the rollups that would speed up past queries, and estimate the time that each saves.
 
-The rollups are designed in the same way as automatic rollups, but without their limits on memory
-and their minimum savings.
+Suggestions use the same algorithm as automatic rollups. Unlike an automatic rollup, a suggestion
+does not have to fit a memory limit or save a minimum amount of time.
 """
 
 from __future__ import annotations
@@ -32,12 +32,15 @@ from accel_dask.wire.flight_client import trusted_certificates
 log = logging.getLogger(__name__)
 
 _MAX_FRACTION: Final = 0.5
-"""A rollup must have at most this fraction of the dataset's rows to be worth its memory."""
+"""The largest useful size of a rollup, as a fraction of the dataset's row count."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueryShape:
-    """A group of queries that differ only in their literals, with their count and total time."""
+    """Queries that are identical except for their literals.
+
+    The shape records how many such queries ran and how long they took in total.
+    """
 
     sql: str
     """One of the queries."""
@@ -114,8 +117,8 @@ def suggest(
 ) -> tuple[Suggestion, ...]:
     """Return the suggested rollups, starting with the one that saves the most time.
 
-    The suggestions never take a dataset over its maximum number of rollups. If several rollups
-    could serve a query, each is credited only with the time that it saves in addition.
+    A dataset gets no more suggestions than its rollup limit allows. If several rollups could serve
+    the same query, the time saved on that query is not counted twice.
     """
     routing = build_routing(view)
     context = PlanContext(tenant=tenant, routing=routing, quota=routing.quota_of(tenant))

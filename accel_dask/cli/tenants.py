@@ -290,9 +290,10 @@ def user_list(as_json: JsonOption = False, config: ConfigOption = None) -> None:
 
 
 def _old_token_until(user: User) -> str | None:
-    """Return the UTC time until which the user's previous tokens remain valid after a rotation.
+    """Return the UTC time at which the user's old tokens expire.
 
-    Return None if no previous token is still valid.
+    A token rotation can leave the old tokens valid for a while. Return None if no old token is
+    still valid.
     """
     until_ms = max((token.until_ms for token in user.old_tokens), default=0)
     if until_ms <= time.time() * 1000:

@@ -22,14 +22,20 @@ class Current:
     pid: int
     """The PID of the process that supervises the cluster."""
     start_ticks: int
-    """The start time of the supervisor process, used to detect that its PID has been reused."""
+    """The start time of the supervisor process.
+
+    It distinguishes the supervisor from a later process that has the same PID.
+    """
     directory: str
     config_file: str
     gateways: tuple[str, ...]
     dashboard: str
     scheduler: str
     tokens: dict[str, str]
-    """The token of each user that was created for this cluster on this machine."""
+    """The saved token of each user, by user name.
+
+    Only users who were created from this machine have a saved token.
+    """
     tenants: dict[str, str] = field(default_factory=dict)
     """The tenant of each user, if known."""
     protocols: dict[str, str] = field(default_factory=dict)
@@ -46,7 +52,10 @@ class Current:
         return next(iter(self.tokens)) if len(tenants) == 1 else None
 
     def has_gateway(self, url: str) -> bool:
-        """Return whether `url` is a gateway of this cluster, and so may receive its tokens."""
+        """Return whether `url` is one of this cluster's gateways.
+
+        The saved tokens may be sent only to those gateways.
+        """
         return url.rstrip("/").replace("//localhost:", "//127.0.0.1:") in self.gateways
 
 

@@ -95,9 +95,9 @@ def use_session(session: Session) -> None:
 def _session(con: Any = None) -> Session:
     """Return the session to use for the `con` argument of `read_sql`.
 
-    If `con` is a session or a gateway URL, it determines the session. Otherwise the choice is, in
-    order: the session set by `use_session`, the newest open session, or a new session. Any other
-    kind of connection is ignored, and the user is notified.
+    If `con` is a session or a gateway URL, it determines the session. If `con` is another kind of
+    connection, it is ignored with a notice. The default is the session set by `use_session`, then
+    the newest open session, and finally a new session.
     """
     if isinstance(con, Session):
         return con

@@ -109,10 +109,11 @@ def newest_session(url: str = "") -> Session | None:
 
 
 def known_token(url: str, user: str) -> str:
-    """Find a token for `user` at `url`. An unpickled frame needs one, as tokens are not pickled.
+    """Find a token for `user` at the gateway `url`.
 
-    The sources are, in order: an open session of that user, the variable ACCEL_TOKEN, and the local
-    cluster's connection file.
+    Tokens are not pickled, so an unpickled frame must look up its token. The lookup tries the
+    user's open sessions, then the variable ACCEL_TOKEN, and then the local cluster's connection
+    file.
 
     Raises:
         ConfigError: If this process has no token for the user.
@@ -202,7 +203,10 @@ class Session:
         self._cache = ResultCache()
 
     def __setattr__(self, name: str, value: Any) -> None:
-        """Reject an option that is set directly on the session, where it would have no effect."""
+        """Raise an error if the user sets an option on the session instead of on `options`.
+
+        Such an assignment would have no effect.
+        """
         if name in _OPTIONS:
             raise ConfigError(
                 f"The option {name} cannot be set directly on the session. Write "
@@ -348,10 +352,10 @@ class Session:
         self._record(compiled, provenance)
 
     def _pins_of(self, compiled: Compiled) -> Pins | None:
-        """Return the epochs that the query must read, or None if it may read the current ones.
+        """Return the epochs that the query must read, or None if it may read the current epochs.
 
-        An open snapshot requires specific epochs. So do bins that were computed from the data, as
-        with `qcut`.
+        Two things can pin a query to specific epochs: an open snapshot, and bin edges that were
+        computed from the data, as in `qcut`.
 
         Raises:
             EpochRetired: If the snapshot and the bins require different epochs.
@@ -426,11 +430,11 @@ class Session:
                 pass
 
     def _check_columns(self, compiled: Compiled, provenance: Provenance) -> None:
-        """Check that the datasets and queries that a frame reads still have the expected columns.
+        """Check that the inputs of a frame still have the expected columns.
 
-        The frame's SQL depends on the column types, which a new epoch may change. The schema is
-        therefore fetched again whenever a result comes from a different epoch. Added columns are
-        ignored.
+        An input is a dataset or a SQL query. The frame's SQL depends on the column types, and a new
+        epoch may change those types. The schema is therefore fetched again whenever the epoch has
+        changed since the last check. Added columns are ignored.
 
         Raises:
             SchemaChanged: If a column was removed or changed.
@@ -449,8 +453,10 @@ class Session:
 
     @contextmanager
     def _explain_errors(self, compiled: Compiled) -> Iterator[None]:
-        """Explain two kinds of error in the `with` block: SQL that is too long, and changed
-        columns.
+        """Replace two kinds of error from the `with` block with clearer errors.
+
+        The first kind occurs if the SQL is too long. The second occurs if the columns of an input
+        have changed.
 
         Raises:
             SchemaChanged: If the query was rejected and the columns that it reads have changed.
@@ -576,11 +582,11 @@ def _is_same(one: Scan, other: Scan) -> bool:
 
 
 def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:
-    """Check that the SQL compiled for a dataset or query is valid for its current columns.
+    """Check that previously compiled SQL is still valid for the dataset or query `source`.
 
-    The `now` argument lists the current columns. All columns are checked, even those that the SQL
-    does not mention, because the compiler may have omitted a condition based on a column's type.
-    For example, it omits a NULL check on a column that is never NULL.
+    The `now` argument lists the current columns of `source`. Even a column that the SQL does not
+    mention is checked, because its type may have let the compiler omit a condition. For example,
+    the compiler omits a NULL check on a column that is never NULL.
 
     Raises:
         SchemaChanged: If a column was removed, changed its type or became nullable.

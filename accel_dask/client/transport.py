@@ -105,7 +105,8 @@ class FlightTransport:
     def __reduce__(self) -> tuple[Callable[..., FlightTransport], tuple[str, str, str, bytes]]:
         """Pickle the transport without its token.
 
-        The copy reconnects as the same user on first use, with a token from the unpickling process.
+        The copy reconnects as the same user on first use. It looks up that user's token in the
+        process where it was unpickled.
         """
         return FlightTransport.later, (self.where.url, self.where.user, "", self.where.trusted)
 
@@ -232,7 +233,10 @@ class FlightTransport:
         raise AssertionError("unreachable")
 
     def _renew(self, rejected: str) -> None:
-        """Log in again to replace the token `rejected`, unless another thread has done so."""
+        """Log in again after the gateway has rejected a bearer token.
+
+        Do nothing if another thread has already replaced the `rejected` token.
+        """
         with self._renewing:
             if self._headers.bearer == rejected:
                 self._authenticate()

@@ -1,4 +1,4 @@
-"""Errors for the parts of pandas that the client lacks, each with a reason and an alternative."""
+"""Errors for unsupported pandas features. Each error gives a reason and an alternative."""
 
 from __future__ import annotations
 
@@ -199,7 +199,7 @@ def is_whole_slice(key: Any) -> bool:
 
 
 def refuse_assignment(owner: str, name: str) -> UnsupportedAttribute:
-    """Return the error for an assignment to an attribute that would have no effect."""
+    """Return the error for an attribute assignment that would have no effect."""
     return UnsupportedAttribute(
         f"Assigning to {owner}.{name} is not supported. Create a new object instead, or call "
         ".compute() and assign to the attribute of the result."
@@ -207,7 +207,7 @@ def refuse_assignment(owner: str, name: str) -> UnsupportedAttribute:
 
 
 class ReadOnlyAttributes:
-    """A mixin that rejects assignments to public attributes, which would have no effect."""
+    """A mixin that rejects assignments to public attributes, because they would have no effect."""
 
     def __setattr__(self, name: str, value: Any) -> None:
         if not name.startswith("_"):

@@ -11,7 +11,10 @@ from typing import Any, Final
 
 _CLIENT_PACKAGE: Final = __name__.rpartition(".")[0]
 TEMPORARY_REFCOUNT: Final = 3
-"""The value of `sys.getrefcount(self)` in `__setitem__` if no variable refers to the object."""
+"""The reference count that a temporary object has inside its own `__setitem__` method.
+
+An object is temporary if no variable refers to it. The count is measured with `sys.getrefcount`.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,11 +27,11 @@ class UserLine:
     module: str
 
     def run(self, step: Callable[[Any], Any], value: Any) -> Any:
-        """Call `step(value)` so that any pandas warning is attributed to this line of user code.
+        """Call `step(value)` so that any pandas warning points at this line of user code.
 
-        pandas attributes a warning to the first stack frame outside pandas, which would normally be
-        in the client. The call is therefore made from a generated function that has the same file
-        name and line number as the user's code.
+        pandas attributes a warning to the first stack frame outside pandas. That frame would
+        normally belong to the client library. This method therefore calls `step` through a
+        generated function, which has the file name and line number of the user's code.
         """
         module = sys.modules.get(self.module)
         names = vars(module) if module else {"__name__": self.module}
@@ -63,9 +66,9 @@ def warn(text: str, category: type[Warning] = UserWarning) -> None:
 def warn_if_chained(references: int) -> None:
     """Warn about a chained assignment such as `df[name][mask] = value`, as pandas does.
 
-    `references` is the number of references that user code holds to the object being modified. If
-    there are none, the object is a temporary and the assignment is lost. On Python 3.14 and later,
-    reference counts omit local variables, so no warning is issued.
+    `references` counts the references from user code to the modified object. A count of 0 means
+    that the object is temporary, so the assignment is lost. Python 3.14 and later omit local
+    variables from reference counts, so no warning is issued on those versions.
     """
     if references <= 0 and sys.version_info < (3, 14):
         from pandas.errors import ChainedAssignmentError

@@ -299,9 +299,10 @@ class LocalAccelCluster:
         )
 
     def wait_for_rollups(self, tenant: str, name: str, timeout_seconds: float = 60.0) -> None:
-        """Wait until a change of the dataset's rollups has taken effect at every gateway.
+        """Wait until every gateway has applied the latest change to the dataset's rollups.
 
-        Each rollup is then either in use or left out. See `ClusterView.rollups` for the outcome.
+        By then, each rollup is either in use or has been left out. `ClusterView.rollups` reports
+        the state of each rollup.
         """
         key, revision = DatasetId(TenantId(tenant), name), self.store.read("gateway/").revision
         self.mirror.wait_for(
@@ -488,10 +489,10 @@ def _is_fully_served(view: ClusterView) -> bool:
 
 
 def forget_members(store: StateStore) -> None:
-    """Delete the lease-bound etcd records that are left over from the cluster's previous run.
+    """Delete the etcd records that the processes of the previous run registered under leases.
 
-    If that run was killed, its leases remain valid for several seconds. Without this cleanup, a
-    dead master would stay leader and dead gateways would keep the tenants' slots during that time.
+    If the cluster was killed, the leases remain valid for several seconds. Until they expired, a
+    dead master would stay leader and dead gateways would keep the tenants' slots.
     """
     leased = [item.key for item in store.read(keys_only=True).items if item.lease_id]
     for first in range(0, len(leased), MAX_TRANSACTION_OPS):

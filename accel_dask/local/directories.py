@@ -31,8 +31,8 @@ def make_cluster_directory(directory: Path) -> None:
     """Create the cluster's directory, accessible only to the current user.
 
     Raises:
-        ConfigError: If it belongs to another user, or contains unrelated files that others can
-            read.
+        ConfigError: If the directory belongs to another user. Also raised if it contains unrelated
+            files and other users can read them.
     """
     is_open = directory.is_dir() and directory.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO)
     if is_open and not (directory / CLUSTER_NAME).exists() and any(directory.iterdir()):

@@ -61,9 +61,10 @@ def save_ports(directory: Path, ports: Ports) -> None:
 def port_notices(
     requested: RequestedPorts, last: Ports, gateway: str, dashboard: str
 ) -> Iterator[str]:
-    """Yield a notice for each automatically chosen port that may surprise the user.
+    """Yield notices about the ports that were chosen automatically for the gateway and dashboard.
 
-    A port is reported if it differs from the default port or from the port of the previous start.
+    There is a notice if the chosen port is not the default port, or if it has changed since the
+    previous start.
     """
     last_gateway = last.gateways[0] if last.gateways else 0
     for part, url, default, requested_port, before in (

@@ -1,7 +1,7 @@
-"""The options of `accel-dask up`, which are remembered in the cluster's directory.
+"""The options of `accel-dask up`, which are saved in the cluster's directory.
 
-An option that is omitted has its value from the last successful start. The ports of the first
-gateway and of the dashboard follow the same rule in `ports.py`.
+If the user omits an option, it keeps its value from the last successful start. The module `ports`
+does the same for the first gateway's port and the dashboard's port.
 """
 
 from __future__ import annotations

@@ -145,8 +145,8 @@ def publish_held(
     hold = admin.hold_dataset(store, dataset, snapshot, because)
     publish_now(store, dataset, wait=wait, timeout=timeout)
     if wait and admin.find_dataset(read_view(store), dataset).hold != hold:
-        # An earlier pending request failed to load the snapshot, which removed the hold before this
-        # request ran.
+        # An earlier publish request may have failed to load the snapshot. That failure removes the
+        # hold before this command's own request runs.
         raise LoadError(
             f"{dataset} is not held at snapshot {snapshot}. Either the snapshot failed to load, "
             "or another command changed the hold in the meantime. Run `accel-dask status "

@@ -89,14 +89,15 @@ def source_of(
     needs_table: bool = True,
     **option_flags: str | None,
 ) -> SourceSpec:
-    """Return the source that a command's flags describe.
+    """Build a source from the flags of a command.
 
-    The flags `--parquet`, `--delta`, `--engine` and `--catalog-uri` are shortcuts for a pair of
-    `--connector` and `--location` flags. Each entry in `option_flags` sets one source option. For
-    example, the `table` entry sets the `table` option.
+    Each of `--parquet`, `--delta`, `--engine` and `--catalog-uri` is a shortcut that sets both
+    `--connector` and `--location`. The `option_flags` argument maps the names of source options,
+    such as `table`, to the values given on the command line.
 
     Raises:
-        ConfigError: If the flags name no source or several, or do not apply to the connector.
+        ConfigError: If the flags do not name exactly one source, or if a flag does not apply to the
+            connector.
     """
     shorthands = {"parquet": parquet, "delta": delta, "engine": engine, "iceberg": catalog_uri}
     sources = [(name, value) for name, value in shorthands.items() if value]

@@ -109,7 +109,7 @@ def mapped(series: Series, arg: Any) -> Any:
 
 
 def _instead_of_map(series: Series, other: Lazy) -> str:
-    """Return the advice for the error that `series.map(other)` raises if `other` is lazy."""
+    """Return advice for the error message when the user passes a lazy object to `Series.map`."""
     fetch_first = "If the mapping is small, you can fetch it first instead: map(other.compute())."
     if len(other._view.index) != 1:
         return (

@@ -141,7 +141,7 @@ def row_count(n: Any, what: str) -> int:
 
 
 def column_labels(view: View, key: Any) -> Any:
-    """Return the labels that a slice or mask in `.loc[:, key]` selects.
+    """Convert the column key in `.loc[:, key]` to labels, if the key is a slice or a mask.
 
     Any other key is returned unchanged.
 
@@ -179,10 +179,10 @@ def subset_of(view: View, subset: Any) -> list[Item]:
 
 
 def columns_under(view: View, key: Any) -> list[Item]:
-    """Return the columns that `df[key]` selects if the column labels are tuples.
+    """Return the columns that `df[key]` selects when the column labels are tuples.
 
-    These are the columns whose label has `key` as its first element. That element is removed from
-    the returned labels.
+    A column is selected if its label starts with `key`. In the result, each label has this first
+    element removed.
     """
     if isinstance(key, tuple) or view.find(key) is not None:
         return []

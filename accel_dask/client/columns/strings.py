@@ -497,7 +497,7 @@ class Strings(ReadOnlyAttributes):
         return DataFrame(self._series._session, self._series._view.with_columns(items))
 
     def _group(self, pat: str, number: int) -> Expr:
-        """Return the text that capture group `number` captures in the first match of `pat`."""
+        """Return the captured text for the group `number` in the first match of `pat`."""
 
         def group(text: Expr) -> Expr:
             given = (text, literal(as_re2(pat)))
@@ -603,10 +603,11 @@ def _function(name: str, dtype: DType, *operands: Expr) -> Expr:
 
 
 def _without_other_letters(text: Expr, pat: str) -> Expr:
-    """Replace the non-ASCII letters in `text` with an ASCII word character.
+    """Replace each non-ASCII letter in `text` with an ASCII word character.
 
-    DuckDB treats only ASCII letters as part of a word. After the replacement, it finds the same
-    word boundaries as Python. If `pat` does not use word boundaries, `text` is returned unchanged.
+    DuckDB treats only ASCII letters as part of a word, so the replacement makes DuckDB find the
+    same word boundaries as Python. If the pattern `pat` does not use word boundaries, `text` is
+    returned unchanged.
     """
     if not WORD_EDGE.search(pat):
         return text

@@ -162,9 +162,10 @@ def _divided(
 ) -> tuple[View, Sequence[Mapping[str, Any]], tuple[Any, ...] | None]:
     """Compute Dask's divisions, which are the index values at the partition boundaries.
 
-    Return a tuple of the view, the shards and the divisions. Divisions are known only if the index
-    is a column whose ranges do not overlap between shards. The view and the shards are then sorted
-    by that column. Otherwise they are returned unchanged, and the divisions are None.
+    Return a tuple of the view, the shards and the divisions. Divisions exist only if the index is a
+    column and no two shards overlap in that column. In that case, the returned view and shards are
+    sorted by the column. Without divisions, the view and shards are unchanged and the third element
+    is None.
     """
     column = view.index[0].expr if len(view.index) == 1 else None
     if not isinstance(column, Column) or not isinstance(column.source, Scan) or not shards:

@@ -1,9 +1,9 @@
-"""Reading of a single shard in a Dask task, on the shard's host if possible.
+"""Read a single shard in a Dask task, on the shard's host if possible.
 
-The task requests a ticket from the gateway on behalf of the user. It sends the ticket to the
-tenant's executor on the same host. The rows therefore never leave the host, and the executor's
-resource limits apply to the read. If the host has no such executor, the task sends the same SQL to
-the gateway, restricted to the same shard and epoch.
+The task requests a ticket from the gateway on behalf of the user. It then sends the ticket to the
+tenant's executor on the task's own host. The rows therefore never leave the host, and the
+executor's resource limits apply. If the tenant has no executor on that host, the task reads the
+shard through the gateway instead.
 """
 
 from __future__ import annotations
@@ -229,4 +229,7 @@ _WITH_MISSING: Final = {Kind.INT: "float64", Kind.BOOL: "object"}
 _PROPAGATE_MISSING: Final = frozenset(
     ["add", "sub", "mul", "neg", "abs", "cast", "date_part", "date_trunc", "round", "truncated"]
 )
-"""The operations whose result is missing exactly when an operand is missing."""
+"""The operations that propagate missing values.
+
+The result of such an operation is missing if and only if an operand is missing.
+"""

@@ -11,7 +11,7 @@ from typing import Any, Final
 from accel_dask.client.transport import FlightTransport, GatewayLogin
 
 _REUSE_SECONDS: Final = 3600
-"""How long, in seconds, new task graphs reuse the same temporary token.
+"""The number of seconds for which a temporary token is reused for new task graphs.
 
 Reusing the token lets workers keep their connections.
 """
@@ -19,7 +19,10 @@ Reusing the token lets workers keep their connections.
 
 @dataclass(frozen=True, slots=True)
 class TaskLogin:
-    """A login whose token is exchanged for a temporary one when Dask serializes it."""
+    """A gateway login for use in Dask tasks.
+
+    When Dask serializes the login, the user's token is replaced by a temporary token.
+    """
 
     where: GatewayLogin
 

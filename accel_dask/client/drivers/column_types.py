@@ -70,7 +70,10 @@ _PLAIN: Final[dict[str, type[types.TypeEngine[Any]]]] = {
 
 
 def type_of(field: pa.Field) -> types.TypeEngine[Any]:
-    """Return the SQLAlchemy type of a column in the result of Flight SQL's GetTables command."""
+    """Return the SQLAlchemy type of a column, given its Arrow field.
+
+    The field comes from a table schema that Flight SQL's GetTables command returned.
+    """
     name, kind = field.metadata[_TYPE_NAME].decode(), field.type
     if name in _PLAIN:
         return _PLAIN[name]()

@@ -117,8 +117,10 @@ class Connection:
         self._headers = headers
         self._in_transaction = False
         self.autocommit = True
-        """Whether each statement reads the current epochs. If false, the first statement begins a
-        transaction, which reads the same epochs until `commit` or `rollback`.
+        """Whether each statement runs on its own and reads the current epochs.
+
+        If false, the first statement begins a transaction. All statements then read the same epochs
+        as the first one, until `commit` or `rollback` is called.
         """
 
     def cursor(self) -> Cursor:
@@ -213,8 +215,9 @@ class Cursor:
     def __init__(self, connection: Connection) -> None:
         self.connection: Final = connection
         self.request: Final = uuid.uuid4().hex
-        """The name of this cursor's queries. It appears in receipts, and `Connection.cancel`
-        accepts it.
+        """The name under which this cursor runs its queries.
+
+        The name appears in receipts. Pass it to `Connection.cancel` to cancel the running query.
         """
         self.arraysize = 1
         self.description: list[Row] | None = None

@@ -130,7 +130,7 @@ def _list(value: Sequence[object]) -> str:
 def _signed(number: str) -> str:
     """Put a negative number in parentheses, so that it is safe to insert into SQL.
 
-    Without them, `-1::TEXT` would apply the cast before the sign. A minus before the parameter
-    would also produce `--`, which starts a comment.
+    Without parentheses, `-1::TEXT` would apply the cast before the sign. Also, binding -1 to `-?`
+    would produce `--1`, which is a SQL comment.
     """
     return f"({number})" if number.startswith("-") else number

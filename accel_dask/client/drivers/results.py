@@ -35,7 +35,10 @@ _NAMES: Final = (
 
 
 def description_of(field: pa.Field) -> Row:
-    """Return the `cursor.description` entry for `field`, without display or internal size."""
+    """Return the `cursor.description` entry for `field`.
+
+    The entry's `display_size` and `internal_size` are not set.
+    """
     kind = field.type
     name = next((name for fits, name in _NAMES if fits(kind)), "VARCHAR")
     if name == "TIMESTAMP" and kind.tz:

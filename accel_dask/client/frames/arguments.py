@@ -1,8 +1,9 @@
-"""Checks of method arguments against pandas' signatures, so that none is ignored or misread.
+"""Check method arguments against pandas' signatures, so that none is ignored or misread.
 
-Positional arguments get the names that pandas gives them. An argument is dropped if it has pandas'
-default value or cannot change the result. Any other argument is passed on if the client's method
-has a parameter of that name and type. Otherwise, an error names the unsupported argument.
+Positional arguments are first named according to pandas' signature. An argument is dropped if it
+has pandas' default value or cannot change the result. Each remaining argument must match a
+parameter of the client's method in name and type. If it does not, an error reports the argument as
+unsupported.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _AXES: Final[Mapping[Any, int]] = {0: 0, "index": 0, "rows": 0, 1: 1, "columns":
 _IMPLIED_AXIS: Final = {
     "add_prefix": 1, "add_suffix": 1, "filter": 1, "bfill": 0, "ffill": 0, "sample": 0,
 }  # fmt: skip
-"""For each of these frame methods, the axis to use if `axis` is None."""
+"""The axis that a frame method uses when its `axis` argument is None, by method name."""
 _CHOICES: Final[Mapping[str, tuple[Any, ...]]] = {
     "axis": tuple(_AXES),
     "dropna.how": ("any", "all"),
@@ -53,7 +54,7 @@ _TYPES: Final[Mapping[str, type]] = {
     "str": str, "Word": str, "int": Integral, "bool": Integral, "float": Real,
     "tuple[str, ...]": tuple, "None": type(None),
 }  # fmt: skip
-"""Maps a parameter's type annotation to the class that its argument is checked against."""
+"""The class to use for the run-time type check of an argument, by type annotation."""
 _ADVICE: Final = {
     "sum.axis": "Add the columns, counting missing values as 0 as pandas does: df.a.fillna(0) "
     "+ df.b.fillna(0).",
@@ -87,8 +88,9 @@ _ADVICE: Final = {
 def pandas_compatible(owner: str, *shared: type) -> Callable[[C], C]:
     """Return a class decorator that makes public methods accept pandas' arguments.
 
-    Each method follows the signature of the same method in the pandas class `owner`. Methods that
-    are inherited from the classes in `shared` are included.
+    `owner` names a pandas class. Each method accepts the arguments of the method with the same name
+    in that class. The decorator also wraps the methods inherited from the base classes listed in
+    `shared`.
     """
 
     def wrap(cls: C) -> C:
@@ -186,7 +188,10 @@ class _Signatures:
         return result._like(result._view) if is_operand else result
 
     def _by_name(self, args: tuple[Any, ...]) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """Split `args` into those that stay positional and those that are passed by name."""
+        """Convert positional arguments to keyword arguments where possible.
+
+        Return the remaining positional arguments and the new keyword arguments.
+        """
         own, names = _positional(self.own), _positional(self.pandas or {})
         if len(args) > max(len(own), len(names)):
             raise refuse(

@@ -1,8 +1,8 @@
 """Assignments to frames and series, which either behave as in pandas or are rejected.
 
-An assignment is compiled to SQL if possible. Otherwise, pandas applies it to the fetched result.
-That is possible only if the rows have an index and a defined order, as they do after a `groupby`
-aggregation.
+An assignment is compiled to SQL if possible. Otherwise, pandas applies it to the fetched result. An
+assignment in pandas requires an index and a defined row order. The result of a `groupby`
+aggregation has both.
 """
 
 from __future__ import annotations
@@ -60,9 +60,9 @@ def assign_cells(frame: Any, rows: Any, label: Any, value: Any) -> bool:
 
 
 def _unfiltered(value: Any, mask: Series) -> Any:
-    """Undo the filter on `value` if it is a series that was filtered by `mask`.
+    """Return the unfiltered series `s` if `value` has the form `s[mask]`.
 
-    For example, `df.loc[mask, "a"] += 1` assigns a series that was filtered in this way.
+    Such a value occurs in `df.loc[mask, "a"] += 1`, for example.
     """
     rows = value._view.rows if isinstance(value, Series) else None
     if not isinstance(rows, Filter) or rows.predicate is not mask._expr:

@@ -42,10 +42,10 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._like(replace(view, rows=rows, columns=tuple(items)))
 
     def _column_of(self, other: Any, label: Hashable, what: str) -> Any:
-        """Return the operand for one column in an operation between this frame and `other`.
+        """Return the part of the operand `other` that applies to the column `label`.
 
-        If `other` is a frame, this is its column with the given label. If `other` is a pandas
-        Series, this is its value with that label. Any other operand is returned unchanged.
+        For a frame, return the column with that label. For a pandas Series, return the value with
+        that label. Any other operand applies to every column and is returned unchanged.
         """
         if _is_row(other):
             if set(other.index) != set(self._view.labels):

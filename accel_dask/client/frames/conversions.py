@@ -18,8 +18,8 @@ _NULLABLE: Final = re.compile(r"U?Int\d+|Float\d+|boolean|string")
 
 _NARROW: Final = {"int8": "TINYINT", "int16": "SMALLINT", "int32": "INTEGER"}
 
-# Each pattern detects strings that DuckDB would cast incorrectly, and is followed by its error
-# message.
+# Each pattern below detects strings that DuckDB would cast incorrectly. The constant after a
+# pattern is the error message for those strings.
 _OFFSET: Final = r":\d\d(\.\d+)? ?([+-]\d\d(:?\d\d)?|[Zz]|UTC)$"
 _HAS_OFFSET: Final = (
     "The column contains a timestamp string with a UTC offset. Convert it with "

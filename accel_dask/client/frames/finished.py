@@ -1,10 +1,9 @@
 """Results that end with a finishing step, such as those of `pivot_table` and `resample`.
 
-A finishing step is a computation that pandas applies after the query has returned. The methods of
-lazy frames generate SQL, so they cannot follow such a step. A result with a finishing step is
-therefore a `Finished` object rather than a `DataFrame` or `Series`. It records the operations that
-pandas can apply to the fetched result, and replays them on every fetch. Any other operation raises
-an error that names it.
+A finishing step is a computation that pandas applies after the query has returned. No SQL can run
+after such a step, so the methods of the lazy `DataFrame` and `Series` cannot be used. The result is
+a `Finished` object instead. This object records further pandas operations and replays them on every
+fetch. An operation that cannot be recorded raises an error.
 """
 
 from __future__ import annotations
@@ -79,10 +78,10 @@ class Finished(Lazy):
         assert view is not None
         self._is_series = is_series
         self._root = root or view
-        """The view before any pandas operations were recorded.
+        """The root view, which is the view before any pandas operations were recorded.
 
-        Objects with the same root come from the same query, so they can be combined with each
-        other.
+        Two `Finished` objects can be combined if they have the same root, because they then come
+        from one query.
         """
 
     def _like(self, view: View) -> Self:
@@ -103,11 +102,11 @@ class Finished(Lazy):
         self, method: str | Callable[..., Any], /, *given: Any, is_series: bool | None = None,
         in_place: bool = False, **named: Any,
     ) -> Self:  # fmt: skip
-        """Return a new object that also applies `method` to the result after it is fetched.
+        """Return a new `Finished` object with one more pandas step, which calls `method`.
 
-        `method` is a function or the name of a pandas method. Its arguments may include other
-        `Finished` objects that come from the same query. Set `in_place` if the method modifies the
-        result instead of returning a new one.
+        `method` is a function or the name of a pandas method. An argument of the call may be
+        another `Finished` object, provided that it comes from the same query as this object. Set
+        `in_place` if the method modifies its input instead of returning a new value.
         """
         before, line = self._finish.apply, user_line()
         operands = [self._operand(one) for one in given]
@@ -250,7 +249,8 @@ class ResultIndexer(ReadOnlyAttributes):
     def __init__(self, result: Finished, kind: str, owner: Lazy | None = None) -> None:
         """Create an indexer for `result`. `kind` is `loc`, `iloc`, `at` or `iat`.
 
-        If `result` was created from the lazy frame `owner`, assignments also modify `owner`.
+        `owner` is the lazy frame that `result` was created from, if any. An assignment through the
+        indexer modifies that frame too.
         """
         self._result = result
         self._kind = kind
@@ -260,7 +260,11 @@ class ResultIndexer(ReadOnlyAttributes):
         raise refuse(f"{self._kind}(axis=...)", f"Write .{self._kind}[rows, columns].")
 
     def __getitem__(self, key: Any) -> Any:
-        """Return the selection. A single label runs the query immediately; other keys stay lazy."""
+        """Return the rows or values that `key` selects.
+
+        If `key` is a single label, the query runs immediately. For any other key, the result is
+        lazy.
+        """
         parts = key if isinstance(key, tuple) else (key,)
 
         def pick(result: Any, *parts: Any) -> Any:
@@ -348,8 +352,8 @@ def deferred_to_pandas(owner: Any, what: str) -> Finished | None:
 def pandas_step(owner: Any, name: str) -> Any:
     """Return a lazy version of the pandas method or indexer `name` for the object `owner`.
 
-    Its calls are recorded, and pandas applies them after the result is fetched. Return None if that
-    is not possible for this method or these rows.
+    Calls are recorded, and pandas applies them after the result is fetched. Return None if the
+    method cannot be recorded, or if `owner` lacks an index or a defined row order.
     """
     result = deferred_to_pandas(owner, name)
     if result is not None and name in _INDEXERS:

@@ -350,8 +350,8 @@ class DataFrame(Aggregates, ColumnWise):
     def _column_expr(self, value: Any, what: str) -> tuple[Expr, Node]:
         """Convert `value` to an expression that can be assigned to a column of this frame.
 
-        Return the expression and a query node. Both the expression and the frame's columns can be
-        evaluated on the rows of that node.
+        Return the expression and a relational node. The node supplies the rows for both the new
+        column and the existing columns.
         """
         if isinstance(value, Series):
             value._sql_view(what)

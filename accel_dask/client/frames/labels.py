@@ -23,9 +23,10 @@ if TYPE_CHECKING:
     from accel_dask.client.frames.frame import DataFrame
 
 _ROUNDED: Final = {"D": "D", "h": "h", "min": "min", "s": "s"}
-"""For each period of a day or less, the frequency to pass to `dt.floor`.
+"""The `dt.floor` frequency for each period unit, from days down to seconds.
 
-`_period` uses it to check whether the index is more precise than the period.
+`_period` rounds the index down to this frequency, to check whether the index is more precise than
+the period.
 """
 
 
@@ -62,7 +63,7 @@ class Loc(ReadOnlyAttributes):
             assign_rows,
         )
 
-        # Subtract the references that this indexer and the call's argument hold.
+        # Do not count the two references that come from this indexer and from the call's argument.
         warn_if_chained(sys.getrefcount(self._owner) - 2)
         owner = self._owner
         parts = [one(owner) if callable(one) else one for one in _parts(key)]
@@ -88,7 +89,8 @@ def _parts(key: Any) -> tuple[Any, ...]:
 def is_label(key: Any, *, in_tuple: bool = False) -> bool:
     """Return whether `key` is a single label rather than a list, slice, mask or function.
 
-    If `in_tuple` is true, `key` is an element of a tuple, and a nested tuple is not a label.
+    Set `in_tuple` if `key` is itself an element of a tuple. A nested tuple does not count as a
+    label.
     """
     several = Lazy | list | slice | tuple if in_tuple else Lazy | list | slice
     return not (isinstance(key, several) or callable(key) or getattr(key, "ndim", 0) > 0)
@@ -203,7 +205,7 @@ def _names(view: View) -> str:
 
 
 def _is_at(view: View, key: Sequence[Any]) -> Expr:
-    """Return a predicate for the rows whose leading index levels match `key`."""
+    """Return a predicate that compares the first levels of the index with the labels in `key`."""
     tests = [
         _is(item, label) for item, label in zip(view.index, key, strict=False) if is_label(label)
     ]
@@ -268,7 +270,7 @@ def _between(view: View, key: slice) -> View:
 
 
 def _compared(op: str, expr: Expr, label: Any) -> Expr:
-    """Return a condition that compares `expr` with `label`, one bound of a slice.
+    """Return a condition that compares `expr` with `label`, which is one bound of a slice.
 
     If `label` names a period, such as `2024-03`, the slice includes that whole period.
     """

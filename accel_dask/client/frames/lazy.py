@@ -1,4 +1,4 @@
-"""The base class of frames and series, which runs the query and converts its result."""
+"""The base class of frames and series. It runs their queries and converts the results."""
 
 from __future__ import annotations
 

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from accel_dask.client.session import Session
 
 MAX_BYTES: Final = 48 * 1024
-"""The maximum size of the SQL that inlines a pandas frame.
+"""The maximum length of the SQL text for an inlined pandas frame.
 
-It is somewhat below the gateway's limit on statement length, to leave room for the rest of the
-query.
+The value is somewhat below the gateway's limit on statement length, to leave room for the rest of
+the query.
 """
 
 
@@ -34,7 +34,8 @@ def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False
     true.
 
     Raises:
-        UnsupportedOperation: If `given` has another type or is too large to inline.
+        UnsupportedOperation: If `given` is not a frame or a named series, or is too large to
+            inline.
     """
     if isinstance(given, Lazy):
         return given

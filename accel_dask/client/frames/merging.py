@@ -72,7 +72,7 @@ def merge(
         )
     left_keys = _merge_keys(one, on, left_on, is_index=left_index, what="left_on")
     right_keys = _merge_keys(other, on, right_on, is_index=right_index, what="right_on")
-    # Keys that are levels of both indexes remain the index.
+    # If the join keys are index levels on both sides, they stay in the index.
     is_of_labels = (left_index and right_index) or _are_levels(one, left_keys, other, right_keys)
     if left_index and not right_index:
         left_keys = _named_like(left_keys, right_keys, one)
@@ -110,7 +110,7 @@ def merge(
     levels = [item.label for item in left_keys if one.find(item.label) is None]
     if left_index or is_of_labels or not levels:
         return result
-    # Levels of the left index that are keys become the first columns.
+    # If a join key is a level of the left index, it becomes one of the first columns.
     labels = [*levels, *(label for label in result._view.labels if label not in levels)]
     return result._like(result._view.with_columns(map(result._view.get, labels)))
 
@@ -198,11 +198,11 @@ def _are_levels(left: View, left_keys: list[Item], right: View, right_keys: list
 
 
 def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
-    """Give index levels the names of the key columns that they are joined with.
+    """Rename each index level in `levels` after the key column that it is joined with.
 
-    This applies when one side of a merge (`view`) joins on its index and the other side joins on
-    columns. Equal names make the merge combine each level with its key column. In a row that exists
-    only in `view`, the key column then takes its value from the index.
+    This is needed when one frame (`view`) joins on its index and the other frame joins on columns.
+    Because the names are then equal, the merge combines each level and its key column into one
+    column. For a row that exists only in `view`, the combined column gets its value from the index.
     """
     return [
         Item(key.label, level.expr) if view.find(key.label) is None else level
@@ -211,7 +211,11 @@ def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
 
 
 def _common_labels(left: list[Item], right: list[Item]) -> list[Hashable]:
-    """Return the name of each joined index level, with None where the two sides differ."""
+    """Return the names of the index levels after a join.
+
+    A level keeps its name if the left and right frames agree on the name. Otherwise its name is
+    None.
+    """
     return [a.label if a.label == b.label else None for a, b in zip(left, right, strict=True)]
 
 
@@ -312,10 +316,10 @@ def _joined(
 
 
 def _left_value(item: Item, keys: Sequence[Item]) -> Expr:
-    """Return the expression for `item`, a column of the left frame in a merge.
+    """Return the expression for the left frame's column `item` in the result of a merge.
 
-    As in pandas, a categorical key column is converted to strings if the merge compares that key
-    as strings.
+    If the column is a categorical join key and the merge compares it as strings, the result column
+    also contains strings. This matches pandas.
     """
     is_decoded = any(key.label == item.label and key.expr.dtype.kind is Kind.STRING for key in keys)
     return operations.decoded(item.expr) if is_decoded else item.expr
@@ -334,10 +338,10 @@ def _order_of(
 ) -> list[tuple[JoinColumn, Key]]:
     """Return the sort keys that give a merge the same row order as in pandas.
 
-    Each key is paired with the join column that it sorts by. A right merge follows the order of the
-    right frame, and an outer merge is sorted by the join keys. Any other merge follows the order of
-    the left frame. The order of the other frame breaks ties. The list is empty if the frame that
-    determines the order is unsorted.
+    Each key is paired with the join column that it sorts by. An outer merge is sorted by the join
+    keys. A right merge follows the order of the right frame, and a left or inner merge follows the
+    order of the left frame. Ties follow the order of the opposite frame. Return an empty list if
+    the merge would follow an unsorted frame.
     """
     sides = [
         [(side, key) for key in nodes.order_of(view.rows, declared=False)]
@@ -357,10 +361,10 @@ def _order_of(
 
 
 def _values_of(join_column: JoinColumn, kind: JoinKind) -> list[Expr]:
-    """Return the input expressions from which a join computes the output column `join_column`.
+    """Return the input expressions that supply the value of the output column `join_column`.
 
-    A key column can exist on both sides. A right join then uses the right side's value, and an
-    outer join uses the values of both sides. Other joins use the left side's value.
+    A key column can exist on both sides of the join. For such a column, a right join uses the right
+    side, an outer join uses both sides, and a left or inner join uses the left side.
     """
     sides = [one for one in (join_column.left, join_column.right) if one is not None]
     if len(sides) < 2 or kind is JoinKind.OUTER:
@@ -436,9 +440,10 @@ def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
 
 
 def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
-    """Return the name of each index level of a concatenation, keyed by a temporary column label.
+    """Return the names of the index levels that result from concatenating `views`.
 
-    The name of a level is None if it differs between the views.
+    The result maps a temporary column label to the name of each level. The name is None if the
+    views disagree on it.
 
     Raises:
         UnsupportedOperation: If the indexes have different numbers of levels.
@@ -457,11 +462,12 @@ def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
 def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataFrame:
     """Implement `concat(axis=1)`, which places the columns of `frames` side by side.
 
-    The frames must be derived from the same rows of one frame, or else have indexes to match on. If
-    `is_numbered` is true, the columns are labeled 0, 1 and so on.
+    The rows of the frames must be matched up. This is possible if all frames select the same rows
+    from one original frame, or if each frame has an index. If `is_numbered` is true, the columns
+    are labeled 0, 1 and so on.
 
     Raises:
-        AlignmentError: If the frames come from different rows and have no index.
+        AlignmentError: If the rows cannot be matched up.
         UnsupportedOperation: If two columns have the same name.
     """
     if not frames or not all(isinstance(frame, Lazy) for frame in frames):
@@ -500,13 +506,12 @@ def concat_columns(frames: Sequence[Any], *, is_numbered: bool = False) -> DataF
 
 
 def filtered_by_groups(frame: DataFrame, mask: Series) -> DataFrame:
-    """Filter an aggregated frame by a boolean series that comes from a separate aggregation.
+    """Filter an aggregated frame by a boolean series from a separate aggregation.
 
-    The frame and the series must be grouped by the same keys, because they are merged on those
-    keys.
+    The frame and the series are merged on their group keys, so both must have the same keys.
 
     Raises:
-        AlignmentError: If `frame` is not sorted by its keys. The merge could not preserve any other
+        AlignmentError: If `frame` is not sorted by its keys. The merge can preserve only that
             order.
     """
     view, mark = frame._view, _Mark()

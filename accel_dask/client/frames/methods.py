@@ -506,8 +506,8 @@ class WindowMethods:
     def _window(self, what: str, make: Callable[[Over, Expr], Expr]) -> Any:
         """Apply a window function to each column.
 
-        `make(over, column)` builds the expression for one column. `over` describes the window's
-        partitions, which are either all rows or the groups.
+        `make(over, column)` builds the expression for one column. `over` describes how the rows are
+        partitioned: one partition per group, or a single partition if the rows are not grouped.
         """
         raise NotImplementedError
 

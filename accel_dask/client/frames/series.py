@@ -79,9 +79,9 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     _is_series = True
     _ungrouped: Series | None = None
-    """A copy of this series without the group keys in its index, for `droplevel` to return.
+    """The series that `droplevel` returns when it removes the group keys from the index.
 
-    It is set only if the series is the result of a moving window over groups.
+    This attribute is set only on the result of a moving window over groups.
     """
 
     @classmethod

@@ -1,4 +1,7 @@
-"""Summaries such as `describe` and `corr`, which compute many aggregates in a single-row query."""
+"""Summaries such as `describe` and `corr`.
+
+Each summary computes all of its aggregates in one query, which returns a single row.
+"""
 
 from __future__ import annotations
 

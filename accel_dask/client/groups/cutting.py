@@ -123,9 +123,10 @@ Pins = tuple[tuple[str, int], ...]
 
 
 def epochs_of(result: Any) -> Pins:
-    """Return the (dataset, epoch) pairs that a query read, given its pandas result.
+    """Return the (dataset, epoch) pairs from the provenance of a pandas result.
 
-    The tuple is empty if the query ran on a fallback engine.
+    The pairs identify the data that the query read. There are none if the query ran on a fallback
+    engine.
     """
     provenance = result.attrs["accel"]
     if provenance["route"] == "olap":
@@ -134,10 +135,10 @@ def epochs_of(result: Any) -> Pins:
 
 
 def pinned(coded: Expr, pins: Pins) -> Expr:
-    """Mark an expression that assigns values to bins as valid only for the epochs in `pins`.
+    """Mark the binning expression `coded` as valid only for the epochs in `pins`.
 
-    The bin edges were computed from the data of those epochs, so they could be wrong for other
-    epochs.
+    The bin edges were computed from the data in those epochs, so the edges could be wrong for any
+    other epoch.
     """
     return call("pinned", coded.dtype, coded, options=pins) if pins else coded
 

@@ -37,7 +37,10 @@ class GroupKeys:
 
     items: tuple[Item, ...]
     frequency: Frequency | None = None
-    """The bin frequency, if the only key is a time bin. The result then includes empty bins."""
+    """The frequency of the time bins, if the rows are grouped by time bins and nothing else.
+
+    The result of such a grouping includes empty bins.
+    """
     sort: bool = True
     """Whether the groups are sorted by key."""
     dropna: bool = True
@@ -131,8 +134,8 @@ def _key(frame: DataFrame, by: Any) -> Item:
 def _first_of(frame: DataFrame) -> Callable[[Expr], Expr]:
     """Return a function that finds the earliest value of a timestamp expression in `frame`.
 
-    Bins such as `2W` are counted from that timestamp. The function runs a query, and returns the
-    timestamp as a literal that is valid only for the epoch that the query read.
+    Bins such as `2W` are counted from the earliest timestamp. The function runs a query and returns
+    the timestamp as a literal. The literal is pinned to the epoch that the query read.
     """
 
     def query_earliest(times: Expr) -> Expr:

@@ -28,7 +28,10 @@ def value_counts(
     groups: Groups, items: Sequence[Item], *, normalize: bool, sort: bool, ascending: bool,
     dropna: bool,
 ) -> Any:  # fmt: skip
-    """Count each combination of the values of `items` within each group."""
+    """Count how often each combination of values occurs in each group.
+
+    `items` lists the columns that supply the values.
+    """
     rows = groups._grouped_rows()
     for item in items if dropna else ():
         rows = Filter(rows, call("notna", dtypes.BOOL, item.expr))
@@ -51,8 +54,8 @@ def value_counts(
 def shares(view: View, within: Sequence[Item] = ()) -> View:
     """Convert the counts in `view` to proportions.
 
-    Each count is divided by the sum of all counts. If `within` is given, the sum covers only the
-    rows that have the same values of those keys.
+    Each count is divided by the total of all counts. If `within` lists group keys, each count is
+    divided by the total of its own group instead.
     """
     partition = tuple(item.expr for item in within)
     share = share_of_all(view.rows, view.columns[0].expr, partition)
@@ -62,9 +65,10 @@ def shares(view: View, within: Sequence[Item] = ()) -> View:
 def quantiles(
     groups: Groups, items: Sequence[Item], wanted: Sequence[float], *, is_one: bool
 ) -> Any:
-    """Return the quantiles `wanted` of the columns `items` in each group.
+    """Return several quantiles of each column in each group.
 
-    The result is a series if `is_one` is true, and a frame otherwise.
+    `wanted` lists the quantiles and `items` lists the columns. The result is a series if `is_one`
+    is true, and a frame otherwise.
     """
     if not groups._keys.as_index:
         raise refuse("Calling quantile() with a list and as_index=False",

@@ -84,10 +84,10 @@ def expanding_span(min_periods: int) -> WindowSpan:
 
 
 def time_column(span: WindowSpan, on: Item | None, index: Sequence[Item]) -> Item | None:
-    """Return the timestamp column for a window whose size is a duration.
+    """Return the timestamp column of a moving window.
 
-    This is the `on` argument if it is given, and the index otherwise. If the window's size is a
-    number of rows, the `on` argument is returned unchanged.
+    A window that spans a duration uses the column `on`, or the index if `on` is None. A window that
+    spans a number of rows needs no timestamps, so `on` is returned unchanged.
 
     Raises:
         UnsupportedOperation: If a duration window has no timestamp column.
@@ -354,9 +354,9 @@ class MovingFrame(Aggregates):
         self._time = time
         """The label of the `on` column, which is passed through without aggregation."""
         self._made_of_selection = made_of_selection
-        """The function that builds the result if the user selects columns with `window[[...]]`.
+        """The function that builds the result after a column selection, as in `window[[...]]`.
 
-        In that case, the column that the `on` argument names becomes an index level.
+        In that result, the window's `on` column is an index level instead of a column.
         """
 
     def __getitem__(self, key: Any) -> Any:
@@ -400,7 +400,7 @@ def _named(items: dict[Hashable, Item], label: Hashable) -> Item:
 def of_groups(
     groups: Groups, items: Sequence[Item], index: Sequence[Item], span: WindowSpan, on: Item | None
 ) -> MovingFrame:
-    """Return windows over the columns `items` that do not cross group boundaries."""
+    """Return moving windows over the columns `items`, computed separately within each group."""
     from accel_dask.client.frames.frame import DataFrame
 
     time = time_column(span, on, index)

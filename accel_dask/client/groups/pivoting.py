@@ -86,9 +86,9 @@ def _with_totals(
 ) -> View:  # fmt: skip
     """Add the row totals, column totals and grand total to the groups of a pivot table.
 
-    The `rows` argument is the number of leading keys that label the table's rows. The remaining
-    keys label its columns. As in pandas, the totals exclude input rows that have a missing value in
-    any of the columns listed in `whole`.
+    The first group keys label the table's rows, and the remaining keys label its columns. The
+    `rows` argument is the number of row keys. As in pandas, an input row counts toward the totals
+    only if it has a value in every column listed in `whole`.
     """
     view = frame._view
     for item in (*keys.items, *whole) if keys.dropna else ():

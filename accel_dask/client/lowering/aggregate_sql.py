@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
 Over = Callable[[exp.Expr], exp.Expr]
 _MAX_EXACT_SUM_DIGITS: Final = 28
-"""The maximum number of digits of a decimal type whose mean is computed from an exact sum.
+"""The highest decimal precision for which a mean is computed from an exact sum.
 
-With this many digits, a sum of ten billion values fits in DuckDB's limit of 38 digits.
+At this precision, a sum of ten billion values still fits in DuckDB's limit of 38 digits.
 """
 
 
@@ -61,7 +61,7 @@ def _sum(values: Values, call: Aggregation, over: Over) -> exp.Expr:
 def _with_min_count(
     values: Values, call: Aggregation, over: Over, node: exp.Expr, min_count: int
 ) -> exp.Expr:
-    """Wrap the SQL aggregate `node` so that it is NULL if it has fewer than `min_count` values."""
+    """Make the SQL aggregate `node` return NULL for fewer than `min_count` input values."""
     count = over(sql.func("count", values.cleaned(call.operands[0])))
     return sql.case([(sql.binary(exp.GTE, count, sql.number(min_count)), node)], None)
 

@@ -31,7 +31,7 @@ _KEEP_MISSING: Final = frozenset(
         *(f"builtins.{name}" for name in ("sum", "min", "max", *_BOOLEAN)),
     ]
 )
-"""Aggregate functions that do not skip missing values when they are passed to pandas' `agg`."""
+"""Python functions that do not skip missing values when pandas' `agg` calls them."""
 
 
 def function_name(func: Any, *values: Expr) -> str:
@@ -94,7 +94,10 @@ def aggregate(func: str, expr: Expr, rows: Node, **options: Any) -> Expr:
 
 
 def result_type(func: str, dtype: DType) -> DType | None:
-    """Return the result type of the aggregate `func`, or None if `dtype` does not support it."""
+    """Return the result type of the aggregate `func` for an input of type `dtype`.
+
+    Return None if the aggregate is not supported for that input type.
+    """
     result = _result_type(func, dtype)
     is_count = func == "nunique" or (func in _COUNTING and dtype.kind is Kind.STRING)
     if result is None or not dtype.has_na or is_count:

@@ -14,8 +14,8 @@ def ordered_by_appearance(source: Aggregate) -> tuple[Aggregate, tuple[Key, ...]
     Return a new aggregation and its sort keys. The new aggregation has extra columns, which contain
     the sort values of each group's first row.
 
-    If the input was not sorted explicitly, `source` is returned unchanged, with no keys. The
-    dataset's `sort_by` order is ignored, because a query that uses a rollup could not reproduce it.
+    Only an explicit sort of the input counts. Without one, `source` is returned unchanged, with no
+    keys. The dataset's `sort_by` order does not count, because rollups do not preserve that order.
     """
     order = order_of(source.input, declared=False)
     if not order:

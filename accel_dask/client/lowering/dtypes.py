@@ -54,8 +54,8 @@ class DType:
     has_na: bool = False
     """Whether this is a nullable pandas dtype, such as `Int64`.
 
-    If so, a missing value is `pd.NA`, and so is any comparison with it. Otherwise a missing value
-    is NaN, which is unequal to everything.
+    A nullable dtype represents a missing value as `pd.NA`, and a comparison with `pd.NA` returns
+    `pd.NA`. The other dtypes use NaN, which is unequal to everything.
     """
     arrow: Any = None
     """The Arrow type of a struct, list or map."""
@@ -68,19 +68,20 @@ class DType:
 
     @property
     def is_exact(self) -> bool:
-        """Whether this is a decimal type in which every digit is significant.
+        """Whether this is a decimal type that must not lose digits in a conversion to float.
 
-        Such values must not lose digits when they are converted to floats. The property is true for
-        a decimal column, for its sum, and for its product with an integer. It is false for the
-        product of two decimals, whose extra digits carry no information.
+        The property is true for a decimal column, the sum of such a column, and a decimal
+        multiplied by an integer. It is false for the product of two decimals, because the extra
+        digits of that product are not significant.
         """
         return self.kind is Kind.DECIMAL and "(" in self.sql
 
     @property
     def digits(self) -> int:
-        """The precision of a decimal type, or 0 if it is unknown or the type is not a decimal.
+        """The precision of a decimal type.
 
-        HUGEINT counts as 38 digits, because it may stand for a decimal with scale 0.
+        The value is 0 if the precision is unknown or the type is not a decimal. HUGEINT counts as
+        38 digits, because it may stand for a decimal with scale 0.
         """
         if self.sql == "HUGEINT":
             return 38
@@ -184,9 +185,9 @@ def nullable_name(dtype: DType) -> str:
 
 
 def zoned(dtype: DType, zone: bytes) -> DType:
-    """Return the TIMESTAMPTZ type `dtype` with its time zone set to `zone`.
+    """Return a copy of the TIMESTAMPTZ type `dtype` with the time zone `zone`.
 
-    `dtype` is returned unchanged if it is another type or if this machine does not know the zone.
+    Return `dtype` unchanged if it is not a TIMESTAMPTZ, or if this machine does not know the zone.
     """
     if dtype.kind is not Kind.TIMESTAMPTZ or not zone:
         return dtype

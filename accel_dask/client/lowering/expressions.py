@@ -122,9 +122,10 @@ class Frame:
     preceding: int | Expr | None = None
     following: int | None = 0
     is_range: bool = False
-    """Whether the bounds are offsets from the sort key's value (RANGE) rather than row counts.
+    """Whether the window uses SQL's RANGE mode instead of ROWS mode.
 
-    This requires a single numeric sort key.
+    In RANGE mode, the bounds are offsets from the value of the sort key. This mode requires a
+    single numeric sort key.
     """
 
 

@@ -43,10 +43,10 @@ class Frequency:
     unit: str
     count: int
     shift: int = 0
-    """How far the start of each period is moved from its default, as in `W-WED` or `QS-FEB`.
+    """The offset of the start of each period, for a frequency such as `W-WED` or `QS-FEB`.
 
-    For weeks, this is the number of days before Monday. For quarters and years, it is the number of
-    months after January.
+    For weeks, the offset is the number of days before Monday. For quarters and years, it is the
+    number of months after January.
     """
 
     @property
@@ -123,14 +123,14 @@ def floored(expr: Expr, freq: Any) -> Expr:
 
 
 def zone_of_bins(frequency: Frequency, zone: str) -> str:
-    """Return the time zone in which to compute time bins for timestamps in `zone`.
+    """Return the time zone in which to compute time bins. `zone` is the zone of the timestamps.
 
     Bins of a day or longer are computed in `zone`. Shorter bins are computed in UTC, so that a
-    daylight saving change does not alter their length. This works only if the bin boundaries are
-    the same in UTC and in `zone`.
+    daylight saving change does not alter their length.
 
     Raises:
-        UnsupportedOperation: If the bin boundaries in UTC and in `zone` differ.
+        UnsupportedOperation: If the bins are shorter than a day and would start at different
+            instants in UTC than in `zone`.
     """
     if frequency.is_calendar or frequency.unit == "D" or zone == "UTC":
         return zone
@@ -147,11 +147,11 @@ def zone_of_bins(frequency: Frequency, zone: str) -> str:
 
 
 def zone_of_rounding(freq: Any, zone: str) -> str:
-    """Return the time zone in which to round timestamps of `zone` to the frequency `freq`.
+    """Return the time zone in which to round timestamps. `zone` is the zone of the timestamps.
 
     When daylight saving time ends, one local hour occurs twice, so rounding in local time is
-    ambiguous. Rounding in UTC avoids this. UTC is used if `freq` is at most an hour and has the
-    same boundaries in UTC and in `zone`. Otherwise `zone` is used.
+    ambiguous. The function therefore returns UTC if the frequency `freq` is at most an hour and
+    rounds to the same instants in both zones. In all other cases, it returns `zone`.
     """
     step = fixed_microseconds(freq)
     boundaries_coincide = step <= _HOUR and not any(shift % step for shift in _utc_offsets(zone))
@@ -204,11 +204,11 @@ def _floored_from(first: Expr, expr: Expr, step: int) -> Expr:
 def _joined(start: Expr, first: Expr, frequency: Frequency) -> Expr:
     """Return the label of a bin that spans several periods, such as the three months of `3MS`.
 
-    The label is normally the start of the bin's first period. For frequencies that refer to the end
-    of a period, such as `ME`, it is the start of the bin's last period.
+    The label is normally the start of the first period in the bin. An end-of-period frequency, such
+    as `ME`, uses the start of the last period instead.
 
     Args:
-        start: The start of the period that contains the row.
+        start: The start of the period in which the row's timestamp falls.
         first: The start of the earliest period. Bins are counted from this time.
         frequency: The frequency of the bins.
     """
@@ -236,7 +236,10 @@ def _month_number(expr: Expr) -> Expr:
 
 
 def _period_start(expr: Expr, unit: str, shift: int) -> Expr:
-    """Return the start of the week, quarter or year that contains `expr`, offset by `shift`."""
+    """Round the timestamp `expr` down to the start of its week, quarter or year.
+
+    `shift` moves the start of the period, as described for `Frequency.shift`.
+    """
 
     def begin(of: Expr, unit: str) -> Expr:
         return call("date_trunc", dtypes.TIMESTAMP, of, options=(unit,))

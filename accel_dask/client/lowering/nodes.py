@@ -1,8 +1,8 @@
 """Immutable relational nodes, which the module `rows` lowers to SQL.
 
 A source node (scan, aggregate, join, union, SQL text or derived table) defines its own columns.
-Filter, sort and limit nodes pass the rows of their input through, so expressions over the input
-remain valid over them.
+Filter, sort and limit nodes keep the columns of their input. An expression over the input of such a
+node is therefore also valid over its output.
 """
 
 from __future__ import annotations
@@ -48,11 +48,13 @@ class Text(Node):
     sql: str
     fields: tuple[Field, ...]
     is_constant: bool = False
-    """Whether the query reads no dataset, so that its columns never change."""
+    """Whether the query is independent of all datasets. The columns of such a query never change.
+    """
     sort_by: tuple[str, ...] = ()
-    """The `sort_by` columns of the dataset that the query reads.
+    """The `sort_by` columns that the query inherits from its dataset.
 
-    This is empty unless the query only filters rows and selects columns of one dataset.
+    They are inherited only if the query reads a single dataset and does nothing but filter rows and
+    select columns. For any other query, the tuple is empty.
     """
 
 
@@ -155,7 +157,7 @@ class Derived(Node):
     order: tuple[tuple[str, bool, bool], ...] = ()
     """The sort keys, each as (column, ascending, nulls first)."""
     elements: str = ""
-    """If the subquery unnests a list into rows, the name of the column with the list's elements."""
+    """The name of the column that contains the list elements, if the subquery unnests a list."""
 
 
 def column(source: Node, name: str, dtype: DType, *, may_nan: bool, may_null: bool) -> Column:
@@ -185,7 +187,10 @@ def input_of(node: Node) -> Node | None:
 
 
 def source_of(node: Node) -> Node:
-    """Return the first node at or below `node` that is not a filter, sort or limit."""
+    """Return the source node beneath any filters, sorts and limits.
+
+    If `node` is itself a source node, return `node`.
+    """
     while (below := input_of(node)) is not None:
         node = below
     return node

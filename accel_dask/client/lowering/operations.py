@@ -148,7 +148,10 @@ def _with_duration(op: str, left: Expr, right: Expr) -> Expr:
 
 
 def _of_one_unit(left: Expr, right: Expr) -> tuple[Expr, Expr]:
-    """Return two durations in a common unit, which is nanoseconds if either uses it."""
+    """Convert two durations to a common unit.
+
+    The unit is nanoseconds if either duration is in nanoseconds, and microseconds otherwise.
+    """
     if left.dtype.unit == right.dtype.unit:
         return left, right
     return converted(left, dtypes.DURATION_NS), converted(right, dtypes.DURATION_NS)
@@ -428,8 +431,8 @@ def inverse(expr: Expr) -> Expr:
 def is_in(expr: Expr, members: list[Any]) -> Expr:
     """Return an expression that tests whether `expr` is in the list `members`.
 
-    If the list contains a missing value, pandas' rules decide whether it matches the missing values
-    of `expr`.
+    The list may contain a missing value, such as None. Whether that member matches a missing value
+    in `expr` follows the rules of pandas.
     """
     literals = [literal(one) for one in members]
     has_times = any(isinstance(one.value, dt.datetime | dt.timedelta) for one in literals)
@@ -450,10 +453,9 @@ def is_in(expr: Expr, members: list[Any]) -> Expr:
 def _finds_missing(dtype: DType, member: Any, *, has_times: bool) -> bool:
     """Return whether `isin([member])` matches the missing values in a column of type `dtype`.
 
-    The `member` argument is itself a missing value, such as None or NaN. In a numeric or timestamp
-    column, it matches only if it is the column's own kind of missing value, such as NaT for
-    timestamps. If the list passed to `isin` also contains timestamps (`has_times`), pandas treats
-    every missing value in the list as NaT.
+    `member` is a missing value, such as None or NaN. A numeric or timestamp column matches only its
+    own kind of missing value, such as NaT for timestamps. `has_times` is true if the list passed to
+    `isin` also contains timestamps. In that case, pandas treats `member` as NaT.
     """
     name = type(member).__name__
     if dtype.is_time or dtype.kind is Kind.DURATION:
@@ -518,7 +520,7 @@ def _common(*exprs: Expr) -> DType:
 
 
 def converted(expr: Expr, dtype: DType) -> Expr:
-    """Convert `expr` to `dtype`, which must be able to store all of its values."""
+    """Convert `expr` to `dtype`. The type must be able to store every value of the expression."""
     if dtype.kind is Kind.DURATION and expr.dtype.kind is dtype.kind:
         return _in_unit(expr, dtype)
     if expr.dtype.kind is dtype.kind or expr.dtype.kind is Kind.NULL:
@@ -534,7 +536,7 @@ def converted(expr: Expr, dtype: DType) -> Expr:
 
 
 def _in_unit(expr: Expr, dtype: DType) -> Expr:
-    """Convert the duration `expr` to `dtype`, which must not have a coarser unit."""
+    """Convert the duration `expr` to `dtype`. The new unit must not be coarser than the old."""
     if expr.dtype.unit == dtype.unit:
         return expr
     if isinstance(expr, Literal):

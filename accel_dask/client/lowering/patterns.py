@@ -14,7 +14,7 @@ ABSENT_GROUP: Final = re.compile(r"\||\)[?*{]")
 WORD_EDGE: Final = re.compile(r"\\[bB]")
 """Matches patterns that use word boundaries. In RE2, only ASCII letters are word characters."""
 _EACH_LINE: Final = re.compile(r"\(\?[a-zA-Z]*m")
-"""Matches multiline patterns, in which `$` means the same in Python and RE2."""
+"""Matches patterns that enable multiline mode. In that mode, Python and RE2 agree on `$`."""
 EDGE_ADVICE: Final = r"Use (^|\W) and (\W|$) for word boundaries."
 _OTHER_LETTERS: Final = r"[^\x00-\x7f\p{Z}\p{P}\p{S}\p{C}\p{M}]"
 """Matches non-ASCII letters and digits."""
@@ -40,7 +40,7 @@ def as_re2(pat: str, *, case: bool = True) -> str:
 
 
 def as_test(pat: str) -> str:
-    """Translate `pat` to RE2 for a test of whether a string matches.
+    """Translate `pat` to RE2 for use in a boolean test, such as `str.contains`.
 
     In the translated pattern, `$` also matches before a trailing newline, as it does in Python.
     """
@@ -49,23 +49,25 @@ def as_test(pat: str) -> str:
 
 
 def before_last_line_end(pat: str) -> str | None:
-    """Return a pattern that detects strings for which Python and RE2 disagree about `pat`.
+    """Return a pattern that detects the strings on which `pat` behaves differently in RE2.
 
-    They can disagree because `$` matches before a trailing newline in Python, but not in RE2.
-    Return None if this difference does not affect `pat`.
+    In Python, `$` also matches before a trailing newline, but in RE2 it does not. Return None if
+    this difference does not affect `pat`.
     """
     pattern = _with_unicode_classes(pat, end=r"\n\z")
     return None if pattern == _with_unicode_classes(pat) or _EACH_LINE.search(pat) else pattern
 
 
 def ascii_substitute(pat: str) -> tuple[str, str]:
-    """Return a pattern for non-ASCII letters, and an ASCII character to substitute for them.
+    """Return a pattern that matches non-ASCII letters, and an ASCII character to replace them with.
 
-    RE2 finds word boundaries only around ASCII word characters, so the substitution corrects the
-    boundaries. The chosen character does not occur in `pat`, so it creates no new matches.
+    RE2 finds word boundaries only around ASCII word characters. Replacing the non-ASCII letters in
+    a string makes RE2 find the same boundaries as Python. The replacement character does not occur
+    in `pat`, so the replacement creates no new matches.
 
     Raises:
-        UnsupportedOperation: If `pat` is not ASCII, or if it uses every possible replacement.
+        UnsupportedOperation: If `pat` is not ASCII, or contains every candidate for the
+            replacement.
     """
     ranges = re.findall(r"(.)-([^\]])", pat)
     for letter in "_" + string.ascii_letters:

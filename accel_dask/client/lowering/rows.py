@@ -1,9 +1,9 @@
-"""Compilation of relational nodes to one SQL statement with as few SELECTs as possible.
+"""Compile relational nodes to one SQL statement with as few SELECTs as possible.
 
-Each source node becomes a `Select`, and the nodes above it add their clauses to that `Select`.
-Sometimes SQL would evaluate an added clause too early. For example, a filter that follows a limit
-would run before the limit. In that case, the `Select` becomes a subquery. Only the columns that are
-used further up are selected.
+Each source node becomes a `Select`. Later operations, such as filters and sorts, add their clauses
+to that `Select`. If SQL would evaluate a new clause too early, the `Select` is first wrapped in a
+subquery. For example, a filter that follows a limit needs a subquery, because WHERE runs before
+LIMIT. Each subquery selects only the columns that the outer queries use.
 """
 
 from __future__ import annotations
@@ -67,7 +67,10 @@ class Select:
 
     @property
     def is_closed(self) -> bool:
-        """Whether the SELECT has a limit or a grouping, so further steps need a subquery."""
+        """Whether the SELECT has a limit or a grouping.
+
+        Such a SELECT must be wrapped in a subquery before further clauses are added.
+        """
         return self.is_limited or self.group is not None
 
 
@@ -82,9 +85,9 @@ class Compiled:
     columns: tuple[tuple[str, str], ...]
     """The table and name of each column that the query reads."""
     sources: tuple[Scan | Text, ...]
-    """The datasets and SQL queries that the frame reads.
+    """The inputs of the frame, each of which is a dataset or a SQL query.
 
-    The compiled SQL is valid only while their column types stay the same.
+    The compiled SQL becomes invalid if a column of an input changes its type.
     """
     pins: tuple[tuple[str, int], ...] = ()
     """The (dataset, epoch) pairs for which the SQL is valid."""
@@ -325,12 +328,14 @@ class _Lowering:
     def _side(
         self, rows: Node, exprs: Sequence[Expr], *, is_filled: bool, is_flat: bool
     ) -> tuple[Select, Sequence[Expr]]:
-        """Return the SELECT for one side of a join, and `exprs` rewritten to refer to that SELECT.
+        """Build the SELECT for one side of a join.
+
+        Return the SELECT and the expressions `exprs`, rewritten to use the columns of the SELECT.
 
         Args:
             is_filled: Whether an outer join may pad this side with NULLs.
-            is_flat: Whether this side's own joins and filters can be applied after the join. If
-                not, they are placed in a subquery.
+            is_flat: Whether the joins and filters within this side can be moved into the enclosing
+                query. If not, they are placed in a subquery.
         """
         select = self.lower(rows, exprs)
         if select.is_closed or (not is_flat and (select.joins or select.where)):
@@ -464,10 +469,10 @@ class _Both:
 
 
 def _can_flatten(right: Select, condition: exp.Expr) -> bool:
-    """Return whether the joins inside `right` can be moved after the enclosing join.
+    """Return whether a nested join on the `right` side can be rewritten as a chain of joins.
 
-    That turns `a JOIN (b JOIN c) ON condition` into `a JOIN b ON condition JOIN c`. The two are
-    equivalent if `condition` does not refer to `c` and `right` has only inner and left joins.
+    The rewrite turns `a JOIN (b JOIN c) ON condition` into `a JOIN b ON condition JOIN c`. It is
+    valid if `condition` does not refer to `c`, and `right` has only inner and left joins.
     """
     joined = {join.this.alias for join in right.joins}
     return all(join.side in {"", "LEFT"} for join in right.joins) and not any(
@@ -494,18 +499,17 @@ def _column_of(key: tuple[Node, str]) -> Column:
 
 
 def _names_of(source: Node, above: Iterable[Expr]) -> set[str]:
-    """Return the names of the columns of the node `source` that the given expressions use."""
+    """Return the names of the columns that the expressions in `above` read from `source`."""
     return {one.name for one in walk(*above) if isinstance(one, Column) and one.source is source}
 
 
 def _keys_of(
     exprs: Iterable[Expr], scope: Scope, windows: frozenset[Window]
 ) -> dict[ScopeKey, None]:
-    """Return a lookup key for each column and window function that `exprs` use.
+    """Return the `Scope` keys of the columns and window functions that `exprs` use.
 
-    The keys identify entries in a `Scope`. If a window function is in `windows` or `scope`, a
-    subquery computes it. It then counts as a single column, and no keys are returned for its input
-    columns.
+    A window function that appears in `windows` or `scope` is computed by a subquery. Such a
+    function gets one key, like a column. Its input columns get no keys.
     """
     keys: dict[ScopeKey, None] = {}
     pending = list(exprs)[::-1]
@@ -529,10 +533,9 @@ def _all_windows(*exprs: Expr) -> set[Window]:
 
 
 def _windows_at(node: Node, above: Iterable[Expr]) -> dict[Window, int]:
-    """Find the window functions that run over the rows of `node`.
+    """Return the window functions that run over the rows of `node`, with their nesting depths.
 
-    The expressions in the `above` argument are searched. Return a mapping from each window function
-    to its nesting depth, starting at 1.
+    The function searches the expressions listed in `above`. Depths start at 1.
     """
     windows: dict[Window, int] = {}
 

@@ -27,7 +27,7 @@ from accel_dask.client.lowering.nodes import Node
 from accel_dask.errors import EpochRetired
 
 _ENUM_COLUMN: Final = "enum_column"
-"""A key in the `meta` dict of a sqlglot node. For `enum_code(column)`, it stores the column."""
+"""The key under which the sqlglot node for `enum_code(column)` stores its column in `meta`."""
 
 
 class Reference(NamedTuple):
@@ -49,9 +49,9 @@ class Bound(NamedTuple):
 Binding = Reference | Bound
 ScopeKey = tuple[Node, str] | Window
 Scope = Mapping[ScopeKey, Binding]
-"""The definitions that are visible in one SELECT.
+"""The columns that one SELECT can refer to, with their definitions.
 
-There is an entry for each column, and for each window function that a subquery computes.
+If a subquery computes a window function, that function also has an entry.
 """
 
 
@@ -95,11 +95,11 @@ class Values:
         return self.of(clean(expr))
 
     def when(self, expr: Expr, wanted: bool = True) -> exp.Expr:
-        """Return a SQL condition that selects the rows in which the boolean `expr` equals `wanted`.
+        """Return a SQL condition that is true where the boolean `expr` equals `wanted`.
 
-        The expression is evaluated by the rules of pandas. In all other rows, the condition is
-        false or NULL. NULL is not converted to false, because a COALESCE would prevent DuckDB and
-        the planner from using the condition to skip data.
+        `expr` is evaluated by the rules of pandas. Where it does not equal `wanted`, the condition
+        is false or NULL. Converting NULL to false would require a COALESCE, which would prevent
+        DuckDB and the planner from using the condition to skip data.
         """
         match expr:
             case Column():
@@ -128,8 +128,9 @@ class Values:
     def keys(self, keys: Sequence[Key]) -> list[exp.Expr]:
         """Return the ORDER BY terms for `keys`, treating NaN as missing.
 
-        NaN is normally replaced by NULL. This is unnecessary for the last key if it is ascending
-        with missing values last, because DuckDB already sorts NaN after all numbers.
+        Each term normally replaces NaN with NULL. The last key skips this replacement if it sorts
+        in ascending order with missing values last, because DuckDB already sorts NaN after all
+        numbers.
         """
         last = len(keys) - 1
         return [
@@ -165,7 +166,8 @@ class Values:
     def _is_certain(self, expr: Expr) -> bool:
         """Return whether the SQL condition for `expr` can be used as a value without COALESCE.
 
-        This is the case if the condition is NULL only where pandas also has a missing value.
+        COALESCE is unnecessary if pandas would also return a missing value wherever the condition
+        is NULL.
         """
         if isinstance(expr, Call):
             if expr.op in {"isna", "notna"} or (expr.dtype.has_na and expr.op in _PROPAGATE_NA):
@@ -292,9 +294,10 @@ def _is_plain(expr: Expr) -> bool:
 
 
 def _guarded(op: str, left: Expr, right: Expr) -> Expr | None:
-    """Return the operand of a comparison that needs a NaN check, or None if neither does.
+    """Return the operand that must be checked for NaN in a comparison, or None if neither must.
 
-    In DuckDB, NaN is greater than all numbers, so `x > 1` is true for NaN. In pandas it is false.
+    In DuckDB, NaN is greater than all numbers, so `x > 1` is true if `x` is NaN. In pandas, the
+    same comparison is false.
     """
     if op in {"gt", "ge"} and left.may_nan:
         return left
@@ -395,9 +398,9 @@ def _divide(values: Values, expr: Call) -> exp.Expr:
 
 
 def _remainder(values: Values, expr: Call) -> exp.Expr:
-    """Return SQL for `%` whose result has the sign of the divisor, as in Python.
+    """Return SQL for the `%` operator with the semantics of Python.
 
-    A divisor of 0 gives NULL.
+    The result has the sign of the divisor. A divisor of 0 gives NULL.
     """
     left, right = expr.operands
     pick = _double if expr.dtype.kind is Kind.FLOAT else _widened
@@ -486,7 +489,10 @@ def _elements(values: Values, expr: Call) -> exp.Expr:
 
 
 def _places(values: Values, expr: Call) -> exp.Expr:
-    """Return SQL for the position of each element in a list that `_elements` unnests into rows."""
+    """Return SQL for the position of each element within its list.
+
+    The positions correspond to the rows that `_elements` produces from the list.
+    """
     places = exp.Var(this="lambda element, place: place")
     return sql.func("unnest", sql.func("list_transform", values.of(expr.operands[0]), places))
 
@@ -504,8 +510,8 @@ def _logarithm(values: Values, expr: Call) -> exp.Expr:
     name, least = {"log": "ln"}.get(expr.options[0], expr.options[0]), zero
     result: exp.Expr = sql.func(name, value)
     if name == "log1p":
-        # DuckDB has no log1p. For small values, `1 + value` loses precision, which the quotient
-        # corrects.
+        # DuckDB has no log1p. For a small value, the sum `1 + value` has a rounding error. Scaling
+        # the logarithm by `value / (sum - 1)` corrects that error.
         more = sql.binary(exp.Add, sql.literal(1.0, dtypes.FLOAT), value)
         least, result = sql.number(-1), sql.func("ln", more)
         rounded = sql.binary(exp.Sub, more.copy(), sql.literal(1.0, dtypes.FLOAT))
@@ -651,9 +657,9 @@ def _microseconds(values: Values, expr: Call) -> exp.Expr:
 def _checked(values: Values, expr: Call) -> exp.Expr:
     """Return SQL for a value with a run-time check.
 
-    The value is the first operand of `expr`. If the second and third operands differ, the query
-    fails with the message `expr.options[0]`. The SQL causes the failure by casting the message to a
-    type that it cannot be converted to.
+    `expr` has three operands: the value, and two expressions that must be equal. If those two
+    differ, the query fails with the message `expr.options[0]`. The SQL triggers the failure with an
+    invalid cast of the message.
     """
     result, one, other = (values.of(operand) for operand in expr.operands)
     differ = exp.NullSafeNEQ(this=sql.paren(one), expression=sql.paren(other))

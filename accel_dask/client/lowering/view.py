@@ -55,7 +55,7 @@ class View:
     index: tuple[Item, ...] = ()
     finish: Finish | None = None
     has_row_level: bool = False
-    """Whether the same result in pandas would have an extra index level of row numbers.
+    """Whether pandas would add the row numbers to this result as an extra index level.
 
     Lazy frames omit that level, but methods such as `droplevel` must still count it.
     """
@@ -205,10 +205,10 @@ def _derived(
 
 
 def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
-    """Return a node on which an expression can be combined with the columns of the node `rows`.
+    """Return a node that supplies the rows for both `expr` and the columns of the node `rows`.
 
-    The expression `expr` belongs to a second node, `other`. The returned node has the same row
-    order as `rows`. Return None if the two nodes do not contain the same rows.
+    The expression `expr` was built on a second node, `other`. Return None unless `rows` and `other`
+    contain the same rows. The returned node is sorted like `rows`.
     """
     if other is rows or nodes.passes_through(rows, other) or not has_columns(expr):
         return rows
@@ -224,7 +224,10 @@ def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
 
 
 def are_separate_groupings(one: View, other: View) -> bool:
-    """Return whether the views are two different aggregations, each indexed by its keys."""
+    """Return whether the two views come from separate aggregations.
+
+    Each view must also be indexed by its own group keys.
+    """
     sources = [nodes.source_of(view.rows) for view in (one, other)]
     return (
         sources[0] is not sources[1]
@@ -276,9 +279,10 @@ def unknown_column(label: Hashable, labels: Sequence[Hashable]) -> str:
 
 
 def refuse_finished(view: View, what: str) -> None:
-    """Raise an error if `view` ends with a step that runs in pandas, because no SQL can follow it.
+    """Raise an error if `view` ends with a step that runs in pandas.
 
-    `what` names the attempted operation in the message.
+    No SQL operation can follow such a step. `what` names the attempted operation in the error
+    message.
     """
     if view.finish is not None:
         raise refused_after(view.finish.what, what)

@@ -74,9 +74,10 @@ class Over:
         return expr
 
     def grouped(self, expr: Expr) -> Expr:
-        """Return an expression that equals `expr`, but is missing where a group key is missing.
+        """Make `expr` missing in the rows that belong to no group, as pandas does.
 
-        This matches pandas. If rows with a missing key form their own group, `expr` is unchanged.
+        A row belongs to no group if one of its group keys is missing. If the grouping keeps such
+        rows as a group of their own, `expr` is returned unchanged.
         """
         if not self.partition or self.keeps_missing:
             return expr
@@ -186,9 +187,9 @@ class Over:
     def back_in_time(self, time: Expr, microseconds: int) -> Extent:
         """Return a time window that ends at the current row and is `microseconds` long.
 
-        Later rows with the same timestamp must be excluded, but a RANGE frame over the timestamp
-        would include them. The window is therefore sorted by a unique key that combines the
-        timestamp and the row's position.
+        The window must exclude later rows that share the current row's timestamp. A RANGE frame
+        over the timestamp alone would include those rows. The window is therefore sorted by a
+        unique key, which combines the timestamp and the row's position.
         """
         peers = Over(self.rows, (*self.partition, time))
         number = peers.window("row_number", dtypes.INT, order=self.order("rolling over a duration"))
@@ -205,7 +206,7 @@ class Over:
 
 
 def _plain(found: Expr, expr: Expr) -> Expr:
-    """Record that a window function may return NaN if its input, `expr`, may be NaN."""
+    """Mark the window function `found` as possibly NaN if its input `expr` may be NaN."""
     if not expr.may_nan:
         return found
     return call("nan_guarded", found.dtype, found)

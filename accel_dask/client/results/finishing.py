@@ -99,8 +99,8 @@ def row_as_table(
 ) -> Callable[[Any], Any]:
     """Return a function that reshapes a one-row pandas frame of statistics into a table.
 
-    `stats[i]` lists the statistics that the row contains for `columns[i]`. The table has one row
-    per statistic. The rows are ordered by the first appearance of each statistic in `order`.
+    `stats[i]` lists the statistics that were computed for `columns[i]`. The table has one row per
+    statistic, and the `order` argument gives the order of those rows.
     """
 
     def apply(frame: Any) -> Any:
@@ -119,10 +119,10 @@ def row_as_table(
 
 
 def columns_in_rows(labels: Sequence[Hashable], quantiles: Sequence[float]) -> Callable[[Any], Any]:
-    """Return a function that reshapes a pandas frame of quantiles, with one row per quantile.
+    """Return a function that moves the quantiles of a pandas frame from columns into rows.
 
-    The input has a column for each combination of label and quantile. The output has one column per
-    label, and the quantile as its last index level.
+    The input frame has one column for each combination of label and quantile. The output frame has
+    one column per label, and the quantiles form its last index level.
     """
 
     def apply(frame: Any) -> Any:

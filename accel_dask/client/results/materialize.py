@@ -58,8 +58,9 @@ def pandas_dtype(dtype: DType) -> Any:
 def expected_dtype(expr: Expr) -> Any:
     """Predict the pandas dtype of `expr` without running a query.
 
-    Missing values change the dtype of integer and boolean columns. They are taken into account only
-    if `expr` is a plain column whose statistics show them.
+    Missing values change the dtype of integer and boolean columns. For a plain column, the
+    statistics show whether values are missing. A computed column is assumed to have no missing
+    values.
     """
     if isinstance(expr, Column) and isinstance(expr.source, Scan | Text):
         field = next(one for one in expr.source.fields if one.name == expr.name)
@@ -187,7 +188,7 @@ def labels_index(labels: Sequence[Hashable]) -> Any:
 
 
 def dtype_of(kind: pa.DataType, dtype: DType, backend: str) -> Any:
-    """Return the pandas dtype of an empty column of the Arrow type `kind`."""
+    """Return the pandas dtype that an empty column gets if its Arrow type is `kind`."""
     return _column(pa.chunked_array([], kind), dtype, backend).dtype
 
 
@@ -219,7 +220,7 @@ def _column(column: pa.ChunkedArray, dtype: DType, backend: str) -> Any:
 
 
 def _typed(column: pa.ChunkedArray, dtype: DType) -> pa.ChunkedArray:
-    """Cast `column` to the Arrow type that pandas converts to the equivalent of `dtype`."""
+    """Cast the Arrow `column` so that converting it to pandas gives the right dtype for `dtype`."""
     kind = column.type
     if dtype.kind is Kind.DATE:
         return column.cast(pa.timestamp("us"))
@@ -310,7 +311,7 @@ def _categorical(column: pa.ChunkedArray, dtype: DType) -> Any:
 
 
 class _Nullable(dict[pa.DataType, Any]):
-    """A mapping from Arrow types to pandas' nullable dtypes, which imports pandas on first use."""
+    """A mapping from Arrow types to pandas' nullable dtypes. It imports pandas on first use."""
 
     def get(self, kind: pa.DataType, default: Any = None) -> Any:
         import pandas as pd

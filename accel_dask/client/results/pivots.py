@@ -18,7 +18,10 @@ class Pivot:
     columns: Sequence[Hashable]
     values: Sequence[Hashable]
     is_one: bool
-    """Whether `values` was a single label. If so, it is not part of the result's column labels."""
+    """Whether the `values` argument was a single label rather than a list.
+
+    A single label does not appear in the column labels of the result.
+    """
     fill_value: Any = None
     dropna: bool = True
     margins: str | None = None
@@ -28,8 +31,8 @@ class Pivot:
 def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
     """Return a function that arranges the fetched groups as pandas' `pivot_table` does.
 
-    If totals were requested, the last column of its input identifies each row: 0 for a cell, 1 for
-    a row total, 2 for a column total and 3 for the grand total.
+    If totals were requested, the last fetched column gives the kind of each row: 0 for a cell, 1
+    for a row total, 2 for a column total and 3 for the grand total.
     """
     rows, across = len(pivot.index), len(pivot.index) + len(pivot.columns)
     labels = (*pivot.index, *pivot.columns, *pivot.values)
@@ -55,7 +58,8 @@ def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
         def relabelled(index: Any) -> Any:
             """Replace the column positions in `index` with the original labels.
 
-            The level without a name lists the value columns, so its entries are replaced too.
+            Positions occur as the names of levels. They also occur as the entries of the unnamed
+            level, which lists the value columns.
             """
             if index.names[0] is None and isinstance(index, pd.MultiIndex):
                 index = index.set_levels([names[level] for level in index.levels[0]], level=0)
@@ -76,10 +80,11 @@ def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
 
 
 def _groups(frame: Any, kind: int, dtypes: Sequence[DType]) -> Any:
-    """Select one kind of row from the fetched result of a pivot table.
+    """Select the rows of one kind from the fetched result of a pivot table.
 
-    The kinds are cells, row totals, column totals and the grand total. The totals have NULL keys,
-    so pandas may have converted integer key columns to floats. The original dtypes are restored.
+    A row is a cell, a row total, a column total or the grand total. Totals have NULL keys, so
+    pandas may have converted integer key columns to floats. This function restores the dtypes of
+    the key columns.
     """
     result = frame[frame.iloc[:, -1] == kind].iloc[:, :-1]
     for place, dtype in enumerate(dtypes):
@@ -90,7 +95,10 @@ def _groups(frame: Any, kind: int, dtypes: Sequence[DType]) -> Any:
 
 
 def _with_margins(table: Any, margins: Sequence[Any], places: list[int], pivot: Pivot) -> Any:
-    """Add the totals to the pivot `table`: a final row, and one column for each value column."""
+    """Add the totals to the pivot `table`.
+
+    The table gains one row of totals at the bottom, and one column of totals per value column.
+    """
     import pandas as pd
 
     _check_is_free(pivot.margins, table)
@@ -133,7 +141,10 @@ def _check_is_free(margins: Any, table: Any) -> None:
 
 
 def _typed_cell(value: Any, dtype: Any) -> Any:
-    """Return a series with the single element `value`. It has the given dtype if the value fits."""
+    """Return a one-element series that contains `value`.
+
+    The series has the given `dtype` if that dtype can represent the value.
+    """
     import pandas as pd
 
     result = pd.Series([value])

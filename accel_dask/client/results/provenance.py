@@ -9,7 +9,7 @@ from typing import Any, Final
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsedDataset:
-    """The epoch and shards of one dataset that a query read."""
+    """A record of which epoch and shards a query read from one dataset."""
 
     dataset: str
     epoch: int
@@ -17,7 +17,10 @@ class UsedDataset:
     shards: int = 0
     total_shards: int = 0
     same_rows_as: int | None = None
-    """If `epoch` was created by merging shards, the earlier published epoch with the same rows."""
+    """The originally published epoch, if `epoch` was created from it by merging shards.
+
+    Both epochs contain the same rows.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,7 +47,7 @@ class Provenance:
     total_ms: float = 0.0
     """The duration of the query as measured by the client."""
     is_cached: bool = False
-    """Whether the session returned a result of its own cache, without contacting the gateway."""
+    """Whether the result came from the session's own cache, without a call to the gateway."""
     reuse: str = ""
     """How the gateway produced the result: `hit` (from its result cache), `rollup` or `scan`."""
     not_reused: str = ""
@@ -96,11 +99,11 @@ _ROUTE_DESCRIPTIONS: Final = {
 
 
 def published_epoch(dataset_info: Mapping[str, Any]) -> int:
-    """Return the epoch number that queries must request to keep reading the same data.
+    """Return the number of the dataset's published epoch, ignoring later merges of shards.
 
-    The `dataset_info` argument is the gateway's description of the dataset. Merging shards creates
-    a new epoch with the same rows. This function returns the number of the originally published
-    epoch, so its result does not change after a merge.
+    `dataset_info` is the gateway's description of the dataset. A merge creates a new epoch without
+    changing any rows. Queries can request the published epoch to keep reading the same data, even
+    after a merge.
     """
     return int(dataset_info.get("same_rows_as") or dataset_info["epoch"])
 

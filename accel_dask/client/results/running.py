@@ -21,10 +21,10 @@ T = TypeVar("T")
 
 
 class InterruptibleQuery:
-    """A running query that the user can interrupt with Ctrl-C, which also cancels it on the server.
+    """A running query that the user can interrupt with Ctrl-C.
 
-    Flight calls cannot be interrupted. They therefore run in another thread, while the main thread
-    waits and can receive the interrupt.
+    An interrupt also cancels the query on the server. Flight calls cannot be interrupted, so they
+    run in a background thread. The main thread waits for that thread and receives the interrupt.
     """
 
     def __init__(
@@ -102,8 +102,8 @@ class InterruptibleQuery:
     def _end(self) -> None:
         """Cancel the query.
 
-        The result stream may not exist yet, so the query is also canceled on the server by its
-        name.
+        The result stream may not exist yet. This method therefore also asks the server to cancel
+        the query by name.
         """
         with self._lock:
             self._is_cancelled = True

@@ -19,8 +19,8 @@ Pins = Mapping[str, int]
 class Snapshots:
     """The open snapshots of a session. This class is thread-safe.
 
-    A thread uses the snapshot that it opened last. A thread that opened none, such as a worker
-    thread, uses the newest snapshot of any thread.
+    Each thread uses the last snapshot that it opened itself. Some threads, such as worker threads,
+    open no snapshot. They use the session's newest open snapshot.
     """
 
     def __init__(self) -> None:
@@ -75,9 +75,8 @@ _Key = tuple[str, tuple[tuple[str, int], ...]]
 class ResultCache:
     """A thread-safe LRU cache for the results of queries inside `Session.snapshot()`.
 
-    The key consists of the SQL and the pinned epochs of all datasets. All datasets are included
-    because the client does not always know which ones a query reads. A pickled copy of the cache is
-    empty.
+    The key consists of the SQL and the pinned epochs. It covers every dataset, because the client
+    does not always know which datasets a query reads. A pickled copy of the cache is empty.
     """
 
     def __init__(self) -> None:
