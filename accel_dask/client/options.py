@@ -30,11 +30,10 @@ class Options:
     result_cache: bool = True
     """Whether a result may come from a cache. If False, every query is executed."""
     rollups: bool = True
-    """Whether queries may read rollups. If False, queries scan the datasets and bypass all caches.
-    """
+    """Whether queries may read rollups. If False, they read the rows and bypass all caches."""
     preview_rows: int = 20
     """The number of rows in a notebook preview. With 0, no preview is shown and no query runs."""
     progress_ms: int = 300
     """How long a query runs before a progress line appears."""
     cache_bytes: int = 64 * 1024 * 1024
-    """The size of the session's result cache, which is used only inside `Session.snapshot()`."""
+    """The size of the cache for results of repeated queries inside `Session.snapshot()`."""
