@@ -144,7 +144,7 @@ def full_datasets(view: ClusterView, tenant: TenantId) -> tuple[DatasetId, ...]:
 def _of_dataset(dataset: Dataset, demands: Sequence[Demand], sizes: Sizes) -> Iterator[Suggestion]:
     available = []
     for rollup in dataset.all_rollups:
-        with suppress(AccelError):  # The rollup does not fit the dataset's columns.
+        with suppress(AccelError):  # Skip a rollup that does not match the dataset's columns.
             content = content_of(dataset.dataset_id, rollup, sizes.columns)
             available.append(Available(content, sizes.fraction(content.dimensions)))
     taken = {folded(rollup.name) for rollup in dataset.all_rollups}

@@ -50,7 +50,8 @@ _View = Sequence[TileResult]
 def show_reuse(run_query: RunQuery, console: Console, wait_seconds: float) -> None:
     """Load a dashboard for new and repeated periods, and print how its results were produced.
 
-    Before the last round, load new periods until all tiles read a rollup or `wait_seconds` pass.
+    Before the last round, keep loading the dashboard for new periods until all of its queries read
+    a rollup, but for at most `wait_seconds`.
     """
 
     def load(period: str) -> _View:

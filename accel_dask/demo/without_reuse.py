@@ -1,4 +1,4 @@
-"""Disables the reuse of results for benchmarks that repeat queries to measure their execution."""
+"""Disables result reuse, so that benchmarks can repeat a query and measure its execution."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
 """Stores statistics about queries: the gateways' reports and the master's ledgers.
 
-There are two kinds of each: one for the shards that queries read (heat), and one for the rollups
-that they need.
+Reports and ledgers exist for two subjects: the shards that queries read (heat), and the rollups
+that queries need.
 
 Their keys are outside the prefix of the cluster's records, so a `Mirror` does not receive them.
-Each kind has at most one key per live gateway and one per dataset.
+Each subject has at most one key per live gateway and one per dataset.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ def delete_ledger(store: StateStore, token: FencingToken, dataset: DatasetId) ->
 def send_needs(
     store: StateStore, gateway: GatewayId, reports: Sequence[NeedsReport], lease_id: int
 ) -> None:
-    """Store a gateway's reports on the rollups that queries need, in the way of `send_reports`."""
+    """Store a gateway's reports on the rollups that queries need. See `send_reports` for errors."""
     _send(store, needs_key(gateway), reports, lease_id)
 
 
@@ -106,7 +106,7 @@ def take_needs(store: StateStore, token: FencingToken) -> list[NeedsReport]:
 
 
 def read_rollup_ledgers(store: StateStore) -> list[RollupLedger]:
-    """Return the ledgers of the automatic rollups of all datasets, as last stored."""
+    """Return the stored ledger of automatic rollups for every dataset that has one."""
     return list(_decoded(store.read(ROLLUP_LEDGERS).items, RollupLedger))
 
 

@@ -127,7 +127,7 @@ class EngineLoad:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mismatch:
-    """A cached result or a rollup that gave another result than the rows, and was disabled."""
+    """A cached result or rollup that was disabled because it disagreed with the dataset's rows."""
 
     tenant: TenantId
     dataset: str = ""
@@ -162,11 +162,11 @@ class Gateway:
     later one.
     """
     latest_revision: Revision = _NEVER
-    """The revision that the gateway has applied for all tenants that are not in `deferred`."""
+    """The metastore revision that the gateway uses for all tenants except those in `deferred`."""
     deferred: tuple[tuple[TenantId, Revision], ...] = ()
     """The tenants that stay at an earlier revision while the gateway warms its caches for them."""
     mismatches: tuple[Mismatch, ...] = ()
-    """What the gateway found to be wrong. No gateway reads a rollup that is listed here."""
+    """The wrong results that this gateway has found. No gateway reads a rollup listed here."""
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
     """Replaced epochs that the gateway's open transactions still read."""
     life_sign_in: str = ""

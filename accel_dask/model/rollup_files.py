@@ -1,4 +1,4 @@
-"""Rules for rollup files that the master and the hosts share: their memory and their urgency.
+"""Rules for the memory and build priority of rollup files, used by the master and the hosts.
 
 Rollup files reserve no memory. They use what shards and executors leave free, and the master drops
 them when that memory is needed. A rollup can therefore never cause a publish to be refused.
@@ -71,8 +71,8 @@ def rollup_room(view: ClusterView, tenant: TenantId, /) -> Mapping[WorkerId, int
 def _free_bytes(view: ClusterView, worker: WorkerId, /) -> int:
     """Return the unused memory of a live host, counting files that await deletion as gone.
 
-    If those files counted, dropping one rollup would seem to free nothing, and all would be
-    dropped.
+    If those files counted as used memory, dropping one rollup would seem to free nothing. The
+    master would then go on to drop all rollups.
     """
     promised, wanted = promises_of(view, worker), view.wanted_shards.get(worker, frozenset())
     leaving = sum(size for shard_id, size in promised.files.items() if shard_id not in wanted)
@@ -81,7 +81,7 @@ def _free_bytes(view: ClusterView, worker: WorkerId, /) -> int:
 
 
 def awaited_shards(view: ClusterView, epoch: Epoch, placement: Placement) -> frozenset[ShardId]:
-    """Return the shards whose rollups `epoch` waits for before it is served.
+    """Return the shards whose rollup files must be built before `epoch` is served.
 
     These are the shards that the epoch newly loads into memory. All other rollup files are built in
     the background.
@@ -94,7 +94,7 @@ def awaited_shards(view: ClusterView, epoch: Epoch, placement: Placement) -> fro
 
 
 def are_rollups_settled(view: ClusterView, key: DatasetId) -> bool:
-    """Return whether each declared or automatic rollup of a dataset is in use or left out."""
+    """Return whether all of a dataset's rollups are either usable or known to be missing."""
     dataset, route = view.dataset(key), build_routing(view).datasets.get(key)
     if dataset is None or route is None:
         return False

@@ -49,7 +49,7 @@ def content_of(dataset: DatasetId, rollup: Rollup, columns: Sequence[Column]) ->
 
 
 def serves(own: Dimension, other: Dimension) -> bool:
-    """Return whether `other` can be computed from `own`, as a month can be from a day."""
+    """Return whether dimension `other` can be derived from `own`, like a month from a day."""
     return own.column == other.column and time_grains.serves(own.grain, other.grain)
 
 
@@ -64,7 +64,8 @@ def merged(
 ) -> frozenset[Dimension]:
     """Return the coarsest dimensions from which both `first` and `second` can be computed.
 
-    `dates` contains the names of the DATE columns, which need no truncation to give days.
+    `dates` contains the names of the DATE columns, which already have one value per day and need no
+    truncation.
     """
     by_column = {dimension.column: dimension for dimension in first}
     for other in second - first:
@@ -77,12 +78,12 @@ def merged(
 
 @dataclass(frozen=True, slots=True)
 class NeedCount:
-    """The queries with one need that a gateway has executed since its previous report."""
+    """Statistics on the queries that had the same `Need`, since a gateway's previous report."""
 
     need: Need
     queries: float
     scans: float
-    """The number of those queries that read the dataset's rows instead of a rollup."""
+    """The number of counted queries that read the dataset's rows instead of a rollup."""
     scan_cpu_ms: float
     """The total CPU time of the scans."""
 
@@ -99,7 +100,7 @@ class NeedsReport:
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """How often a need occurs, and what it costs without a rollup."""
+    """How often queries have a certain `Need`, and what these queries cost without a rollup."""
 
     need: Need
     queries: float
@@ -123,14 +124,14 @@ class Chosen:
     is_read: bool = False
     """Whether any query has read the rollup."""
     missed: float = 0.0
-    """The number of queries that scanned the rows although the built rollup met their need."""
+    """The number of queries that scanned the rows although this rollup appeared to match them."""
     saved_ms: float = 0.0
-    """The CPU time that recent queries would have needed in addition without this rollup."""
+    """The CPU time that this rollup has saved for recent queries."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rejection:
-    """A rollup that did not work out, and that the master does not try again for a while."""
+    """An automatic rollup that was unsuccessful, and that the master will not retry for a while."""
 
     rollup: Rollup
     until_ns: int
@@ -163,10 +164,10 @@ class RollupLedger:
     demands: tuple[Demand, ...] = ()
     """The needs of recent queries. The most recently reported one is last."""
     builds: float = 0.0
-    """The number of recently created rollups. It falls at a constant rate."""
+    """The number of recently created rollups. This count decreases at a constant rate."""
     chosen: tuple[Chosen, ...] = ()
     rejections: tuple[Rejection, ...] = ()
     decisions: tuple[Decision, ...] = ()
     """The most recent decisions, oldest first."""
     note: str = ""
-    """Why no further rollup is being created."""
+    """The reason why the master is not creating another rollup for the dataset."""

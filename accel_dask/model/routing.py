@@ -214,7 +214,7 @@ class RoutingTable:
         return table
 
     def with_routes_of(self, other: RoutingTable, tenant: TenantId) -> RoutingTable:
-        """Return a copy that routes `tenant` as `other` does.
+        """Return a copy of this table in which the routes of `tenant` come from `other`.
 
         Both tables must have the same datasets and fallback policies for that tenant.
         """

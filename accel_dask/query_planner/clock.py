@@ -1,11 +1,11 @@
-"""Replaces `now()`, `current_date` and their relatives with constants, before planning.
+"""Replaces `now()`, `current_date` and similar calls with constants, before planning.
 
 A statement with constants can prune shards, and its result can be cached. Each call is replaced
 together with the arithmetic around it, so `date_trunc('day', now()) - INTERVAL 7 DAY` becomes one
 constant that changes once a day. This module reads no clock; the caller passes the time.
 
-Either all calls of a statement are replaced or none is, so that all of them see the same time.
-Time zones are left to DuckDB, because its rules for some zones differ from Python's.
+Either all calls of a statement are replaced or none is, so that all of them see the same time. Time
+zones are left to DuckDB, because its rules for some zones differ from Python's.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ _Step = Callable[[dt.datetime], dt.datetime]
 
 @dataclass(frozen=True, slots=True)
 class _Moment:
-    """An expression whose value follows from the current time."""
+    """An expression whose value depends only on the current time."""
 
     start: int
     end: int
@@ -92,14 +92,14 @@ class _Moment:
 
 
 class ClockTemplate(NamedTuple):
-    """A statement with slots in place of its uses of the clock."""
+    """A statement with placeholders in place of calls such as `now()`."""
 
     sql: SqlTemplate
     moments: tuple[_Moment, ...]
     words: frozenset[str]
     """The words such as `current_date` that were replaced.
 
-    The template must not be used if one of `tables` has a column of such a name.
+    The template must not be used if a table in `tables` has a column named like one of these words.
     """
     tables: frozenset[str]
     """The names of the statement's datasets, in lowercase."""
@@ -114,15 +114,16 @@ class ClockTemplate(NamedTuple):
 
 
 def may_read_clock(sql: str) -> bool:
-    """Return False if `sql` certainly has no use of the clock to replace. This check is fast."""
+    """Check quickly whether `sql` might read the clock. False means that it certainly does not."""
     return _HINTS.search(sql.lower()) is not None and _USES.search(sql) is not None
 
 
 def clock_template(parsed: ParsedQuery) -> ClockTemplate | None:
-    """Return the statement with slots for its uses of the clock, or None to leave it unchanged.
+    """Return the statement as a template with placeholders for calls such as `now()`.
 
-    A statement is left unchanged if it reads no dataset, if a replacement would rename a column, or
-    if a value that changes all the time would force the planner to parse every run of it again.
+    Return None if the statement must stay unchanged. That is the case if it reads no dataset, or if
+    a replacement would rename a column. It is also the case if a continuously changing value would
+    force the planner to parse the statement again for every run.
     """
     text = SplicedText(parsed, ())
     unexplained = {use.start() for use in _USES.finditer(parsed.text)}
@@ -164,11 +165,11 @@ def _calls(text: SplicedText) -> Iterator[tuple[exp.Expr, _Moment]]:
 
 
 def _widened(node: exp.Expr, moment: _Moment, text: SplicedText) -> tuple[exp.Expr, _Moment]:
-    """Return the largest expression around `node` that can be computed, and its value."""
+    """Return the largest enclosing expression that this module can evaluate, and its value."""
     last = node, moment
     while node.parent is not None and (wider := _with_parent(node, moment, text)):
         node, moment = node.parent, wider
-        if not isinstance(node, exp.Paren):  # The syntax around may require the parentheses.
+        if not isinstance(node, exp.Paren):  # The surrounding syntax may need the parentheses.
             last = node, moment
     if moment.type == _TIMESTAMPTZ and _gives_local_hour_or_day(node):
         return last[0], last[1].then(_quarter_hour, coarsens=True)
@@ -221,7 +222,10 @@ def _truncation_unit(node: exp.Expr | None) -> str | None:
 
 
 def _shifted(node: exp.Add | exp.Sub, moment: _Moment, written: str) -> _Moment | None:
-    """Return the value of `node`, whose operator and second operand are the text `written`."""
+    """Evaluate the addition or subtraction `node`.
+
+    `written` is the SQL text of its operator and second operand.
+    """
     amount, unit, kind = node.expression, "day", moment.type
     if isinstance(amount, exp.Interval) and isinstance(amount.args.get("unit"), exp.Var):
         amount, unit = amount.this, folded(amount.text("unit")).removesuffix("s")
@@ -256,9 +260,10 @@ def _gives_local_hour_or_day(node: exp.Expr) -> bool:
 
 
 def _quarter_hour(at: dt.datetime) -> dt.datetime:
-    """Return an earlier time that has the same local hour as `at` in every time zone.
+    """Round `at` down to a quarter hour, which keeps its local hour in every time zone.
 
-    Since 2012, all zones have had offsets of whole quarter hours, and changed them on one.
+    Since 2012, all zones have had offsets of whole quarter hours, and have changed their offsets
+    only at the start of a quarter hour. Earlier times are returned unchanged.
     """
     if at.year < 2012:
         return at

@@ -323,7 +323,7 @@ class Limit(NamedTuple):
     It is None if the query also reads rows that fail the comparison.
     """
     partner: exp.Expr | None = None
-    """The other limit of a BETWEEN, which affects the type in which the values are compared."""
+    """For BETWEEN, the other limit. It affects the type in which the values are compared."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -359,7 +359,7 @@ class EdgeBucket:
     times after the bucket, and None if neither is known.
     """
     number: int
-    """The position of the bucket among the edges of all `QueryDraft.periods`."""
+    """The position of this bucket in the list of all edges of `QueryDraft.periods`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,8 +3,9 @@
 Only such a result may be cached. Executors run in UTC with locked settings, so a function that
 depends on the session's time zone or on a setting is still repeatable.
 
-SQL leaves some results open, such as the rows that LIMIT returns without ORDER BY, or the last
-digits of a sum of doubles. These count as repeatable, because a cached result is a valid one.
+SQL leaves some results unspecified, such as the rows that LIMIT returns without ORDER BY, or the
+last digits of a sum of doubles. These count as repeatable, because the cached result is one of the
+valid results.
 """
 
 from __future__ import annotations
@@ -29,7 +30,9 @@ class _Findings:
     """The results of analyzing one statement form."""
 
     reason: str | None = None
-    """Why the form is not repeatable on any table, or None if it has not been analyzed."""
+    """Why statements of this form are not repeatable, whatever tables they read. None if the form
+    has not been analyzed yet.
+    """
     converts_zones = False
 
 
@@ -67,7 +70,7 @@ def _words(sql: str) -> list[str]:
 
 def _call_reason(words: list[str]) -> str:
     # The gate has checked that a word before a parenthesis is either an allowed function or no
-    # function at all. sqlglot's tree is no guide, because it renames and merges functions.
+    # function at all. sqlglot's tree is not used, because sqlglot renames and merges functions.
     for index, word in enumerate(words):
         if word in CLOCK_WORDS:
             return f"it uses {word}"

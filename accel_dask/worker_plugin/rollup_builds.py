@@ -31,10 +31,11 @@ class BuildRollups:
 def next_builds(
     view: ClusterView, worker: WorkerId, verified: Set[ShardId], known: Set[ShardId]
 ) -> Iterator[BuildRollups]:
-    """Yield the next build that an epoch waits for and the next background build, if any.
+    """Yield up to two builds: one that a new epoch is waiting for, and one for the background.
 
-    Hot shards come before cold ones. The epoch with the fewest builds comes first, so that a long
-    history does not delay other datasets. Within an epoch, the last shard comes first.
+    Hot shards come before cold ones. The epoch with the fewest builds comes first, so that a
+    dataset with many shards does not delay other datasets. Within an epoch, the last shard comes
+    first.
 
     Args:
         verified: The host's verified files.

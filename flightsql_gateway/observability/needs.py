@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 CPU_SHARE: Final = 0.02
 """The fraction of time that the analysis may use, for all tenants together."""
 BURST_SECONDS: Final = 0.3
-"""The CPU time that the analysis can save up while the gateway is idle."""
+"""The maximum unused CPU budget that the analysis can accumulate while the gateway is idle."""
 _SLICE_SECONDS: Final = 0.1
 """The CPU time of one round. It bounds the delay of the gateway's next registration."""
 MAX_REPORTED: Final = 512
@@ -57,13 +57,13 @@ class _Run(NamedTuple):
 
 @dataclass(slots=True)
 class _Queue:
-    """The most recent queries of one kind, and the number of queries that they stand for."""
+    """A sample of recent queries of one kind, and the total number of such queries."""
 
     runs: deque[_Run] = field(default_factory=lambda: deque(maxlen=_MAX_QUEUED))
     count: int = 0
 
     def take(self) -> tuple[list[_Run], float]:
-        """Empty the queue, and return its queries and the number that each one stands for."""
+        """Empty the queue, and return the sampled queries and the weight of each sample."""
         runs = [self.runs.popleft() for _ in range(len(self.runs))]
         count, self.count = self.count, 0
         return runs, max(1.0, count / max(1, len(runs)))
@@ -77,14 +77,14 @@ class _TenantQueries:
     """
     others: _Queue = field(default_factory=_Queue)
     columns: object = None
-    """The columns of the tenant's datasets for which `needs` is valid."""
+    """The dataset columns from which `needs` was computed. It is invalid if they change."""
     needs: BoundedCache[Hashable, tuple[FoundNeed, ...]] = field(
         default_factory=lambda: BoundedCache(_CACHE)
     )
 
 
 class NeedCounter:
-    """The needs of the queries that one gateway has executed.
+    """Counts which rollups the queries of one gateway need.
 
     Any thread may call `ran`. Only one thread may call `report`.
     """
@@ -116,7 +116,7 @@ class NeedCounter:
     ) -> None:
         """Analyze the recorded queries and report their needs by calling `send`, if there are any.
 
-        `now` is the monotonic time in seconds. No queries are analyzed while the master has not
+        `now` is the monotonic time in seconds. No queries are analyzed until the master has
         accepted the previous reports.
         """
         if not (self._counts or self._read) or now - self._counted_at > _STALE_SECONDS:
@@ -128,7 +128,8 @@ class NeedCounter:
             send(self._reports())
         except CommitConflict:
             return
-        except StoreError as error:  # The reports may have arrived and must not count twice.
+        # Do not resend the reports. They may have been stored, and must not count twice.
+        except StoreError as error:
             log.warning("Dropped a report on the rollups that queries need: %s", error)
         self._counts, self._read = {}, {}
 
@@ -209,7 +210,7 @@ class NeedCounter:
 
 
 def need_key(sql: str) -> Hashable:
-    """Return a key that is equal for statements that have the same needs.
+    """Return a key that is equal for statements that need the same rollups.
 
     The key ignores the literals in WHERE and LIMIT clauses. It includes all other literals, because
     they can be part of a measure or give the width of a time bucket.

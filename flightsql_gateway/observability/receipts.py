@@ -161,7 +161,7 @@ class Receipt:
     saved_cpu_ms: float = 0.0
     """For a cache hit, the CPU time that computing the result originally took."""
     repeats: int = 1
-    """The number of queries that the receipt stands for. Metrics count cache hits in groups."""
+    """The number of queries that this receipt represents. Repeated cache hits share a receipt."""
     request: str = ""
     """The name that the client set in the `x-accel-request` header, or empty."""
 

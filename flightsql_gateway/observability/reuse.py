@@ -38,7 +38,7 @@ class RecentReuse:
         self._minutes = TenantLocal[dict[int, _Minute]](tenants, lambda _: {})
 
     def add(self, receipt: Receipt) -> None:
-        """Count the queries that a receipt stands for, if they read a dataset and succeeded."""
+        """Count a receipt's query `repeats` times, if the query read a dataset and succeeded."""
         if not receipt.reuse or receipt.outcome != "OK":
             return
         with self._lock:

@@ -23,12 +23,15 @@ class Deferral:
     table: RoutingTable
     """The last table before the change. It supplies the tenant's routes until the deferral ends."""
     watched: frozenset[DatasetId]
-    """The datasets whose changes are worth deferring."""
+    """The datasets for which a change of routes should be deferred."""
     ended: threading.Event = field(default_factory=threading.Event)
 
 
 class Preparation(Protocol):
-    """The work for which routes are deferred. The methods must not block or update the routes."""
+    """Work, such as cache warming, that runs before a tenant switches to new routes.
+
+    The methods must not block, and must not update the routes.
+    """
 
     def watched(self, tenant: TenantId) -> frozenset[DatasetId]:
         """Return the tenant's datasets whose next change should be deferred."""
@@ -65,7 +68,7 @@ def may_defer(deferral: Deferral, latest: RoutingTable) -> bool:
 
 
 def affects_watched(deferral: Deferral, latest: RoutingTable) -> bool:
-    """Return whether a watched dataset has another route in `latest` than in the deferral."""
+    """Return whether the route of any dataset in `deferral.watched` has changed in `latest`."""
     old = deferral.table
     return any(old.datasets.get(key) != latest.datasets.get(key) for key in deferral.watched)
 

@@ -113,7 +113,7 @@ class LoadOrder:
     `max_file_bytes` then limits their total size.
     """
     is_resident: bool = False
-    """Whether `rollups` are built from the host's shard file instead of the source's files."""
+    """Whether the loader reads the host's shard file to build `rollups`, instead of the source."""
 
     # The host fills in the remaining fields.
     shard_dir: str = ""

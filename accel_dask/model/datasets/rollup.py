@@ -4,8 +4,8 @@ A dimension is a column or a truncated time, such as `date_trunc('day', ts)`. A 
 aggregate of an expression over the columns, as described in the package `measures`.
 
 In the rollup table, a dimension keeps the name and type of its column and contains the start of
-each time interval. An expression that needs no finer grain therefore gives the same result on
-either table.
+each time interval. An expression such as `year(ts)`, which is constant within each interval,
+therefore gives the same result on the rollup as on the dataset.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ def _key_sql(dimension: Dimension, column: Column) -> str:
 
 
 def rollup_key(table: RollupTable) -> str:
-    """Return a hash of a rollup's contents. With a shard's ID, it identifies a rollup file."""
+    """Return a hash of a rollup's contents. This hash and a shard ID identify a rollup file."""
     return digest((table.table, table.select("data"), table.columns))[:32]
 
 
@@ -327,7 +327,8 @@ def _stored_measures(where: str, text: str, by_name: dict[str, Column]) -> tuple
     function, argument = _measure(where, text)
     try:
         measures = stored_measures(function, argument and expressions.typed(argument, resolve))
-        parse_aggregate(str(measures[-1]))  # The canonical spelling must be within the limits too.
+        # Check that the canonical spelling is also within the parser's limits.
+        parse_aggregate(str(measures[-1]))
     except UnsupportedExpression as why:
         raise SchemaUnsupported(f"{where}: Cannot use {text} because {why}.") from why
     return measures

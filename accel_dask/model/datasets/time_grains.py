@@ -1,8 +1,8 @@
 """Defines the time units, called grains, to which a rollup can truncate a time column.
 
 The values that are truncated to the same instant form a *bucket*. Buckets of a TIMESTAMP WITH TIME
-ZONE are always in UTC. They also serve another time zone if its offset is a multiple of the grain,
-which for 15 minutes is true of every zone today.
+ZONE are always in UTC. Queries in another time zone can use these buckets if the zone's offset is a
+multiple of the grain. Today, the offset of every zone is a multiple of 15 minutes.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ GRAIN_SECONDS: Final[Mapping[str, int]] = MappingProxyType(
 """The length of the longest bucket of each grain, from the finest grain to the coarsest."""
 GRAINS: Final = tuple(GRAIN_SECONDS)
 UNIFORM_GRAINS: Final = GRAINS[: GRAINS.index("week")]
-"""The grains whose buckets start at the multiples of their length, counted from 1970."""
+"""The grains whose buckets start at whole multiples of the bucket length after 1970-01-01."""
 
 _ZONED: Final = "TIMESTAMP WITH TIME ZONE"
 _GRAINS_OF: Final = {"DATE": GRAINS[len(UNIFORM_GRAINS) :], "TIMESTAMP": GRAINS, _ZONED: GRAINS}
@@ -69,5 +69,5 @@ def bucket_start(grain: str, column: str, kind: str) -> str:
     if kind != _ZONED:
         return f"CAST({truncation(grain, column)} AS {kind})"
     start = truncation(grain, f"make_timestamp(epoch_us({column}))")
-    # An infinite value has no epoch, and is a bucket of its own.
+    # An infinite time cannot be converted to a Unix time, so it forms its own bucket.
     return f"coalesce(make_timestamptz(epoch_us({start})), {column})"

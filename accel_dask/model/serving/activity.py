@@ -73,7 +73,8 @@ class TenantLatency:
 class TenantReuse:
     """How a tenant's recent queries were served, and the size of its result cache.
 
-    The counts cover the successful queries of the last `RECENT_MINUTES` that read a dataset.
+    The counts cover the last `RECENT_MINUTES` minutes. They include only successful queries that
+    read a dataset.
     """
 
     tenant: str
@@ -81,7 +82,7 @@ class TenantReuse:
     rollups: int
     scans: int
     saved_cpu_seconds: float
-    """The CPU time that the results of the hits originally took to compute."""
+    """The original CPU time of each cached result, summed over all cache hits."""
     cache_entries: int
     cache_bytes: int
     cache_budget_bytes: int

@@ -51,7 +51,7 @@ class MissingCause(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RollupFailure:
-    """The most recent reason for leaving out files of a rollup."""
+    """The most recent reason why some or all files of a rollup are missing."""
 
     cause: MissingCause
     reason: str
@@ -63,7 +63,10 @@ class RollupFailure:
 
 
 class RollupFile(NamedTuple):
-    """One rollup of one shard. It is a tuple because a record can contain thousands."""
+    """The file that stores one rollup for one shard.
+
+    This class is a tuple because an `EpochRollups` record can contain thousands of files.
+    """
 
     base: ShardId
     hosts: tuple[WorkerId, ...] = ()
@@ -80,7 +83,7 @@ class StoredRollup:
     """One rollup of one epoch."""
 
     rollup: Rollup
-    """The definition in its canonical spelling, unless `key` is empty."""
+    """The rollup's definition. It has the canonical spelling if `key` is set."""
     declared: str = ""
     """A hash of the definition as it is spelled in the dataset's record."""
     key: str = ""
@@ -92,7 +95,7 @@ class StoredRollup:
 
     @cached_property
     def by_id(self) -> Mapping[ShardId, RollupFile]:
-        """The files by their own shard IDs."""
+        """The rollup's files, keyed by the ID of the file itself rather than of its base shard."""
         return {rollup_shard_id(file.base, self.key): file for file in self.files}
 
     @property
@@ -137,7 +140,7 @@ class EpochRollups:
     epoch: EpochNumber
     rollups: tuple[StoredRollup, ...]
     is_loaded: bool = False
-    """Whether the epoch's shards have been loaded. The wait for rollups is timed from then."""
+    """Whether the epoch's shards are loaded. The timeout for building rollups starts then."""
 
     @cached_property
     def by_host(self) -> Mapping[WorkerId, frozenset[ShardId]]:
@@ -172,7 +175,7 @@ def rollups_path(dataset: DatasetId, epoch: EpochNumber) -> Path:
 
 
 def rollup_shard_id(base: ShardId, key: str) -> ShardId:
-    """Return the shard ID of the file that contains the rollup `key` of the shard `base`."""
+    """Return the shard ID of a rollup file, given its base shard and its `rollup_key`."""
     return ShardId(hashlib.sha256(f"{base}/{key}".encode()).hexdigest()[:32])
 
 

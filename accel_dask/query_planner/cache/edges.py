@@ -1,4 +1,7 @@
-"""Finds the edges of a cached statement's periods for new literals, without planning again."""
+"""Recomputes the edges of a cached plan for new literals, without planning again.
+
+An edge is a time bucket of a rollup that a query's period covers only in part.
+"""
 
 from __future__ import annotations
 
@@ -19,16 +22,19 @@ from accel_dask.sql_text.templates import SqlTemplate, marker
 
 
 class EdgeValues(NamedTuple):
-    """The edges of all periods of one statement."""
+    """The edges (partly covered time buckets) of all periods in one statement."""
 
     layout: Hashable
-    """Everything about the edges that the planner's decisions depend on."""
+    """The properties of the edges that affect the planner's decisions."""
     bounds: list[str]
     """The SQL for the start and the end of each edge, in the order of `EdgeBucket.number`."""
 
 
 class _CopiedLimit(NamedTuple):
-    """A limit's expression, independent of the syntax tree that the form's statements share."""
+    """A copy of the expression for a period's start or end.
+
+    It is a copy because all statements of one form share the original syntax tree.
+    """
 
     node: exp.Expr
     slots: list[int | None]
@@ -40,7 +46,7 @@ class _CopiedLimit(NamedTuple):
         node, slots = self.node, self.slots
         literal = node.this if isinstance(node, exp.Cast) and has_only(node, "this", "to") else node
         if literal.is_string and slots[0] is not None:
-            # This is the usual case, and copying the node would double the time of a fill.
+            # This is the usual case. Copying the node would double the time to fill a template.
             string = Constant("string", DUCKDB.value(values[slots[0]]))
             return cast_constant(string, node.to) if isinstance(node, exp.Cast) else string
         node = node.copy()
@@ -51,10 +57,10 @@ class _CopiedLimit(NamedTuple):
 
 
 class FormEdges:
-    """The periods of a statement form, for one choice of shards. Thread-safe."""
+    """Computes the edges for statements that have the same form and shards. Thread-safe."""
 
     def __init__(self, periods: Sequence[Period], parsed: ParsedQuery) -> None:
-        """Copy the limits of `periods` from `parsed`, whose syntax tree the caller must own."""
+        """Copy the limits of `periods` from `parsed`. The caller must own that syntax tree."""
         places = list(enumerate(parsed.places))
         numbers = {id(place.node): number for number, place in places}
         edits = [Edit(start=one.start, end=one.end, replacement=marker(n)) for n, one in places]
@@ -96,7 +102,10 @@ class FormEdges:
 
 
 def has_parameters(periods: Sequence[Period]) -> bool:
-    """Return whether a limit contains a parameter, whose number a template could not adjust."""
+    """Return whether the start or end of any period contains a query parameter.
+
+    A plan template cannot renumber such a parameter.
+    """
     return any(limit.node.find(exp.Placeholder) for period in periods for limit in period.limits)
 
 

@@ -195,7 +195,7 @@ def cast_constant(inner: Constant, to: exp.DataType) -> Constant | None:
         return _cast_to_date(inner)
     if is_plain_type(to, TIMESTAMP_TYPES):
         return _cast_to_timestamp(inner, instant)
-    if is_plain_type(to, _ZONED_TYPE):  # In UTC, it compares and shifts like a TIMESTAMP.
+    if is_plain_type(to, _ZONED_TYPE):  # In UTC, this type behaves like TIMESTAMP.
         return _cast_to_timestamp(inner, _zoned_instant)
     if is_plain_type(to, _TEXT_TYPES) and inner.kind in {"string", "text"}:
         return Constant("text", inner.value)

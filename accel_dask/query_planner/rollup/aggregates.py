@@ -1,10 +1,10 @@
 """Rewrites an aggregate of a table's rows as an aggregate of a rollup's rows.
 
-Each aggregate is computed from partial results, such as a sum and a count, for the rows that one
-row of the rollup represents. A partial result is a stored measure if the rollup has one. Otherwise
-it is derived from expressions that are *fixed*, which means that they use only dimensions and the
-columns of joined tables, and therefore have the same value for all of those rows. For example,
-`sum(CASE WHEN p.kind = 1 THEN price END)` needs only the measure `sum(price)`.
+Each aggregate is computed from partial results, such as a sum and a count. A partial result covers
+the dataset rows that one rollup row represents. A partial result is a stored measure if the rollup
+has one. Otherwise it is derived from *fixed* expressions. These use only dimensions and the columns
+of joined tables, so they have the same value for all of the covered rows. For example, `sum(CASE
+WHEN p.kind = 1 THEN price END)` needs only the measure `sum(price)`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Contents(Protocol):
         """Return the column of the rollup that stores `measure`, or None if there is none."""
 
     def is_dimension(self, column: Expression) -> bool:
-        """Return whether the rollup has the untruncated values of a column of its dataset."""
+        """Return whether the dataset column `column` is an untruncated dimension of the rollup."""
 
     def is_never_null(self, column: Expression) -> bool:
         """Return whether a column of the rollup's dataset has a value in every row."""

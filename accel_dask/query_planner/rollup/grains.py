@@ -123,7 +123,11 @@ class BucketProof:
         is_column: Callable[[exp.Column], bool],
         times: TimeRange | None,
     ) -> None:
-        """`is_column` recognizes the time column, and `times` bounds its values if possible."""
+        """Create the analyzer.
+
+        `is_column` returns whether a column reference is the time column. `times` is the range of
+        that column's values, or None if the range is unknown.
+        """
         self._grain = grain
         self._length = GRAIN_SECONDS[grain] * SECOND
         self._text = text
@@ -165,7 +169,7 @@ class BucketProof:
         return None if None in values else self._apply(node)
 
     def _apply(self, node: exp.Expr) -> _Value:
-        """Evaluate an operator or function that has an advancing operand."""
+        """Evaluate an operator or function with an operand that advances with the row's time."""
         match node:
             case exp.Cast() if has_only(node, "this", "to", "safe"):
                 return self._cast(self._of(node.this), node.to)
@@ -445,7 +449,7 @@ def _widened(times: TimeRange | None, by: int) -> TimeRange | None:
 
 
 def _whole(text: str) -> int | None:
-    """Return the number that `text` spells, if it is whole and a double represents it exactly."""
+    """Parse `text` as a number, if it is a whole number that a double represents exactly."""
     if text.isascii() and text.isdigit() and len(text) <= 18:
         return int(text)
     try:

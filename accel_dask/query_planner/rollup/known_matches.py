@@ -1,7 +1,8 @@
 """Reuses the result of matching a SELECT against rollups for statements of the same form.
 
-Each new period can read other shards, and then has no plan template yet. Matching is the most
-expensive part of planning such a statement, and does not depend on the literals of its conditions.
+A statement with a new time range may read different shards, for which no plan template exists yet.
+Matching rollups is the most expensive part of planning such a statement, and its outcome does not
+depend on the literals in the statement's conditions.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ class KnownMatch:
         self._routes = [scan.route for scan in draft.scans]
         self._offsets = _offsets(draft)
         self._results: dict[str, tuple[Edit, ...] | str] = {}
-        """The edits, or the reason why there are none, by the name of the rollup."""
+        """For each rollup's name, the edits that make the SELECT read it, or why it cannot."""
 
     def edits(self, rollup: RollupTable) -> tuple[Edit, ...]:
         """Return the edits that make the SELECT read `rollup`.
@@ -52,7 +53,7 @@ class KnownMatch:
 
 
 class _CachedMatches(dict[int, KnownMatch]):
-    """The most recent match of each table of a statement form, by the ID of the table's node."""
+    """The latest match for each table in a statement form, keyed by the ID of the table's node."""
 
 
 def known_match(select: exp.Select, scan: Scan, text: SplicedText, draft: QueryDraft) -> KnownMatch:
@@ -68,6 +69,6 @@ def known_match(select: exp.Select, scan: Scan, text: SplicedText, draft: QueryD
 
 
 def _offsets(draft: QueryDraft) -> list[int]:
-    """Return the ends of the statement's literals, on which the offsets of all edits depend."""
+    """Return the end offsets of the statement's literals. Cached edits depend on these offsets."""
     assert draft.parsed is not None
     return [place.end for place in draft.parsed.places]

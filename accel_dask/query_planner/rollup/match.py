@@ -308,7 +308,7 @@ class RollupMatch:
         return sql
 
     def _record(self, rewrite: AggregateRewrite) -> None:
-        """Observe the measures and dimensions that a rewritten aggregate reads."""
+        """Do nothing. A subclass can record the measures and dimensions that `rewrite` reads."""
 
     def _typed_call(self, call: exp.Expr, text: str, fact: Fact) -> tuple[str, Expression | None]:
         """Parse `text`, the SQL of `call`, and resolve its columns.

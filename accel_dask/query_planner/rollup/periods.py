@@ -1,4 +1,4 @@
-"""Finds the buckets of a rollup that a query's comparisons cut, so that their rows can be read.
+"""Finds the time buckets of a rollup that a query's time filters cover only in part.
 
 A comparison such as `ts >= '2025-03-01 10:30'` has the same result for all rows of a bucket, except
 in the one bucket that contains the constant. Such a bucket is an *edge*. The query reads the edges
@@ -55,7 +55,7 @@ _CONSTANT_WORD: Final = re.compile(
       | to_timestamp|epoch_ms|make_date|make_timestamp|make_timestamptz|strptime|last_day""",
     re.VERBOSE | re.IGNORECASE,
 )
-"""Matches the words that a limit may contain. None of them reads the clock or a column."""
+"""Matches the words allowed in a period's start or end. None reads the clock or a column."""
 
 
 class Edge(NamedTuple):
@@ -73,7 +73,7 @@ class Edge(NamedTuple):
 
 
 class Cut(NamedTuple):
-    """The effect of a query's limits on the buckets of one time dimension."""
+    """The buckets of one time dimension that a query's period covers only in part."""
 
     edges: tuple[Edge, ...]
     is_short: bool
@@ -98,10 +98,10 @@ class TimeUses:
         self._limits: dict[int, tuple[Limit, ...] | None] = {}
         self._column_limits: dict[str, tuple[Limit, ...]] = {}
         self._ranges: dict[int, TimeRange | None] = {}
-        """The bounds on which the proofs rely, by the index of the column."""
+        """For each column index, the range of times that the proofs in `BucketProof` assume."""
 
     def adopt(self, scan: Scan) -> bool:
-        """Switch to other shards of the table, and return whether all proofs hold for them too."""
+        """Switch to the shards of `scan`, and return whether the analysis is still valid."""
         if any(_era(scan, column) != known for column, known in self._ranges.items()):
             return False
         self._scan = scan
@@ -116,7 +116,7 @@ class TimeUses:
         return bool(self._limits_of(column)) or _is_aligned_with_today(column, "day")
 
     def period(self, name: str, grain: str) -> Period:
-        """Return the limits that the SELECT compares the column `name` with."""
+        """Return the constants with which the SELECT compares the time column `name`."""
         if name not in self._column_limits:
             self._column_limits[name] = tuple(
                 limit
@@ -128,7 +128,7 @@ class TimeUses:
         return Period(self._scan.route, self._index(name), self._scan.shards, grain, limits)
 
     def rows_per_day(self, name: str) -> int:
-        """Estimate the dataset's rows for each day of the column `name`. Return 0 if unknown."""
+        """Estimate the dataset's rows per day, by the time column `name`. Return 0 if unknown."""
         shards = self._scan.route.shards
         times = time_range(self._scan.route, self._index(name), range(len(shards)))
         if times is None:
@@ -161,10 +161,10 @@ class TimeUses:
 
 
 def cut_of(period: Period, spell: Spell, evaluate: Evaluate = constant_of) -> Cut:
-    """Return the buckets that the limits cut.
+    """Return the time buckets that `period` covers only in part.
 
-    A limit that `evaluate` does not recognize, such as a parameter, is left to DuckDB. Its edge
-    can then be in any shard.
+    If `evaluate` does not recognize a start or end of the period, such as a parameter, DuckDB
+    computes that bucket at run time. The bucket's rows can then be in any shard.
     """
     edges: dict[str, Edge] = {}
     starts, ends = [], []
@@ -201,7 +201,9 @@ def rows_in(period: Period, edge: Edge) -> int:
 
 
 def _first_beyond(period: Period, limit: Limit, evaluate: Evaluate) -> int:
-    """Return the first value of the column's type at which the comparison changes its result.
+    """Return the earliest time at which the comparison with `limit` changes its result.
+
+    The time is a value that the column's type can represent.
 
     Raises:
         ValueError: If the limit is not recognized.
@@ -212,7 +214,8 @@ def _first_beyond(period: Period, limit: Limit, evaluate: Evaluate) -> int:
     ranges = ranges_for(kind, 0, known)
     if not ranges or len(known) < len(constants):
         raise ValueError
-    # For pruning, a time with a zone has an equal margin on both sides of its value in UTC.
+    # For a time with a zone, `ranges_for` adds an equal margin on both sides. The midpoint is
+    # therefore the time in UTC.
     at = (int(ranges[0].low) + int(ranges[0].high)) // 2
     step = DAY_MICROSECONDS if kind == "date" else 1
     return at - at % step + (step if limit.is_after or at % step else 0)
@@ -268,7 +271,7 @@ def _limits_of(column: exp.Column, text: SplicedText) -> tuple[Limit, ...] | Non
 def _is_aligned_with_today(column: exp.Column, grain: str) -> bool:
     """Return whether `column` is compared with the start of today, or of a day relative to it.
 
-    Such a limit cuts no bucket of a day or less, whenever it is evaluated.
+    Such a time is always on a bucket boundary if the grain is a day or less.
     """
     parent = column.parent
     if isinstance(parent, exp.GTE | exp.LT) and parent.this is column:
@@ -300,8 +303,8 @@ def time_range(route: DatasetRoute, column: int, shards: Iterable[int]) -> TimeR
 def _era(scan: Scan, column: int) -> TimeRange | None:
     """Return the bounds of a time column in the scan's shards, rounded outward to four years.
 
-    The rounding lets statements that read other shards share their proofs. A scan that has not
-    been pruned yet counts as reading all shards.
+    Because of the rounding, statements that read different shards can share one analysis. A scan
+    that has not been pruned yet counts as reading all shards.
     """
     times = time_range(scan.route, column, scan.shards or range(len(scan.route.shards)))
     return times and (times[0] // _ERA * _ERA, (times[1] // _ERA + 1) * _ERA)

@@ -179,7 +179,8 @@ def _reading(scan: Scan, rollup: _Chosen | None) -> Scan:
         return scan
     route, edges = rollup.route, rollup.edges
     if edges is not None:
-        # The cost estimate is an upper bound, and an edge can contain any share of its shard.
+        # Count all rows of each shard that has an edge, because the cost estimate must be an upper
+        # bound.
         shards = list(route.shards)
         for index in {index for bucket in edges.buckets for index in bucket.shards}:
             base = edges.route.shards[index]

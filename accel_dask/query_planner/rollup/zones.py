@@ -12,15 +12,15 @@ from zoneinfo import ZoneInfo
 _DAY: Final = 86_400
 _YEAR: Final = 366 * _DAY
 _YEARS: Final = range(130)
-"""The periods of 366 days, counted from 1970, that are examined. For earlier times, the editions of
-the time zone database disagree.
+"""The years that are examined, as periods of 366 days counted from 1970. Earlier years are omitted,
+because versions of the time zone database disagree about them.
 """
 _IANA_NAME: Final = re.compile(r"[A-Za-z]{1,20}(?:/[\w+-]{1,30}){1,2}", re.ASCII)
 """Matches a name such as Asia/Kolkata. DuckDB and Python interpret abbreviations differently."""
 
 
 def is_zone_aligned(zone: str, seconds: int, first: int, last: int) -> bool:
-    """Return whether local time in `zone` maps buckets of `seconds` in UTC to whole local buckets.
+    """Return whether UTC buckets of length `seconds` are also whole buckets in `zone`.
 
     This holds if the zone's offsets and the instants at which they change are multiples of
     `seconds`. Only the time from `first` to `last`, in seconds since 1970, is considered.

@@ -28,12 +28,14 @@ _IDLE_SECONDS: Final = 60.0
 _WRITE_SECONDS: Final = 30.0
 """The minimum interval between writes of a ledger in which only the counts have changed."""
 _CPU_SHARE: Final = 0.02
-"""The fraction of time that the control loop may spend on evaluating datasets."""
+"""The fraction of time that the control loop may spend on choosing automatic rollups."""
 _BURST_SECONDS: Final = 0.2
 _SLICE_SECONDS: Final = 0.02
-"""The time after which the remaining datasets wait for the next round of the control loop."""
+"""The time limit for evaluating datasets in one round of the control loop. The remaining datasets
+wait for the next round.
+"""
 _MAX_REPORTS: Final = 64
-"""The number of reports that can wait for a dataset's evaluation."""
+"""The maximum number of gateway reports that are queued for one dataset."""
 
 
 @dataclass(slots=True)
@@ -101,7 +103,7 @@ class Advisor:
         if now - self._collected_at < _COLLECT_SECONDS:
             return
         self._collected_at = now
-        # While reports are not collected, gateways do not spend time on preparing new ones.
+        # If the feature is off, leave the reports in etcd. Gateways then prepare no new ones.
         if round_.settings.automatic_rollups:
             for report in heat.take_needs(self._store, round_.token):
                 dataset = round_.view.dataset(report.dataset_id)
@@ -164,7 +166,8 @@ class Advisor:
         view, ledger = round_.view, self._tracked[name].ledger
         dataset, wanted = view.dataset(name), tuple(one.rollup for one in ledger.chosen)
         if dataset is None or dataset.automatic_rollups == wanted or name in self._due:
-            self._unapplied.discard(name)  # A dataset that is due is added again when evaluated.
+            # If the dataset is due for evaluation, the evaluation adds it to the set again.
+            self._unapplied.discard(name)
             return None
         if view.publish_request(name) is not None and view.open_epoch(name) is None:
             return None  # A change of the dataset would restart the planning of its publish.

@@ -18,11 +18,11 @@ from accel_dask.model.rollup_needs import Demand, Need, merged, serves, serves_a
 from accel_dask.scheduler_plugin.advisor.sizes import Sizes, is_time
 
 CONSTANT_MS: Final = 1.0
-"""The part of a query's cost that no rollup can save. A query is also left alone once the rest of
-its cost is below this value.
+"""The part of a query's cost that no rollup can save. A query needs no further rollup once the rest
+of its cost is below this value.
 """
 _MIN_SPEEDUP: Final = 2
-"""A further rollup helps a query only if it has this many times fewer rows than the current one."""
+"""A new rollup helps a query only if it reduces the rows read by at least this factor."""
 _SEEDS: Final = 6
 _MAX_GROUPS: Final = 128
 
@@ -43,8 +43,8 @@ class Limits:
     """The maximum number of rows, as a fraction of the dataset's rows."""
     bytes: float
     slot_bytes: float
-    """The memory that is considered as valuable as one of the dataset's few rollups. It is added to
-    the size of each candidate, so that a wide rollup is preferred to many tiny ones.
+    """The cost, in bytes, of using up one of the few rollups that a dataset may have. It is added
+    to the size of each candidate, so that one wide rollup is preferred to many tiny ones.
     """
 
 
@@ -65,12 +65,12 @@ class Proposal:
 
 
 class _Open(NamedTuple):
-    """A demand, with the fraction of the dataset's rows that its queries currently read."""
+    """A group of queries (`Demand`), with the fraction of the dataset's rows that they read now."""
 
     demand: Demand
     fraction: float
     full_ms: float
-    """The variable cost of all of the queries if they read the dataset's rows."""
+    """The total row-dependent cost of these queries if they read no rollup."""
 
     def saved_ms(self, fraction: float) -> float:
         return _saved(self.full_ms, self.fraction, fraction)
@@ -82,7 +82,7 @@ def covers(content: Need, need: Need) -> bool:
 
 
 def contributions(demands: Iterable[Demand], rollups: Sequence[Available]) -> list[float]:
-    """Return, for each rollup, the CPU time that `demands` would cost in addition without it."""
+    """Return the CPU time that each rollup saves for `demands`, given the other rollups."""
     saved = [0.0] * len(rollups)
     for demand in demands:
         usable = sorted(
@@ -152,8 +152,9 @@ def _dimension_sets(
 ) -> Iterator[frozenset[Dimension]]:
     """Yield the dimensions of the candidate rollups.
 
-    A candidate starts with the dimensions of one of the most expensive needs. It takes on the
-    dimensions of each further need if that need gains more than the others lose by the added rows.
+    A candidate starts with the dimensions of one of the most expensive needs. Adding the dimensions
+    of another need makes the rollup larger. They are added if the queries with that need gain more
+    time than the candidate's other queries lose.
     """
     costs: dict[tuple[frozenset[Dimension], float], float] = defaultdict(float)
     for one in pending:

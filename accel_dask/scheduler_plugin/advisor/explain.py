@@ -29,7 +29,7 @@ class AutomaticRollupRow:
     """
     bytes: int
     saved_seconds: float
-    """The CPU time that recent queries would have needed in addition without this rollup."""
+    """The CPU time that this rollup has saved for recent queries."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

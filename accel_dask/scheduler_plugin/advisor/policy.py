@@ -1,8 +1,8 @@
 """Decides which automatic rollups a dataset has, and explains each decision.
 
-A rollup is created once the scans that it would have avoided have cost more than building it. It is
-dropped only when its recent savings fall far below that cost, so that a steady load causes no
-changes. The number of builds is limited regardless of the load.
+A rollup is created once it would have saved more CPU time than building it costs. It is dropped
+only when its recent savings fall far below that cost, so that a steady load causes no changes. The
+number of builds is limited regardless of the load.
 
 The functions in this module have no side effects.
 """
@@ -52,14 +52,14 @@ BUILD_INTERVAL_NS: Final = 600 * _SECOND
 """The time after which one more rollup can be created, once `MAX_BUILDS` is reached."""
 MAX_DEMANDS: Final = 512
 _RECENT_DEMANDS: Final = 128
-"""The number of recently reported needs that are kept even if older needs have cost more."""
+"""The number of most recent needs that a full ledger keeps, regardless of their cost."""
 _MIN_DEMAND: Final = 0.05
 """The decayed query count below which a need is forgotten."""
 _MAX_ESTIMATED_FRACTION: Final = 0.2
 _MAX_BUILT_FRACTION: Final = 0.35
 _BUILD_MS_PER_ROW: Final = 1e-4
 _MIN_BUILD_MS: Final = 200.0
-"""The cost of a change to a dataset's rollups, apart from aggregating the rows."""
+"""The fixed cost of changing a dataset's rollups, excluding the time to aggregate the rows."""
 _SCAN_MS_PER_ROW: Final = 3e-6
 """The assumed cost of a scan if none has been reported."""
 _MIN_QUERIES: Final = 8
@@ -75,7 +75,9 @@ _BUILD_TIMEOUT_NS: Final = 1800 * _SECOND
 _MAX_MISSED: Final = 100
 _REJECTION_NS: Final = 6 * 3600 * _SECOND
 _MAX_NEW: Final = 3
-"""The number of rollups that one decision creates. The next decision knows their actual sizes."""
+"""The maximum number of rollups that one decision creates. The next decision can then use their
+measured sizes.
+"""
 _MAX_DECISIONS: Final = 20
 
 _content_of = lru_cache(maxsize=1024)(content_of)
@@ -91,7 +93,7 @@ class Facts:
     budget_bytes: int
     """The memory that one copy of all of the dataset's automatic rollups may use."""
     built: Mapping[str, tuple[float, int]] = field(default_factory=dict)
-    """The fraction of the dataset's rows and the bytes of each built rollup, by name."""
+    """For each built rollup's name, its rows as a fraction of the dataset's, and its bytes."""
     missing: Mapping[str, MissingCause] = field(default_factory=dict)
     """The names of the rollups that are not being built, each with the reason."""
     is_changing: bool = False
@@ -125,7 +127,8 @@ def with_reports(
     for count in counts:
         known = demands.pop(count.need, None) or Demand(count.need, 0.0, 0.0)
         scan_ms = known.scan_ms
-        # While a rollup serves a need, the remaining scans are untypical, such as short periods.
+        # If a rollup serves most of these queries, ignore the cost of the remaining scans. They are
+        # untypical, for example because they cover short periods.
         if count.scans and (count.scans >= count.queries or not scan_ms):
             weight = known.queries if scan_ms else 0.0
             scan_ms = (scan_ms * weight + count.scan_cpu_ms) / (weight + count.scans)
@@ -155,7 +158,7 @@ def decide(ledger: RollupLedger, facts: Facts) -> RollupLedger:
     note = choice.create()
     chosen = choice.ledger.chosen
     if choice.ledger.decisions != ledger.decisions:
-        # If memory runs short, the last rollup is removed first.
+        # Sort by savings per byte, because the last rollup is dropped first if memory runs short.
         chosen = tuple(sorted(chosen, key=lambda one: -one.saved_ms / max(1, one.bytes)))
     return replace(choice.ledger, chosen=chosen, note=note)
 
@@ -170,7 +173,10 @@ def _trimmed(demands: list[Demand], facts: Facts) -> tuple[Demand, ...]:
 
 
 def _priced(demands: Sequence[Demand], facts: Facts) -> list[Demand]:
-    """Return `demands` with an average cost for each need that has only ever read rollups."""
+    """Return `demands` with each unknown scan cost replaced by an average.
+
+    The cost is unknown if all queries with that need have read a rollup.
+    """
     known = [demand.scan_ms for demand in demands if demand.scan_ms]
     usual = sum(known) / len(known) if known else facts.sizes.rows * _SCAN_MS_PER_ROW
     return [demand if demand.scan_ms else replace(demand, scan_ms=usual) for demand in demands]
@@ -200,7 +206,7 @@ class _Choice:
         self._slots = MAX_ROLLUPS - len(facts.dataset.rollups)
 
     def drop_unusable(self) -> None:
-        """Drop the rollups that are not allowed, are invalid or have not worked out."""
+        """Drop the rollups that are not allowed, are invalid or have been unsuccessful."""
         facts = self._facts
         declared = {rollup.name.lower() for rollup in facts.dataset.rollups}
         for one in self.ledger.chosen:
@@ -230,7 +236,7 @@ class _Choice:
                 self._drop(one, "the queries that it was built for do not read it", rejection)
 
     def drop_unprofitable(self) -> None:
-        """Drop the least valuable rollups while they save too little or exceed the limits."""
+        """Drop the least valuable rollups until the rest save enough and are within the limits."""
         while self._appraise():
             chosen = self.ledger.chosen
             used, budget = sum(one.bytes for one in chosen), self._facts.budget_bytes
@@ -302,7 +308,10 @@ class _Choice:
         return ""
 
     def _proposal(self, kept: Sequence[Chosen], more_ms: float = 0.0) -> Proposal | None:
-        """Return the best rollup to add to `kept` that saves its build cost and `more_ms`."""
+        """Return the best rollup to add to `kept`, or None if no rollup is worth adding.
+
+        The rollup must save at least its build cost plus `more_ms`.
+        """
         if len(kept) >= self._slots:
             return None
         rejections, budget = self.ledger.rejections, self._facts.budget_bytes
@@ -338,7 +347,7 @@ class _Choice:
         )
 
     def _forget_invalid(self, proposal: Proposal) -> None:
-        """Forget the needs that made `proposal` invalid. They predate a change of the columns."""
+        """Forget the needs that made `proposal` invalid, which refer to outdated columns."""
         invalid = {
             demand.need
             for demand in self._demands
@@ -360,7 +369,7 @@ class _Choice:
         return [Available(content, fraction) for content, fraction in contents if content]
 
     def _appraise(self) -> bool:
-        """Update what each rollup saves, and return whether there are any rollups."""
+        """Update the savings of each rollup, and return whether there are any rollups."""
         chosen = self.ledger.chosen
         saved = contributions(self._demands, [*self._declared, *self._available(chosen)])
         both = zip(chosen, saved[len(self._declared) :], strict=True)
@@ -372,7 +381,8 @@ class _Choice:
     def _settled(self) -> list[Chosen]:
         """Return the rollups that can be judged by their savings.
 
-        While any rollup is being built, none can, because queries still depend on the older ones.
+        The result is empty while any rollup is being built, because queries still depend on the
+        older rollups.
         """
         chosen = self.ledger.chosen
         if not all(one.is_built for one in chosen):
@@ -389,8 +399,9 @@ class _Choice:
     def _suspects(self, rollup: Rollup) -> frozenset[str]:
         """Return the measures to leave out after the build of `rollup` has failed.
 
-        An expression that was never built may have caused the failure, for example by an overflow.
-        The less used half of these is left out, so that a few attempts exclude the failing one.
+        Any expression that no built rollup contains may have caused the failure, for example by an
+        overflow. Return the less frequently used half of these expressions. After a few attempts,
+        the failing expression is then excluded.
         """
         proven = {measure for other in self._built for measure in other.measures}
         plain = {"*", *(column.name for column in self._sizes.columns)}

@@ -84,7 +84,7 @@ class Sizes:
         return self._fractions[dimensions]
 
     def bytes(self, fraction: float, dimensions: int, measures: int) -> int:
-        """Return the size of one copy of a rollup, given its numbers of columns."""
+        """Estimate the size of one copy of a rollup from its row fraction and column counts."""
         width = _DIMENSION_BYTES * dimensions + _MEASURE_BYTES * measures
         return round(fraction * self.rows * width) + _FILE_BYTES * self.shards
 

@@ -19,13 +19,15 @@ from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import Round
 
 _MEMORY_SHARE: Final = 0.25
-"""The fraction of the memory that a tenant's shards leave free which automatic rollups may use."""
+"""Automatic rollups may use this fraction of the memory that a tenant's shards leave free."""
 _EVICTABLE_SHARE: Final = 0.05
-"""The fraction of the tenant's quota that automatic rollups may use at the expense of shards that
-can be evicted. Such shards leave no memory free.
+"""If shards can be evicted, automatic rollups may use at least this fraction of the tenant's quota.
+This minimum is needed because such shards fill all free memory.
 """
 _MEMORY_ATTEMPTS: Final = 4
-"""A rollup counts as not fitting after this many attempts, between which shards can be evicted."""
+"""The number of build attempts after which a rollup is considered too large for the memory. Shards
+can be evicted between the attempts.
+"""
 
 
 def facts_of(round_: Round, dataset: Dataset, other_bytes: int) -> Facts | None:
@@ -59,9 +61,10 @@ def facts_of(round_: Round, dataset: Dataset, other_bytes: int) -> Facts | None:
 
 
 def _measured(stored: StoredRollup, epoch: Epoch, placement: Placement) -> tuple[float, int] | None:
-    """Return a rollup's fraction of the dataset's rows and its bytes, or None if it is not built.
+    """Return a built rollup's rows, as a fraction of the dataset's rows, and its size in bytes.
 
-    The files of cold shards can take much longer to build, so their size is extrapolated.
+    Return None if the rollup is not built yet. The files of cold shards can take much longer to
+    build, so their size is extrapolated.
     """
     ready = {file.base for file in stored.files if file.ready}
     rows = {shard.shard_id: shard.rows or 0 for shard in epoch.shards}
@@ -72,7 +75,7 @@ def _measured(stored: StoredRollup, epoch: Epoch, placement: Placement) -> tuple
 
 
 def _budget_bytes(view: ClusterView, epoch: Epoch, placement: Placement) -> int:
-    """Return the memory for one copy of all automatic rollups, on the hosts of the epoch."""
+    """Return the memory that one copy of all automatic rollups may use on the epoch's hosts."""
     ledger = Ledger(view, epoch.tenant)
     hosts = [host for host in placement.by_host if host in view.workers]
     free = min(min(map(ledger.room, hosts), default=0) * len(hosts), ledger.room_in_all)

@@ -74,10 +74,10 @@ def room_of(view: ClusterView, tenant: TenantId, *, keeps_rollups: bool = True) 
 
 
 def _rollup_share(view: ClusterView, tenant: TenantId) -> float:
-    """Return the fraction of the tenant's quota to keep free for rollups that lacked memory.
+    """Return the fraction of the tenant's quota to keep free for rollups that did not fit.
 
-    Shards that may be cold would otherwise fill the whole quota, although a rollup speeds up far
-    more rows per byte. The fraction grows with each failed attempt.
+    Evictable shards would otherwise fill the whole quota, although a byte of memory saves far more
+    time in a rollup than in a shard. The fraction grows with each failed attempt to build a rollup.
     """
     failures = (
         stored.failure.count

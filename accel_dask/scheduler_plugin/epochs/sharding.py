@@ -88,7 +88,8 @@ def cut_shards(dataset: Dataset, snapshot: SourceSnapshot) -> tuple[LoadTask, ..
         SchemaUnsupported: If a sort or rollup column is missing or has an unsuitable type.
     """
     sort_by = effective_sort(dataset, snapshot.columns, snapshot.sort_by)
-    resolve_rollups(dataset.dataset_id, dataset.rollups, snapshot.columns)  # only for its errors
+    # The result is unused. The call raises an error if a rollup is invalid.
+    resolve_rollups(dataset.dataset_id, dataset.rollups, snapshot.columns)
     like = LoadTask(
         shard_id=ShardId(""),
         columns=snapshot.columns,

@@ -30,8 +30,8 @@ from accel_dask.scheduler_plugin.rollup_files.limits import excess_rollups
 from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded
 
 _BATCH_SECONDS: Final = 30.0
-"""While files are being built for a serving epoch, those that are finished are attached at this
-interval. Attaching replaces the tenant's executors, so it is not done for each file.
+"""The interval at which the finished rollup files of a serving epoch are attached. Attaching files
+replaces the tenant's executors, so the files are attached in batches.
 """
 _NEEDED: Final = "its memory is needed for shards; raise memory_bytes_per_host"
 _UNFIT: Final = "it does not fit the dataset's columns"
@@ -146,7 +146,8 @@ def _is_retry_due(round_: Round, stored: StoredRollup, before: EpochRollups | No
     if stored.failure is None or stored.failure.is_retried:
         return False
     seconds = retry_seconds(stored.failure)
-    if before is None:  # Frequent publishes replace the record before it reaches that age.
+    # Use the failure's timestamp, because frequent publishes keep the record's own age low.
+    if before is None:
         return abs(round_.now_ns - stored.failure.at_ns) >= seconds * 1e9
     return round_.ages.exceeds(before.path, seconds)
 
@@ -172,7 +173,8 @@ def _should_attach(
 def _unaffordable(view: ClusterView, dataset: DatasetId) -> str:
     """Return the name of the dataset's rollup to drop for lack of memory, or an empty string.
 
-    A tenant drops one rollup at a time: automatic ones first, and the last in a list first.
+    Only one rollup of a tenant is dropped at a time. Automatic rollups are dropped before declared
+    ones, starting from the end of a dataset's list.
     """
     short = {worker for worker, room in rollup_room(view, dataset.tenant).items() if room < 0}
     if not short:

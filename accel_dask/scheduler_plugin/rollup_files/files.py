@@ -28,7 +28,9 @@ _LAST_RETRY_SECONDS: Final = 3600.0
 _MAX_FAILED_FILES: Final = 3
 """After this many files of a rollup have failed, the remaining files are not attempted."""
 _SAMPLE_ROWS: Final = 100_000
-"""The number of base rows from which the size of an unfinished rollup is judged."""
+"""The number of dataset rows that must be aggregated before an unfinished rollup can be rejected as
+too large.
+"""
 _REASON_CHARACTERS: Final = 300
 _NO_HOST: Final = "no host has memory for an executor that could read it; add a host or memory"
 
@@ -69,7 +71,7 @@ class RollupFiles:
         return self._without_hopeless(_with_files(stored, tuple(files)))
 
     def built_only(self, stored: StoredRollup) -> StoredRollup:
-        """Stop building files for an epoch that has been replaced, and keep the attached ones."""
+        """Stop building rollup files for a replaced epoch, and keep only the attached files."""
         files = []
         for shard_id, file in stored.by_id.items():
             ready = self._intact(shard_id, file)
@@ -126,9 +128,10 @@ class RollupFiles:
         return tuple(w for w in file.ready if is_intact(self.round.view, w, shard_id))
 
     def _with_hosts(self, shard_id: ShardId, file: RollupFile) -> RollupFile:
-        """Put a file on the hosts of its base shard, because one query may read both.
+        """Assign a rollup file to the hosts of its base shard, because a query may read both.
 
-        The file of a cold shard stays where it is, because building it again reads the source.
+        If the base shard is cold, the file stays on its hosts. Building the file on another host
+        would require reading the source again.
         """
         live, ready = self.round.view.workers, self._intact(shard_id, file)
         hosts = self.placement.workers_of(file.base)
@@ -140,7 +143,7 @@ class RollupFiles:
 
     @cached_property
     def _cold_hosts(self) -> tuple[WorkerId, ...]:
-        """The hosts for new files of cold shards, preferably those with the most hot shards."""
+        """The hosts for new rollup files of cold shards. Hosts with more hot shards come first."""
         view, tenant, placed = self.round.view, self.epoch.tenant, self.placement.by_host
         hosts = sorted((w for w in placed if w in view.workers), key=lambda w: (-len(placed[w]), w))
         if not hosts:
@@ -193,9 +196,10 @@ class RollupFiles:
         return _with_files(stored, tuple(files))
 
     def _why_too_large(self, stored: StoredRollup) -> str:
-        """Return a message if the rollup has more than half of the rows of its shards.
+        """Return a message if the rollup has more than half as many rows as its base shards.
 
-        Only the totals count, because a small, newly appended shard often has no repeated values.
+        Only the totals over all shards are compared, because a small, newly appended shard often
+        has no repeated values.
         """
         view, rows, base_rows = self.round.view, 0, 0
         for shard, file in zip(self.epoch.shards, stored.files, strict=False):

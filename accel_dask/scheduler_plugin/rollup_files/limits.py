@@ -25,10 +25,11 @@ _EXECUTOR_BYTES_PER_FILE: Final = 4 * 80 * 1024
 
 @derived(Tenant)
 def excess_rollups(view: ClusterView, tenant: TenantId, /) -> Mapping[tuple[str, int], str]:
-    """Return why rollups are left out, keyed by dataset name and position in `all_rollups`.
+    """Return the rollups that exceed the tenant's limits on files, each with the reason.
 
-    Declared rollups are admitted before automatic ones, and each dataset's first rollup before any
-    dataset's second.
+    The keys are the dataset's name and the rollup's position in `all_rollups`. Declared rollups
+    have priority over automatic ones. Each dataset's first rollup has priority over any dataset's
+    second rollup.
     """
     declared = view.tenant(tenant)
     limit = declared.quota.executor_memory_bytes // _EXECUTOR_BYTES_PER_FILE if declared else 0
@@ -59,5 +60,5 @@ def excess_rollups(view: ClusterView, tenant: TenantId, /) -> Mapping[tuple[str,
 
 
 def _most_files_on_a_host(placement: Placement) -> int:
-    """Return an upper bound on the number of files of one rollup that any host stores."""
+    """Return an upper bound on the number of files that one rollup has on a single host."""
     return max(map(len, placement.by_host.values()), default=0) + len(placement.cold_shards)

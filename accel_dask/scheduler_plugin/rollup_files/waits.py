@@ -16,7 +16,9 @@ from accel_dask.scheduler_plugin.round import Round, attachments_of, is_up
 _AUTOMATIC_SECONDS: Final = 10.0
 """The longest time for which a publish waits for automatic rollups."""
 _STEP_SECONDS: Final = 5.0
-"""The longest time for which a publish waits for the rollups' record, or for their executors."""
+"""The maximum time for which a publish waits for the `EpochRollups` record to be written, or for
+executors to attach the rollup files.
+"""
 
 
 def waits_for_files(round_: Round, epoch: Epoch, placement: Placement) -> bool:

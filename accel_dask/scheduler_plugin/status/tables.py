@@ -108,7 +108,7 @@ def age(seconds: float) -> str:
 
 
 def percentage(part: int, whole: int) -> str:
-    """Format a share with one decimal. It is rounded down, so that 100% means all."""
+    """Format a percentage with one decimal, rounded down so that only the whole shows as 100%."""
     return f"{part * 1000 // whole / 10:g}%" if whole else "-"
 
 

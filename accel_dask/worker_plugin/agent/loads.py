@@ -162,7 +162,8 @@ class HostLoads:
         Raises:
             AccelError: If the loader as a whole failed.
         """
-        ids = sorted(wanted.shard_id for wanted in order.rollups)  # a fixed order of locking
+        # Sorted to lock in a fixed order.
+        ids = sorted(wanted.shard_id for wanted in order.rollups)
         with ExitStack() as loading:
             for shard_id in ids:
                 self._files.begin_load(shard_id)

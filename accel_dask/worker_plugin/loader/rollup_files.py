@@ -74,7 +74,8 @@ def _load_base(
     unsorted = replace(order, task=replace(order.task, sort_by=()), max_file_bytes=_UNLIMITED_BYTES)
     try:
         build(unsorted, file, spill, fetch(order, spill / "objects", on_progress))
-    except QuotaExceeded as error:  # It is not the tenant's quota that is exceeded.
+    # The exceeded limit is not the tenant's quota, so report a different error.
+    except QuotaExceeded as error:
         raise NotAcceleratable(str(error)) from error
 
 
@@ -103,7 +104,8 @@ def _build(
 ) -> ShardManifest:
     started, task = time.monotonic(), order.task
     table = rollup_table(DatasetId(order.tenant, order.dataset), wanted.rollup, task.columns)
-    # Without source bytes, the file gets small blocks. Most rollups would not fill a large one.
+    # Setting `source_bytes` to 0 selects a small block size. Most rollups would not fill a large
+    # block.
     with new_database(replace(order, task=replace(task, source_bytes=0)), file, spill) as database:
         database.execute(f"ATTACH {quoted_text(str(base))} AS base (READ_ONLY)")
         database.execute("CREATE VIEW main.data AS FROM base.main.data")

@@ -1,4 +1,4 @@
-"""A cached result, and the memory that it is charged for."""
+"""A cached result, and the accounting of its memory use."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ class CachedResult:
 
     statement: Statement
     version: DataVersion
-    """The version on which the result was last found to be valid."""
+    """The most recent data version for which the result is known to be valid."""
     query: Query
     """A query that computes the result again. It belongs to no session or transaction."""
     plan: QueryPlan
     """The plan that computed the result, without its routes and fragments."""
     schema: pa.Schema
     messages: tuple[bytes, ...] = ()
-    """The batches as Arrow IPC messages. These are copies, so they retain no larger buffer."""
+    """The batches as Arrow IPC messages. They are copied, so they keep no larger buffer alive."""
     rows: int = 0
     result_bytes: int = 0
     """The size of the result as the `max_result_bytes` limit measures it."""
@@ -46,9 +46,9 @@ class CachedResult:
     size: int = 0
     """The number of bytes that the entry counts against its tenant's budget."""
     hits: int = 0
-    """The number of hits, including some of the hits on earlier versions of the result."""
+    """The number of cache hits. Some are carried over from earlier versions of the result."""
     hits_when_spared: int = 0
-    """The value of `hits` when eviction last passed over the entry."""
+    """The value of `hits` when the entry was last considered for eviction and kept."""
     shortcuts: set[Hashable] = field(default_factory=set)
     """The keys of the encoded responses that were made from this result."""
 

@@ -71,6 +71,7 @@ def version_of(plan: QueryPlan, engine: str = "") -> DataVersion:
     content = tuple(
         (used.dataset_id, columns[used.dataset_id], used.content) for used in plan.datasets
     )
-    # Disabling a rollup must also hide the results that were or are being computed from it.
+    # Disabling a rollup changes the version. This hides the results that come from that rollup,
+    # including those that are still being computed.
     disabled = tuple(route.disabled_rollups for route in plan.routes)
     return DataVersion((content, disabled), (epochs, disabled))

@@ -1,4 +1,4 @@
-"""One query's use of the result cache: find its result, wait for an equal query, or store it."""
+"""One query's use of the result cache: finding, waiting for or storing the query's result."""
 
 from __future__ import annotations
 
@@ -20,23 +20,27 @@ from flightsql_gateway.pipeline.result_cache.streams import HitStream, ReadAhead
 
 NOT_CACHED: Final = "the result was not in the result cache"
 MAX_WAITING: Final = 1024
-"""The number of a tenant's queries that may wait for equal queries. Each occupies a thread."""
+"""The maximum number of a tenant's queries that may wait for the result of an identical query. Each
+waiting query occupies a thread.
+"""
 _ENTRY_PARTS: Final = 16
 """One result may use the tenant's budget divided by this number."""
 _MAX_ENTRY_BYTES: Final = 16 * 1024 * 1024
-"""The size limit of one result for any budget, because a result is buffered until it is stored."""
+"""The maximum size of one cached result, whatever the budget. There is a limit because a result is
+buffered until it is stored.
+"""
 _POLL_SECONDS: Final = 0.5
 _CALLER_SPECIFIC: Final = (QueryCancelled, DeadlineExceeded, ResourceExhausted)
-"""The errors that say nothing about whether an equal query would fail."""
+"""The errors that concern only one caller, so that an identical query may still succeed."""
 
 
 @dataclass(slots=True)
 class _Computation:
-    """A query in progress whose result equal queries are waiting for."""
+    """A running query. Identical queries wait for its result instead of running themselves."""
 
     waiters: list[threading.Event] = field(default_factory=list)
     has_failed: bool = False
-    """Whether it failed in a way that equal queries are likely to repeat."""
+    """Whether the query failed with an error that identical queries would probably also get."""
 
 
 class Computations:
@@ -44,7 +48,7 @@ class Computations:
 
     def __init__(self) -> None:
         self.waiting = 0
-        """The number of queries that are waiting for an equal query."""
+        """The number of queries that are waiting for the result of an identical query."""
         self._lock = threading.Lock()
         self._running: dict[object, _Computation] = {}
 
@@ -62,7 +66,9 @@ class Computations:
             waiter.set()
 
     def wait(self, key: object, scope: CancelScope) -> bool:
-        """Wait until the computation of `key` ends. Return False if waiting again is pointless.
+        """Wait until the computation of `key` ends.
+
+        Return False if the caller should run its query itself instead of waiting again.
 
         Raises:
             QueryCancelled, DeadlineExceeded: If the waiting query is canceled or times out.
@@ -108,8 +114,9 @@ class Bypass:
 class Lookup:
     """A context manager that finds the result of a query, or else lets the caller store it.
 
-    Of several equal queries that miss at the same time, one computes the result, and the others
-    wait for it without a slot. If that query is canceled, one of the waiting queries takes over.
+    If several identical queries miss the cache at the same time, one computes the result. The
+    others wait for that result without occupying a slot. If the running query is canceled, one of
+    the waiting queries takes over.
     """
 
     def __init__(
@@ -123,10 +130,10 @@ class Lookup:
         *,
         stored_since: float,
     ) -> None:
-        """Create the lookup. It ignores results from before the monotonic time `stored_since`."""
+        """Create the lookup. Results stored before `stored_since` (monotonic time) are ignored."""
         self.hit: HitStream | None = None
         self.reason = NOT_CACHED
-        """Why there is no hit."""
+        """Why the result was not found in the cache."""
         self._results = results
         self._computations = computations
         self._query = query
@@ -138,14 +145,14 @@ class Lookup:
         self._version: Final = version_of(plan, engine)
         self._may_store = True
         self._computes: object | None = None
-        """The key under which equal queries wait for this one, if they may."""
+        """The key by which identical queries wait for this query, or None if they do not."""
 
     def __enter__(self) -> Lookup:
         key = (self._statement, self._version.epochs)
         while not self._find():
             if self._computations.begin(key):
                 self._computes = key
-                if self._find():  # An equal query has finished since the first attempt.
+                if self._find():  # An identical query has finished since the first attempt.
                     self._release()
                 break
             if not self._computations.wait(key, self._scope):
@@ -159,7 +166,8 @@ class Lookup:
         """Read `stream` to its end, store the result, and return a stream of the same batches.
 
         The result is read here, not at the client's pace, so that a slow client cannot delay the
-        equal queries that wait. Reading stops early if the result is too large to cache.
+        identical queries that are waiting for it. Reading stops early if the result is too large to
+        cache.
 
         Raises:
             AccelError: If the query fails. Nothing is stored, and `stream` is closed.
@@ -186,7 +194,8 @@ class Lookup:
             entry.result_bytes = max(size, measured.bytes)
         self.reason = unusable_because or self.reason
         self._results.add(entry, budget)
-        # If the budget is too small even for this entry, equal queries must not wait in turn.
+        # If the entry did not fit in the budget, report a failure. Otherwise the waiting queries
+        # would run one after another.
         self._release(has_failed=self._results.find(self._statement, version) is None)
         return ReadAheadStream(stream, batches, is_complete=is_complete)
 
@@ -229,8 +238,8 @@ class Lookup:
 def why_unusable(entry: CachedResult, plan: QueryPlan) -> str:
     """Return why a query with `plan` cannot use `entry`, or an empty string if it can.
 
-    A query whose limits the result exceeds is executed, so that it fails as it would without a
-    cache.
+    An entry is unusable if its result exceeds the query's limits. The query is then executed, so
+    that it fails as it would without a cache.
     """
     limits = plan.limits
     is_within = (

@@ -1,9 +1,9 @@
-"""Shortcuts: complete protocol responses that a repeated request can be sent without any stage.
+"""Shortcuts: stored protocol responses that let a repeated request skip the whole pipeline.
 
-A protocol may store the bytes that it sent for a cache hit, under a key that covers the request
-and the session's state. The bytes are valid only while the tenant's part of the routing table is
-unchanged, because it contains everything else that a response depends on: epochs, columns and the
-quota. After a change, the next request takes the ordinary path and renews the shortcut.
+A protocol may store the bytes that it sent for a cache hit, under a key that covers the request and
+the session's state. The bytes are valid only while the tenant's part of the routing table is
+unchanged, because that part contains everything else that a response depends on: epochs, columns
+and the quota. After a change, the next request takes the ordinary path and renews the shortcut.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SHORTCUT_BYTES: Final = 4096
 
 
 class RouteTokens:
-    """Assigns one token to consecutive routing tables that are the same for a tenant. Thread-safe.
+    """Issues a token that changes when a tenant's routes or quota change. Thread-safe.
 
     Every write to the metastore produces a new routing table, but few writes affect a tenant.
     """
@@ -49,8 +49,8 @@ class RouteTokens:
 class Shortcut:
     """The encoded response to one request. Thread-safe.
 
-    Building a receipt takes longer than a hit. The hits since the last delivery of receipts
-    therefore share one receipt, whose `repeats` field counts them.
+    Building a receipt takes longer than serving a cache hit. The hits since the last delivery of
+    receipts therefore share one receipt, whose `repeats` field counts them.
     """
 
     def __init__(

@@ -35,7 +35,8 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 _UNCONFIRMED_SECONDS: Final = 1.0
 """How long a result is reused while the gateway's routing table may be outdated.
 
-Only executors can then tell that an epoch was replaced, by rejecting the queries that read it.
+In that state, the gateway learns that an epoch was replaced only when an executor rejects a query.
+Queries must therefore reach the executors regularly.
 """
 
 
@@ -79,8 +80,8 @@ class ResultCache:
     ) -> Lookup | Bypass:
         """Return a context manager that finds the result of `query`, or lets the caller store it.
 
-        Entering it waits if an equal query is running. `fallback` describes the fallback engine,
-        if `plan` runs on one.
+        Entering the context blocks while an identical query is running. `fallback` describes the
+        fallback engine, if `plan` runs on one.
         """
         if plan is None:
             return Bypass("no executor was available when the query arrived")
@@ -176,7 +177,7 @@ class ResultCache:
         )
 
     def popular(self, tenant: TenantId, limit: int) -> list[CachedResult]:
-        """Return the newest results of the tenant's `limit` statements with the most hits."""
+        """Return the newest result of each of the tenant's most-hit statements, up to `limit`."""
         cache = self._caches.get(tenant)
         usable = (e for e in cache.results.newest() if not e.unusable_because) if cache else ()
         return heapq.nlargest(limit, usable, key=lambda entry: entry.hits)

@@ -19,11 +19,15 @@ from flightsql_gateway.pipeline.result_cache.keys import DataVersion, Statement
 S = TypeVar("S")
 
 MAX_VERSIONS: Final = 3
-"""The number of results per statement. Transactions and `AS OF` queries read older versions."""
+"""The maximum number of cached results per statement, one for each version of the data.
+Transactions and `AS OF` queries read older versions.
+"""
 _PROBATION_PARTS: Final = 4
 """The probation queue may use the budget divided by this number."""
 _MAX_SHORTCUTS: Final = 16
-"""The number of encoded responses per result. They differ by user, settings and SQL text."""
+"""The maximum number of encoded responses per result. Responses differ by user, settings and SQL
+text.
+"""
 
 
 class ResultStore(Generic[S]):
@@ -31,7 +35,7 @@ class ResultStore(Generic[S]):
 
     def __init__(self) -> None:
         self.shortcuts: Final[dict[Hashable, S]] = {}
-        """Read this without a lock, and change it only through `add_shortcut`."""
+        """The stored responses. Reading needs no lock. Add entries only through `add_shortcut`."""
         self._lock = threading.Lock()
         self._versions: dict[Statement, tuple[CachedResult, ...]] = {}
         self._probation: OrderedDict[CachedResult, None] = OrderedDict()
@@ -64,7 +68,7 @@ class ResultStore(Generic[S]):
         """Store `entry`, and evict entries until at most `budget` bytes are in use."""
         with self._lock:
             earlier = self._versions.get(entry.statement, ())
-            if earlier:  # A tile stays popular when its data changes.
+            if earlier:  # A popular statement stays popular when its data changes.
                 entry.hits = entry.hits_when_spared = earlier[0].hits // 2
             for number, other in enumerate(earlier, 2):
                 if number > MAX_VERSIONS or other.version.matches(entry.version):
@@ -107,7 +111,8 @@ class ResultStore(Generic[S]):
                 self._remove(entry)
 
     def _evict(self, budget: int) -> None:
-        # Hits arrive concurrently, so limit how many entries are spared in order to terminate.
+        # Limit how many entries are spared. Otherwise concurrent hits could keep this loop running
+        # forever.
         reprieves = len(self)
         while True:
             is_probation_full = self._probation_bytes > budget // _PROBATION_PARTS

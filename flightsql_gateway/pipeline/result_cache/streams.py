@@ -1,4 +1,4 @@
-"""The streams through which the pipeline reads a cache hit, and a result that was just stored."""
+"""The streams from which the pipeline reads cached results and newly stored results."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class HitStream:
     measured: Final = None
 
     def __init__(self, plan: QueryPlan, entry: CachedResult) -> None:
-        """Create the stream. `plan` is that of the current query, which names current epochs."""
+        """Create the stream. `plan` is the current query's plan, which has the current epochs."""
         self.plan: Final = plan
         self.entry: Final = entry
         self.schema: Final = entry.schema

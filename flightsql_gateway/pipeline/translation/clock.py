@@ -1,4 +1,4 @@
-"""Gives each statement one reading of the clock, and writes it into the statement's SQL."""
+"""Reads the clock once for each statement, and writes that time into the statement's SQL."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def utc_now() -> dt.datetime:
 
 
 class ClockConstants:
-    """Replaces `now()` and its relatives with constants, with a cache per tenant. Thread-safe."""
+    """Replaces calls such as `now()` with constants, using a cache per tenant. Thread-safe."""
 
     def __init__(self, planner: Planner, tenants: TenantStates, budget: CacheBudget) -> None:
         self._planner = planner

@@ -39,7 +39,7 @@ class CpuBudget:
     def __init__(
         self, share: float, burst_seconds: float = 0.0, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        """Allow `share` of one core, and save up to `burst_seconds` of CPU time while idle."""
+        """Allow `share` of one core. Unused CPU time accumulates up to `burst_seconds`."""
         self._share = share
         self._burst_seconds = burst_seconds
         self._clock = clock
@@ -83,7 +83,7 @@ class BackgroundQueries:
 
     @contextmanager
     def scope(self, plan: QueryPlan, is_cancelled: Callable[[], bool]) -> Iterator[CancelScope]:
-        """Yield the scope in which `plan` can run. It ends if a client's query waits for a slot."""
+        """Yield a cancel scope for `plan`, which is canceled if a client waits for a slot."""
 
         def must_stop() -> bool:
             return is_cancelled() or self.admission.load(plan.tenant)[1] > 0

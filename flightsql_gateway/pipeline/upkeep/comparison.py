@@ -1,4 +1,4 @@
-"""Compares a result with a reference result, as far as an `Expectation` determines it."""
+"""Compares a result with a reference result, in the parts that an `Expectation` specifies."""
 
 from __future__ import annotations
 
@@ -11,16 +11,17 @@ import pyarrow as pa
 from flightsql_gateway.pipeline.upkeep.expectations import Expectation
 
 _NAN: Final = "NaN"
-"""The replacement for NaN, which must equal itself."""
+"""The value that replaces NaN before comparing, because NaN does not equal itself in Python."""
 _NUMBERS: Final = (pa.types.is_integer, pa.types.is_floating, pa.types.is_decimal)
 _COMPARABLE: Final = (
     *_NUMBERS, pa.types.is_boolean, pa.types.is_string, pa.types.is_large_string,
     pa.types.is_binary, pa.types.is_large_binary, pa.types.is_fixed_size_binary,
     pa.types.is_dictionary, pa.types.is_date, pa.types.is_time, pa.types.is_timestamp,
 )  # fmt: skip
-"""The types whose values are equal in Python exactly if they are equal in SQL.
+"""The types for which equality in Python is the same as equality in SQL.
 
-Intervals are missing because one month equals 30 days in SQL, and nested types may contain them.
+Intervals are excluded because one month equals 30 days in SQL. Nested types are excluded because
+they may contain intervals.
 """
 
 
@@ -61,12 +62,13 @@ class _Comparison:
             if index in compared
         }
         self._sort_keys: dict[int, float] = {}
-        """The tolerance of each sort key whose sequence of values is determined."""
+        """The tolerance for each sort column whose values must appear in the same order."""
         for index in expected.order:
             if index not in compared:
                 break
             self._sort_keys[index] = max(self._tolerances.get(index, ()), default=0.0)
-            if index in self._tolerances:  # Rounding decides whether the next key matters.
+            # Rounding errors can create or break ties, so later sort keys cannot be checked.
+            if index in self._tolerances:
                 break
 
     def difference(self) -> str:
@@ -109,7 +111,8 @@ class _Comparison:
 
 
 def _values(column: pa.ChunkedArray) -> list[Any]:
-    if pa.types.is_temporal(column.type):  # Python cannot represent all of them.
+    # Compare times as integers, because Python cannot represent every time value.
+    if pa.types.is_temporal(column.type):
         column = column.cast(
             pa.int32() if column.type.bit_width == pa.int32().bit_width else pa.int64()
         )

@@ -1,8 +1,9 @@
 """Works out which parts of a statement's result must be equal in every correct execution.
 
-SQL leaves much open: the order of rows, the rows that LIMIT keeps among ties, the last digits of a
-sum of doubles, and the value of an aggregate such as `first`. Whatever this module does not
-recognize counts as open, so it can miss a wrong result but does not reject a correct one.
+SQL leaves much unspecified, or *open*: the order of rows, the rows that LIMIT keeps among ties, the
+last digits of a sum of doubles, and the value of an aggregate such as `first`. Whatever this module
+does not recognize counts as open. Verification can therefore miss a wrong result, but does not
+reject a correct one.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _MAX_DIGITS: Final = 30
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Expectation:
-    """How to compute a reference result for a statement, and what must agree with it."""
+    """The SQL for a statement's reference result, and the parts of a result that must match it."""
 
     sql: str
     """The statement, with one more column at the end for each entry of `approximate`.
@@ -61,7 +62,7 @@ class Expectation:
     approximate: tuple[int, ...] = ()
     """The indexes of the columns that have rounding errors."""
     ignored: frozenset[int] = field(default_factory=frozenset)
-    """The indexes of the columns whose values are open."""
+    """The indexes of the columns that are not compared, because SQL leaves their values open."""
     order: tuple[int, ...] = ()
     """The columns by which the rows are sorted, up to the first sort key that is not a column."""
     limit: int | None = None
@@ -80,9 +81,10 @@ class _Statement(NamedTuple):
 def expectation_of(
     parsed: ParsedQuery, columns: Iterable[Column], names: list[str]
 ) -> Expectation | None:
-    """Return what is determined about a repeatable statement, or None if even its rows are open.
+    """Return which parts of a repeatable statement's result can be verified.
 
-    `columns` are the columns of the statement's datasets, and `names` those of its result.
+    Return None if correct executions could return different sets of rows. `columns` are the columns
+    of the statement's datasets, and `names` are the column names of its result.
     """
     tree = parsed.tree
     calls = [node for node in tree.walk() if _combines_rows(node)]
@@ -119,10 +121,11 @@ def _combines_rows(node: exp.Expr) -> bool:
 
 
 def _has_open_construct(parsed: ParsedQuery, call_count: int) -> bool:
-    """Return whether the statement has a construct that makes its set of rows open."""
+    """Return whether the statement has a construct that leaves its set of rows unspecified."""
     words = [folded(text.strip('"')) for kind, text in tokens(parsed.text) if kind != "space"]
     written = sum(word in _OVER_ROWS and following == "(" for word, following in pairwise(words))
-    if written != call_count or not _OPEN_WORDS.isdisjoint(words):  # sqlglot hides some calls.
+    # Compare the counts, because sqlglot's tree omits some of the calls in the text.
+    if written != call_count or not _OPEN_WORDS.isdisjoint(words):
         return True
     return any(
         (isinstance(node, exp.Limit | exp.Offset) and node.parent is not parsed.tree)
@@ -177,7 +180,10 @@ def _is_exact_number(node: exp.Expr, columns: set[str]) -> bool:
 
 
 def _open_items(statement: _Statement, open_calls: list[exp.Expr]) -> set[int] | None:
-    """Return the result columns that contain `open_calls`, or None if the calls affect rows."""
+    """Return the result columns that contain `open_calls`, whose values are unspecified.
+
+    Return None if these calls also affect which rows the statement returns.
+    """
     tree, items = statement
     indexes = {id(item): index for index, item in enumerate(items)}
     found: set[int] = set()
@@ -207,7 +213,10 @@ def _clause_of(node: exp.Expr, tree: exp.Expr) -> exp.Expr:
 
 
 def _is_aggregated(column: exp.Column) -> bool:
-    """Return whether `column` is read by a plain aggregate, where it cannot be an alias of one."""
+    """Return whether `column` is inside an aggregate call that is not a window function.
+
+    In that position, the name cannot refer to the alias of another aggregate.
+    """
     is_argument = column.find_ancestor(exp.AggFunc, exp.Filter) is not None
     return is_argument and column.find_ancestor(exp.Window) is None
 
@@ -238,7 +247,7 @@ def _tolerance(node: exp.Expr, text: SplicedText) -> str:
 
 
 def _order(statement: _Statement, names: list[str]) -> Iterator[int]:
-    """Yield the result column of each sort key, and stop at the first key that has none."""
+    """Yield the result column of each sort key, up to the first key that is not in the result."""
     order = statement.tree.args.get("order")
     for ordered in order.expressions if order else ():
         key = ordered.this

@@ -68,7 +68,7 @@ class _Tenant:
     """The verification state of one tenant."""
 
     rollup_queries: dict[DisabledRollups, Query] = field(default_factory=dict)
-    """For each combination of rollups, the latest query that read it and is not yet verified."""
+    """For each combination of rollups, the latest unverified query that read those rollups."""
     wrong_rollups: dict[tuple[DatasetId, str], str] = field(default_factory=dict)
     """How the result of each wrong rollup differed."""
     wrong_result: tuple[float, str] | None = None
@@ -210,7 +210,10 @@ class Verifier:
     def _difference(
         self, query: Query, found: pa.Table, plan: QueryPlan, table: RoutingTable
     ) -> str | None:
-        """Return how `found` differs from the result of the rows, or None if that is unknown."""
+        """Describe how `found` differs from a result that is computed from the dataset's rows.
+
+        Return an empty string if the results agree, and None if they cannot be compared.
+        """
         is_small = found.num_rows * found.num_columns <= _MAX_CELLS
         if plan.not_repeatable or not is_small:
             return None
@@ -226,7 +229,8 @@ class Verifier:
         reference = self._rows(query, plan, table)
         if not (how := difference(found, reference, expected)):
             return ""
-        # If the rows give varying results too, the statement is less determined than it seems.
+        # Compute the reference again. If it varies too, the statement is nondeterministic and the
+        # difference proves nothing.
         again = self._rows(query, plan, table)
         again = again.select(range(again.num_columns - len(expected.approximate)))
         return None if difference(again, reference, expected) else how

@@ -48,7 +48,7 @@ class Warmer:
     ) -> None:
         """Create a warmer that defers a change for at most `seconds`."""
         self.counts: Final = TenantLocal(tenants, lambda _: Counter[str]())
-        """For each tenant, the number of popular results by what happened to them at a switch."""
+        """For each tenant, the number of popular results with each warming outcome."""
         self._routing = routing
         self._results = results
         self._queries = queries
@@ -69,7 +69,8 @@ class Warmer:
 
     def begin(self, deferral: Deferral) -> None:
         """Warm the caches on a new thread, and end the deferral when that is done or overdue."""
-        # The plans stay apart until the switch, because they would displace the plans in use.
+        # Keep the new plans in a separate cache until the switch, because they would displace the
+        # plans in use.
         plans = self._queries.planner.draft_cache(deferral.tenant)
         # The timer has its own thread, so that the time limit holds even if warming is blocked.
         timer = threading.Timer(self._seconds, self._switch, (deferral, plans))
@@ -86,7 +87,8 @@ class Warmer:
             raise
 
     def _popular(self, tenant: TenantId) -> list[CachedResult]:
-        # Each recomputation halves the hits, so a result that is no longer requested drops out.
+        # Each recomputation halves a result's hit count, so a result that is no longer requested
+        # eventually stops being warmed.
         entries = self._results.popular(tenant, MAX_RESULTS)
         return [entry for entry in entries if entry.hits and can_rerun(entry)]
 
@@ -141,7 +143,7 @@ class Warmer:
             return "unchanged"
         if entry.cpu_ms / 1000 > self._seconds * plan.limits.threads:
             return "skipped"  # It cannot finish in time, and would hold up the other results.
-        # The query continues after the switch, since clients' equal queries then wait for it.
+        # Keep running after the switch, because identical client queries wait for this result.
         with (
             queries.scope(plan, lambda: False) as scope,
             self._results.lookup(query, plan, scope) as cached,

@@ -14,10 +14,11 @@ _STREAK: Final = 3
 
 
 class Shortcuts:
-    """Finds and stores responses, which all sessions of one user with equal settings share.
+    """Finds and stores the encoded responses to repeated requests.
 
-    Use it only outside a transaction. In both methods, the `repr` of `state` must show all session
-    state that affects a response. The caller must never mutate a state that it has passed.
+    All sessions with the same user and settings share these responses. Use this class only outside
+    a transaction. In `find` and `add`, the `repr` of `state` must show all session state that
+    affects a response. The caller must never mutate a state that it has passed.
     """
 
     def __init__(self, session: Session, protocol: str) -> None:
@@ -30,7 +31,7 @@ class Shortcuts:
 
     @property
     def is_repeating(self) -> bool:
-        """Whether all recent requests had a stored response, so that the next one may have too."""
+        """Whether all recent requests had a stored response, so the next one probably has one."""
         return self._streak >= _STREAK
 
     def skip(self) -> None:

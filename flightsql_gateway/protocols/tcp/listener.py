@@ -5,7 +5,8 @@ never handed from one thread to another. After `LINGER_SECONDS` without a comman
 and the listener watches the connection until the next command arrives.
 
 The listener also takes over a connection that keeps repeating cached queries, and sends the stored
-responses itself. Many threads would spend more time on passing the GIL than on such responses.
+responses itself. With one thread for each of these connections, switching the GIL between the
+threads would take longer than sending the responses.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ from accel_dask.model.type_names import FLOATS, INTEGERS, abbreviated, enum_labe
 MAX_DIGITS: Final = 38
 _INT64_DIGITS: Final = 18
 _DOUBLE_DIGITS: Final = 15
-"""The number of decimal digits that are always converted to the nearest DOUBLE."""
+"""A decimal number with at most this many digits always converts to the nearest DOUBLE."""
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),(\d+)\)")
 _EXACT_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?")
 _INTEGER_DIGITS: Final = {
@@ -65,7 +65,7 @@ _SIGNATURES: Final[dict[tuple[str, ...], str]] = {
     ("NOT", "BOOLEAN"): "BOOLEAN",
     ("length", "VARCHAR"): "BIGINT",
 }
-"""The result types of the functions that have no rule of their own, by name and argument types."""
+"""The result type for each function name and argument types, for functions not in `_RULES`."""
 
 
 def typed(node: Expression, resolve: Callable[[Expression], Expression]) -> Expression:
@@ -179,7 +179,8 @@ def _keys(operands: Sequence[Expression], kind: str) -> list[str]:
 def _common_type(name: str, operands: Sequence[Expression], *, is_result: bool = True) -> str:
     """Return the type to which DuckDB converts `operands` to compare or combine them.
 
-    Unless `is_result` is set, the width of an exact type may differ from DuckDB's.
+    If `is_result` is False, a returned integer or decimal type may have a different width than the
+    type that DuckDB chooses.
     """
     operands = [operand for operand in operands if operand.type != "NULL"]
     kinds = {operand.type for operand in operands}

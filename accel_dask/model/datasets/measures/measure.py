@@ -41,7 +41,7 @@ _STORED: Final = {
     "bool_and": ("min",),
     "bool_or": ("max",),
 }
-"""For each supported aggregate, the functions of the measures from which it is computed."""
+"""For each supported aggregate, the functions that a rollup must store to compute it."""
 _OF_BOOLEANS: Final = frozenset(["bool_and", "bool_or", "count_if", "countif"])
 _PREFIX: Final = "rollup:"
 """The prefix of measure column names, chosen to avoid collisions with source columns."""
@@ -53,9 +53,10 @@ of a trillion values cannot overflow.
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """An aggregate of a typed expression, or of all rows if `argument` is None.
+    """A value that a rollup stores: an aggregate of the expression `argument`.
 
-    Two measures are equal if they have equal values, even if their spellings or types differ.
+    `argument` is None for `count(*)`. Two measures are equal if they always compute the same value,
+    even if their spellings or types differ.
     """
 
     function: str
@@ -106,7 +107,7 @@ class Measure:
         value = self.argument_sql
         if self.function != MEAN:
             return f"CAST({self.function}({value}) AS {self.type})"
-        # The bounds make the mean of equal values exact, so that their variance is exactly 0.
+        # Clamping to min and max makes the mean of equal values exact, so their variance is 0.
         value = f"CAST({value} AS DOUBLE)"
         return f"least(greatest(favg({value}), min({value})), max({value}))"
 
@@ -155,7 +156,7 @@ def parse_aggregate(text: str) -> tuple[str, Expression | None]:
 
 
 def stored_measures(function: str, argument: Expression | None) -> tuple[Measure, ...]:
-    """Return the measures from which an aggregate of the typed expression `argument` is computed.
+    """Return the measures that a rollup must store to compute `function(argument)`.
 
     Raises:
         UnsupportedExpression: If the aggregate does not support the argument's type.
@@ -179,7 +180,8 @@ def _refusal(function: str, argument: Expression) -> str:
         return "" if kind == "BOOLEAN" else "it is not a condition"
     if size is None and kind not in FLOATS and kind != "UHUGEINT":
         return "it is not a number"
-    # The translators cast expressions to the widest type, which says nothing about their values.
+    # Only plain columns are checked. The dialect translators cast expressions to the widest type,
+    # so the type of an expression says nothing about the size of its values.
     is_wide = size is not None and size[0] > _MAX_SUMMED_DIGITS and argument.operator == "COLUMN"
     may_overflow = kind == "UHUGEINT" or (is_wide and function not in VARIANCES)
     return "its sums may overflow" if may_overflow else ""

@@ -99,7 +99,7 @@ def parse_call(text: str) -> tuple[str, Expression | None]:
 
 
 def sql_of(node: Expression, name_of: Callable[[Expression], str]) -> str:
-    """Return the SQL of `node`. `name_of` returns the SQL of a column."""
+    """Return the SQL of `node`, calling `name_of` to get the SQL of each column reference."""
     if node.operator == "COLUMN":
         return name_of(node)
     if node.operator in LITERALS:
@@ -129,7 +129,7 @@ def sql_of(node: Expression, name_of: Callable[[Expression], str]) -> str:
 
 
 def plain_or_quoted(name: str) -> str:
-    """Return `name` as it is written in the declaration of a rollup."""
+    """Return `name` for use in a rollup declaration, with quotes only if it needs them."""
     return name if _WORD.fullmatch(name) and folded(name) not in _RESERVED else quoted(name)
 
 
