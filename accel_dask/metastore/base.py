@@ -184,7 +184,8 @@ class Watch(Protocol):
 class StateStore(Protocol):
     """A connection to the metastore. It is thread-safe, but must not be used across a fork.
 
-    Every method may raise `StoreMismatch`, or `StoreUnavailable` if nothing was changed.
+    Every method may raise `StoreMismatch` or `StoreUnavailable`. `StoreUnavailable` guarantees that
+    the call changed nothing.
     """
 
     def read(self, prefix: str = "", *, keys_only: bool = False) -> Listing:
@@ -207,8 +208,8 @@ class StateStore(Protocol):
     def watch(self, prefix: str, from_revision: int) -> Watch:
         """Watch the keys under `prefix`, starting with `from_revision`, which must be at least 1.
 
-        The watch ends with `WatchCompacted` if the metastore compacts its history up to a revision
-        that the watch has not delivered yet.
+        The watch ends with `WatchCompacted` if it falls behind. This happens when a compaction of
+        the metastore's history reaches a revision before the watch has delivered that revision.
         """
 
     def lease(
@@ -220,8 +221,8 @@ class StateStore(Protocol):
         """Grant a lease and keep renewing it, three times per `ttl_seconds`.
 
         Args:
-            may_renew: A health check. The lease is renewed only while this function returns True,
-                so the lease expires if the work that it protects stops making progress.
+            may_renew: A health check. Renewals continue only while this function returns True.
+                If the lease holder gets stuck, the lease therefore expires.
         """
 
     def has_revision(self, revision: int) -> bool:

@@ -1,4 +1,4 @@
-"""Stores statistics about queries: the gateways' reports and the master's ledgers.
+"""Stores query statistics. Gateways write reports, and the master combines them into ledgers.
 
 Reports and ledgers exist for two subjects: the shards that queries read (heat), and the rollups
 that queries need.
@@ -50,7 +50,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 _UNSORTED: Final = msgspec.json.Encoder()
-"""An encoder that, unlike `encode`, accepts sets whose elements have no order."""
+"""An encoder that also accepts sets of unsortable elements. `encode` rejects such sets."""
 
 
 def send_reports(
@@ -101,7 +101,7 @@ def send_needs(
 
 
 def take_needs(store: StateStore, token: FencingToken) -> list[NeedsReport]:
-    """Return the stored reports on the rollups that queries need, and delete them."""
+    """Return the rollup statistics that gateways have stored, and delete them."""
     return [report for one in _take(store, token, NEEDS, list[NeedsReport]) for report in one]
 
 

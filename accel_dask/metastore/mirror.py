@@ -177,10 +177,10 @@ class Mirror:
         self._publish(revision, _changes_of(events))
 
     def _replace(self, revision: int, items: deque[KeyValue]) -> None:
-        """Replace the cluster view with the records in `items`, a complete listing of the
-        metastore.
+        """Replace the cluster view with the records in `items`.
 
-        Only changed records are decoded. `items` is emptied during decoding, to limit peak memory.
+        `items` must be a complete listing of the metastore. Only changed records are decoded. The
+        `items` queue is emptied during decoding, to limit peak memory.
         """
         changes: _Changes = dict.fromkeys(self._view.entries)
         while items:

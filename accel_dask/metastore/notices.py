@@ -31,10 +31,11 @@ class Requested:
 def notify(
     store: StateStore, dataset: DatasetId, by: str, snapshot: str | None = None
 ) -> Requested:
-    """Request a publish of `snapshot`, or of the newest snapshot if it is None.
+    """Request a publish of `snapshot`, or of the newest snapshot if `snapshot` is None.
 
-    The request may be combined with one that is already queued. In either case, the master reads
-    the source after this call began, so it sees all data that was written before the call.
+    The new request may be combined with a request that is already queued. Even then, the master
+    reads the source after this call began. The publish therefore sees all data that was written
+    before the call.
 
     Raises:
         StoreError: If the request could not be written.

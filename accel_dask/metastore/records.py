@@ -68,8 +68,8 @@ def new_publish_request(dataset: DatasetId, by: str, snapshot: str | None = None
 def read_view(store: StateStore, *only: type[Record]) -> ClusterView:
     """Read all records at one revision, and return them as a cluster view.
 
-    To read a subset, pass the wanted record types as the `only` arguments. Each type is then read
-    separately, and the view has the revision of the first read.
+    To read a subset, pass the wanted record types after `store`. Each type then needs a separate
+    read. The view's revision is the revision of the first read.
     """
     prefixes = [keys_under((record_type.KIND,)) for record_type in only] or [RECORDS]
     listings = [store.read(prefix) for prefix in prefixes]

@@ -17,9 +17,10 @@ from accel_dask.model.serving.replica import Replica
 from accel_dask.model.views.tree import differences
 
 BUSY_HOSTS: Final = ("busy hosts",)
-"""A cache key that represents the set of busy hosts. The master caches its decisions, and a
-decision that reads `Ages.busy_hosts` depends on this key. When the set changes, pass the key to
-`Incremental.touch` to invalidate those decisions.
+"""The cache key for the set of busy hosts.
+
+The master caches its decisions. Any decision that reads `Ages.busy_hosts` depends on this key. When
+the set of busy hosts changes, pass the key to `Incremental.touch` to invalidate those decisions.
 """
 
 
@@ -56,7 +57,7 @@ class Ages:
 
     @property
     def busy_hosts(self) -> frozenset[WorkerId]:
-        """The hosts whose Dask worker is too busy with other tasks to run its pending loads."""
+        """The hosts where shard loads cannot start because other Dask tasks occupy the worker."""
         self._view.read(BUSY_HOSTS)
         return self._busy_hosts
 

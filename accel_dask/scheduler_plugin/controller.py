@@ -201,10 +201,13 @@ class Controller:
     def _lead(self, token: FencingToken | None, view: ClusterView) -> bool:
         """Update the leadership state, and return whether this master may make decisions on `view`.
 
-        `token` is the current fencing token. If it is None, this master may no longer be the
-        leader, and its work is suspended. If it equals the previous token, the work resumes. Any
-        other token starts a new term as leader. The result is also False until `view` includes this
-        master's latest writes.
+        `token` is the current fencing token:
+
+        - If `token` is None, this master may no longer be the leader, and its work is suspended.
+        - If `token` has not changed since this master last led, the work resumes.
+        - Any other token starts a new term as leader.
+
+        Even the leader must wait until `view` includes its latest writes.
         """
         if token is None:
             self._suspend()
@@ -241,8 +244,8 @@ class Controller:
                     return
             self._want_loads(round_)
             self._publishing.run_maintenance(round_)
-            # Merging and blob deletion exclude each other, because a merge may store the same load
-            # plan that is being deleted.
+            # Never merge and delete blobs at the same time. A merge might store a load plan while
+            # an identical plan is being deleted.
             if not self._merging.is_storing:
                 self._collect_blobs(round_)
             self._merge(round_)
@@ -403,9 +406,9 @@ class Controller:
     def _sweep_blobs(self, token: FencingToken) -> None:
         """Delete the unused load plans that earlier leaders left in the metastore.
 
-        This runs after an election, before the new leader plans anything. Background jobs of
-        earlier leaders may still be running. They cannot interfere, because the metastore rejects
-        writes that carry an old fencing token.
+        This method runs after an election, before the new leader plans anything. Earlier leaders
+        may still have background jobs running. Those jobs cannot interfere, because the metastore
+        rejects any write with an old fencing token.
         """
         stored = frozenset(list_blobs(self._store))
         self._digests = needed_digests(self._mirror.view)

@@ -16,9 +16,10 @@ from accel_dask.scheduler_plugin.round import Round
 
 CHECK_SECONDS: Final = 300.0
 MAX_HOURS: Final = 3
-"""The master warns if etcd still has revisions that are this many hours old. The limit is above two
-hours, because an etcd that is configured to retain one hour of history can keep up to two hours of
-it.
+"""The master warns if etcd still has revisions that are this many hours old.
+
+The limit must exceed two hours. Even with a retention period of one hour, etcd can keep up to two
+hours of history.
 """
 
 

@@ -90,7 +90,7 @@ class Jobs:
         self._abandoned.setdefault(key, []).append(job)
 
     def abandoned(self, key: Hashable) -> tuple[Job, ...]:
-        """Return the abandoned jobs of `key` whose threads are still running."""
+        """Return the jobs that were abandoned but are still running, for the given key."""
         running = [job for job in self._abandoned.pop(key, ()) if not job.returned.is_set()]
         if running:
             self._abandoned[key] = running

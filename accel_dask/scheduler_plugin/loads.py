@@ -26,8 +26,8 @@ from accel_dask.system.retry import Backoff
 logger = logging.getLogger(__name__)
 
 TASK_PREFIX: Final = "accel-load"
-"""The prefix of the Dask task key of every load, which appears in Dask's task stream. All loads
-share one prefix, because Dask keeps each prefix in memory forever.
+"""The prefix of each load's Dask task key. Dask's task stream displays this prefix. All loads share
+one prefix, because Dask keeps each prefix in memory forever.
 """
 
 _RUNS_PER_HOST: Final = 4
@@ -41,8 +41,8 @@ load is reported twice, by the Dask task and by the replica record, in either or
 the second report time to arrive.
 """
 _START_TIMEOUT_SECONDS: Final = 120.0
-"""The time within which the first load in a host's queue must start. Otherwise Dask is assumed to
-have lost the task.
+"""The timeout for a load to start once it is first in its host's queue. After the timeout, Dask is
+assumed to have lost the task.
 """
 _BUSY_SECONDS: Final = 10.0
 """A host is reported as busy once other tasks have blocked its loads for this long."""
@@ -95,8 +95,8 @@ class LoadDispatcher:
         self._runs: dict[Slot, _Run] = {}
         self._tried: dict[Slot, _Attempts] = {}
         self._full_since: dict[WorkerId, float] = {}
-        """Maps each host on which other Dask tasks are blocking a load to the time when the
-        blocking began.
+        """The time since which loads have been blocked, by host. A host is included only while
+        other Dask tasks keep one of its loads from starting.
         """
         self._busy_hosts: frozenset[WorkerId] = frozenset()
         self._client: Any = None
@@ -273,9 +273,9 @@ class LoadDispatcher:
         logger.info("Submitted load %s (shard %s) to %s.", wanted.name, wanted.shard_id, address)
 
     def _trim_span(self) -> None:
-        """Discard old entries from the metadata of the Dask span that contains the load tasks.
+        """Discard old metadata entries from the Dask span of the load tasks.
 
-        Dask appends an entry for every submitted task, so the list would otherwise grow without
+        Dask appends an entry for every submitted task, so the metadata would otherwise grow without
         limit.
         """
         group = self._scheduler.task_groups.get(TASK_PREFIX)

@@ -1,12 +1,13 @@
 """Computes the master's next commits as a pure function of the cluster view and the time.
 
-The controller calls this at every change and every tick. Commits are independent, so a conflict in
-one does not block the others, and a conflicting decision is made again on the next view. Once all
-commits have been applied, a second call returns nothing until a host, a gateway or the clock
-changes.
+The controller calls this module at every change and every tick. Commits are independent, so a
+conflict in one does not block the others, and a conflicting decision is made again on the next
+view. Once all commits have been applied, a second call returns nothing until a host, a gateway or
+the clock changes.
 
-A decision is repeated only when something that it read has changed, or at a deadline that it passed
-to `Ages.exceeds`. It must therefore depend on nothing but its round.
+Decisions are cached. A decision is recomputed only when one of its inputs changes, or when a
+timeout from `Ages.exceeds` expires. A decision must therefore read all of its inputs from its
+`Round`.
 """
 
 from __future__ import annotations
@@ -93,9 +94,9 @@ from accel_dask.scheduler_plugin.status.waiting import waiting_for
 
 _PLANNED: Final = ("planned view",)
 _MAX_PLACEMENTS: Final = 2
-"""The maximum number of datasets whose shards are reassigned to other hosts in one round of the
-control loop. Losing a rack can affect hundreds of datasets, and the limit keeps that work from
-delaying publishes.
+"""The maximum number of datasets that one round of the control loop moves to new hosts. Losing a
+rack can affect hundreds of datasets, and the limit keeps their reassignment from delaying
+publishes.
 """
 
 _Commits = tuple[Commit, ...]
@@ -365,9 +366,9 @@ def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Com
 
 
 def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Iterator[Commit]:
-    """Yield a commit that lists the hosts where the epoch's loads wait for other Dask tasks.
+    """Yield a commit that records on which hosts other Dask tasks delay the epoch's loads.
 
-    The list is shown to operators.
+    The list of hosts is shown to operators.
     """
     waited_for = {worker for worker, _ in missing_pairs(round_.view, placement)}
     busy = tuple(sorted(waited_for & round_.ages.busy_hosts))
@@ -397,7 +398,7 @@ def _idle_host(round_: Round, epoch: Epoch, placement: Placement) -> WorkerId | 
 
 
 def _differing_replicas(view: ClusterView, placement: Placement) -> str:
-    """Return an error message if the replicas of any shard contain different rows.
+    """Return an error message if two replicas of one shard disagree about its rows.
 
     Return an empty string if all replicas agree.
     """
@@ -479,7 +480,7 @@ def _validate(
 def _lost_since_loading(
     round_: Round, epoch: Epoch, placement: Placement, planned: _Planned
 ) -> Commit | None:
-    """Return the commit that moves the epoch back to LOADING if it lost a replica or a host."""
+    """Return a commit that moves the epoch back to LOADING if a replica or a host has been lost."""
     view = round_.view
     hosts = placement.hosts
     if lost_hosts(view, placement):
@@ -546,7 +547,7 @@ def _cold_failure(
             if executor is None or executor.state is not ExecutorState.FAILED:
                 return None
             if str(epoch) not in executor.reason and _is_shared(view, plan, epoch):
-                # Another epoch caused the failure, and the executor may start without it.
+                # Another epoch caused the failure. The executor may start once that epoch is gone.
                 return None
             failure = plan, executor.reason
     return failure
@@ -560,10 +561,10 @@ def _is_shared(view: ClusterView, plan: ExecutorPlan, epoch: Epoch) -> bool:
 
 
 def _serve(round_: Round, epoch: Epoch) -> Iterator[Commit]:
-    """Yield the commit that switches queries to `epoch`, or that marks it FAILED if it is invalid.
+    """Yield the commit that switches queries to `epoch`, or marks an invalid epoch as FAILED.
 
-    All epochs of an epoch set switch in a single commit. That commit is yielded only for the first
-    epoch of the set, once all of them are ready.
+    All epochs of an epoch set switch in a single commit, once they are all ready. That commit is
+    yielded only when `epoch` is the first epoch of the set.
     """
     before = round_.view.serving(epoch.dataset_id)
     together = switching_with(round_.view, epoch)

@@ -41,9 +41,11 @@ ShardsByEpoch = dict[tuple[str, EpochNumber], frozenset[ShardId]]
 """The IDs of the shards that an executor serves, keyed by dataset name and epoch number."""
 
 _MAX_REPLICA_REQUIREMENTS: Final = 64
-"""If a commit depends on at most this many replicas, it has one precondition per replica. With more
-replicas, it has one precondition per host, which covers all replicas on that host. The reason is
-that a transaction allows only a limited number of preconditions.
+"""The maximum number of replicas for which a commit has individual preconditions.
+
+Above this limit, the commit has one precondition per host instead. Each such precondition covers
+all replicas on its host. The limit is needed because a transaction allows only a limited number of
+preconditions.
 """
 _MAX_REQUIREMENTS: Final = 256
 """The maximum number of preconditions in a commit. An etcd transaction allows 512 comparisons, and
@@ -81,12 +83,12 @@ class Round:
     def commit(
         self, because: str, requires: Iterable[Requirement | Path], *changes: Change
     ) -> Commit:
-        """Return a commit of `changes` that succeeds only while this master is the leader.
+        """Return a commit that applies `changes`, but only while this master is the leader.
 
         Args:
             because: The reason for the commit, for operators.
-            requires: Further requirements. A path requires that its record is unchanged since this
-                round's view.
+            requires: Further preconditions. A record path means that the record must not have
+                changed since this round's view was read.
         """
         self.view.expire()  # Repeat the decision until the commit has been applied.
         required = dict.fromkeys(fence_by(self.view, self.token))
@@ -170,13 +172,16 @@ def is_ready_on(view: ClusterView, worker: WorkerId, shard_id: ShardId) -> bool:
 
 
 def is_intact(view: ClusterView, worker: WorkerId, shard_id: ShardId) -> bool:
-    """Return whether a host last reported its replica as READY, even if it has restarted since."""
+    """Return whether the shard's replica on `worker` was last reported as READY.
+
+    The report still counts if the host has restarted since then.
+    """
     replica = view.find(Replica, replica_path(worker, shard_id))
     return replica is not None and replica.state is ReplicaState.READY
 
 
 def live_pairs(view: ClusterView, placement: Placement) -> Iterator[tuple[WorkerId, ShardId]]:
-    """Yield the placement's (host, shard) pairs whose host is alive."""
+    """Yield the placement's (host, shard) pairs, skipping hosts that are not alive."""
     lost = lost_hosts(view, placement)
     for shard_id, workers in placement.hosts:
         for worker in workers:
@@ -204,9 +209,9 @@ def uncovered_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, 
 
 
 def is_loaded(view: ClusterView, epoch: Epoch) -> bool:
-    """Return whether all of the epoch's shards that should be in memory have been loaded.
+    """Return whether the epoch has finished loading. Cold shards are ignored.
 
-    Each such shard must have at least one live host, and be READY on all of its live hosts.
+    Every other shard must have at least one live host, and be READY on all of its live hosts.
     """
     placement = view.placement(epoch.dataset_id, epoch.number)
     return not (
@@ -298,9 +303,10 @@ def is_up(view: ClusterView, plan: ExecutorPlan) -> bool:
 def plan_serving(
     view: ClusterView, epoch: Epoch, placement: Placement, worker: WorkerId
 ) -> ExecutorPlan | None:
-    """Return the plan of the newest READY executor on `worker` that can serve `epoch`, or None.
+    """Return the plan of the newest executor that can serve `epoch` on `worker`, or None.
 
-    The executor must have attached all of the epoch's shards that are placed on that host.
+    The executor must be READY. It must also have attached every shard that the epoch has on that
+    host.
     """
     needed = attachments_of(epoch, shards_on(placement, worker))
     for plan in reversed(view.plans_on(worker, epoch.tenant)):
@@ -312,9 +318,10 @@ def plan_serving(
 def serving_plans(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, ...] | None:
-    """Return the plans of the READY executors that serve `epoch`, one for each of its live hosts.
+    """Return one executor plan for each live host of `epoch`.
 
-    Return None if a live host has no such executor, or if a hot shard has no live host.
+    Each plan belongs to a READY executor that serves the epoch. Return None if a live host has no
+    such executor, or if a hot shard has no live host.
     """
     plans = []
     workers = sorted({worker for worker, _ in live_pairs(view, placement)})
@@ -353,9 +360,10 @@ def cold_serving_plans(
 
 
 def executors_of(view: ClusterView, epoch: Epoch) -> tuple[ExecutorPlan, ...] | None:
-    """Return the plans of READY executors that together have all shards of a VALIDATING epoch.
+    """Return the plans of the executors that can serve a VALIDATING epoch.
 
-    Return None if some shards have no such executor yet, or if the epoch is not VALIDATING.
+    The executors are READY, and together they have all of the epoch's shards. Return None if some
+    shards have no READY executor yet, or if the epoch is not VALIDATING.
     """
     placement = view.placement(epoch.dataset_id, epoch.number)
     if placement is None or epoch.state is not EpochState.VALIDATING:
@@ -380,10 +388,10 @@ def inspection_results(view: ClusterView, epoch: Epoch) -> tuple[InspectionResul
 def replica_failure(
     view: ClusterView, placement: Versioned[Placement], load_attempts: int
 ) -> Replica | None:
-    """Return a replica in `placement` whose load has failed permanently, or None.
+    """Return a replica that has permanently failed to load, or None if `placement` has none.
 
     A failure is ignored if it happened before the placement was created or before the host last
-    restarted, because it then belongs to an earlier load.
+    restarted. Such a failure belongs to an earlier load.
     """
     for worker, shard_id in missing_pairs(view, placement.record):
         versioned = view.get(replica_path(worker, shard_id))

@@ -66,8 +66,9 @@ def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> 
     statistics, except for columns in which those statistics have been found to be wrong.
     """
     measured = [_measured(shard, view.ready_replicas(shard.shard_id)) for shard in epoch.shards]
-    # Keep the earlier contradictions unless every row has been measured. Rows that are cold, or
-    # that were deleted, may still contradict the source's statistics.
+    # Earlier epochs may have found errors (contradictions) in the source's statistics. Keep these
+    # errors unless every row has now been measured, because the contradicting rows may be cold or
+    # deleted.
     has_seen_all = all(measured) and epoch.idle_deletes is not IdleDeletes.APPLIED
     inherited = () if has_seen_all else epoch.contradictions
     contradictions = one_per_column((*found_contradictions(view, epoch), *inherited))
@@ -115,8 +116,8 @@ def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary 
     replica = next((one for one in replicas if one.stats), None)
     if replica is None:
         return None
-    # Leave an unknown row count unknown, because it marks a shard that cannot be trimmed, and such
-    # shards have a lower size limit for merges.
+    # If the source did not report a row count, do not fill it in. A missing count marks the shard
+    # as one that cannot be trimmed, and merges keep such shards smaller.
     rows = None if shard.rows is None and replica.rows else replica.rows
     return replace(shard, rows=rows, stats=(*replica.stats, *replica.fields))
 

@@ -172,7 +172,7 @@ class ExecutorRow(TenantScoped):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResidencyRow(DatasetScoped):
-    """The memory use of a dataset whose shards are loaded and evicted automatically."""
+    """The memory use of one dataset. Only datasets with automatic eviction have a row."""
 
     shards: int
     shards_hot: int
@@ -300,7 +300,7 @@ class ReuseRow(TenantScoped):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SlotShareRow(TenantScoped):
-    """The part of a tenant's concurrent query slots that is assigned to one gateway."""
+    """One gateway's share of a tenant's concurrent query slots."""
 
     gateway: str
     share: int
@@ -344,7 +344,7 @@ class QueryRow(TenantScoped):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailureRow(QueryRow):
-    """A group of a tenant's recently failed queries that have the same error code.
+    """A group of recently failed queries. All queries in a group share a tenant and an error code.
 
     The fields inherited from `QueryRow` describe the latest query in the group.
     """

@@ -46,7 +46,7 @@ def why_not_read(request: WebRequest, token: str) -> str:
         )
     if not _is_loopback(request.peer):
         return "Requests from other machines are not allowed. To allow them, set [web] token_file."
-    # Prevent DNS rebinding, in which another site points its own name at this machine.
+    # Prevent DNS rebinding, an attack that points an outside domain name at this machine.
     if not _is_this_machine(request.host):
         return (
             f"The host name {request.host[:100]!r} is not allowed. Use localhost or a loopback "

@@ -12,7 +12,8 @@ import dask.config
 from dask.utils import key_split
 
 _LENGTHS: Final = {
-    # About a dozen debug logs. Several retain the request for each load, with its list of files.
+    # The length of about a dozen debug logs. Several of these logs store each load request,
+    # including the request's list of files.
     "distributed.admin.low-level-log-length": 100,
     # The dashboard's System page shows no more samples than this.
     "distributed.admin.system-monitor.log-length": 1000,

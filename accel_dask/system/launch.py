@@ -35,7 +35,7 @@ if os.getppid() == int(sys.argv[1]):
 
 
 def dying_with_parent(argv: Sequence[str]) -> tuple[str, ...]:
-    """Wrap the command line of any program so that the program is killed when its parent exits."""
+    """Wrap a command line so that the program is killed when its parent process exits."""
     return (sys.executable, "-I", "-S", "-c", _LAUNCH, str(os.getpid()), *argv)
 
 

@@ -57,10 +57,10 @@ class LivenessMarker:
 
 
 def has_ended(name: str, seen_in: str) -> bool:
-    """Return whether the process that created the `LivenessMarker` called `name` has exited.
+    """Return whether another process has exited, by checking its `LivenessMarker`.
 
-    `seen_in` is the `liveness_scope` of that process. Return False if the marker cannot be checked
-    from this process.
+    `name` is the name of the marker, and `seen_in` is the `liveness_scope` of the other process.
+    Return False if the calling process cannot check the marker.
     """
     if not seen_in or seen_in != liveness_scope():
         return False

@@ -1,4 +1,4 @@
-"""Creates private directories, and rejects any that another user could have tampered with."""
+"""Creates private directories, and rejects directories that are open to tampering."""
 
 from __future__ import annotations
 
@@ -13,9 +13,11 @@ from accel_dask.errors import ConfigError
 def make_own_directory(directory: Path) -> None:
     """Create `directory` and any missing parents, accessible only to the current user.
 
-    An existing directory must belong to the current user. If the path is inside a world-writable
-    directory such as `/tmp`, each directory in between must belong to the current user or to root.
-    Otherwise another user could replace `directory`.
+    If `directory` already exists, it must belong to the current user.
+
+    The path may lead through a world-writable directory such as `/tmp`. Every directory between
+    that one and `directory` must then belong to the current user or to root. This rule prevents
+    other users from replacing `directory`.
 
     Raises:
         ConfigError: If the directory belongs to another user, is a link or is world-writable.

@@ -27,17 +27,18 @@ No query waits for background work. The idle scheduling class is not used, becau
 must make progress even on a host that is saturated with queries.
 """
 IRREVERSIBLE_NICE: Final = 3
-"""The nice value of background threads if the process lacks the privilege to raise their priority
-again later. It gives them half the normal CPU weight, whereas `BACKGROUND_NICE` gives a ninth.
+"""The nice value of background threads in an unprivileged process. Such a process cannot raise a
+thread's priority after lowering it. This value gives a thread half the normal CPU weight, whereas
+`BACKGROUND_NICE` gives a ninth.
 """
 PROC: Final = Path("/proc")
 _STEP: Final = 1.25
 """The factor by which a thread's CPU weight decreases when its nice value increases by 1."""
 _POLL_SECONDS: Final = 0.1
 _STARVED_SECONDS: Final = 0.03
-"""The process is considered starved of CPU time if a sleeping thread wakes up later than planned by
-more than this delay.
+"""The threshold for detecting that this process is starved of CPU time.
 
+The process is considered starved if a sleeping thread wakes up late by more than this many seconds.
 Such a delay occurs only if other processes ran for many time slices first.
 """
 _BOOST_SECONDS: Final = 5.0
@@ -148,7 +149,7 @@ def _wait_until_starved() -> None:
         at, used = time.monotonic(), time.process_time()
         time.sleep(_POLL_SECONDS)
         late = time.monotonic() - at - _POLL_SECONDS
-        # Subtract our own CPU time, because this process's other threads also delay this one.
+        # Subtract this process's CPU time, because its other threads also delay the wakeup.
         if late - (time.process_time() - used) > _STARVED_SECONDS:
             return
 
@@ -159,6 +160,6 @@ def _set_own_nice(session_nice: int, thread_nice: int, spared: Collection[int], 
             (proc / "self/autogroup").write_text(str(session_nice), encoding="ascii")
     with contextlib.suppress(OSError):  # The process may be out of file descriptors.
         for thread in {int(task.name) for task in (proc / "self/task").iterdir()} - set(spared):
-            # The thread has exited, or may not lower its nice value.
+            # The call fails if the thread has exited, or if lowering a nice value is not permitted.
             with contextlib.suppress(OSError):
                 os.setpriority(os.PRIO_PROCESS, thread, thread_nice)

@@ -162,7 +162,7 @@ class Supervisor:
         return self._log_dir / f"{name}.log"
 
     def log_tail(self, name: str) -> str:
-        """Return the last lines that a process has written since `start`."""
+        """Return the last lines of a process's log, ignoring output from before `start`."""
         try:
             with self.log_file(name).open("rb") as log:
                 log.seek(self._log_starts.get(name, 0))
@@ -198,7 +198,7 @@ class Supervisor:
         if child.start_at is not None and now >= child.start_at:
             try:
                 self._spawn(child)
-            # If this thread exited, the kernel would kill every child.
+            # An error must not end this thread, or the kernel would kill every child.
             except (ConfigError, OSError) as error:
                 _LOG.exception("Process %s could not be started; retrying.", child.spec.name)
                 child.error = error

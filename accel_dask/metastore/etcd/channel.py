@@ -73,8 +73,8 @@ class Member:
     def __init__(self, address: str, credentials: Any) -> None:
         self.address = address
         self.verified = False
-        """Whether this member is known to be up to date and to belong to the right cluster. A
-        failed call resets it to False.
+        """Whether this etcd member has been verified: it is up to date, and it belongs to the
+        expected cluster. The flag is reset to False when a call to the member fails.
         """
         self.penalized_until = 0.0
         self.channel = (
@@ -136,10 +136,9 @@ class EtcdChannel:
     def write(
         self, method: str, request: Any, *, idempotent: bool, seconds: float | None = None
     ) -> tuple[Any, bool]:
-        """Send a write to etcd.
+        """Send a write to etcd, and return a tuple of the response and a flag.
 
-        Return the response, and a flag that is True if an earlier attempt at the same write may
-        already have been applied.
+        The flag is True if the write was retried and an earlier attempt may have been applied.
 
         Raises:
             StoreUnavailable: If no member accepted the write. Nothing was changed.

@@ -76,8 +76,9 @@ def load_cluster(data_dir: Path, members: int, binary: EtcdBinary) -> ClusterFil
     """Return the cluster stored in `data_dir`, or None if the directory is unused.
 
     Raises:
-        StoreMismatch: If the directory contains anything but a cluster of `members` members that
-            `binary` can run.
+        StoreMismatch: If the data is damaged or incomplete, or was not created by accel-dask. Also
+            raised if the number of stored members differs from `members`, or if `binary` cannot
+            run the stored cluster.
     """
     file = data_dir / FILE_NAME
     if not file.exists():
@@ -119,8 +120,9 @@ def with_tls(cluster: ClusterFile, *, has_tls: bool) -> ClusterFile:
     """Return `cluster` with TLS enabled or disabled.
 
     Raises:
-        StoreMismatch: If this would change the TLS setting of an existing multi-member cluster.
-            Its members have stored each other's http or https URLs.
+        StoreMismatch: If the cluster already exists, has several members, and was created with the
+            opposite TLS setting. The members have stored each other's http or https URLs, so the
+            setting cannot change.
     """
     if cluster.has_tls != has_tls and cluster.etcd_cluster_id and len(cluster.members) > 1:
         raise StoreMismatch(

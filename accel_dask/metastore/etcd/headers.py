@@ -33,14 +33,14 @@ class HeaderGuard:
     def floor(self) -> Floor:
         """Return the highest revision and Raft term seen so far.
 
-        Call this before sending a request, and later pass the result to `check` together with the
-        response. The values must be read beforehand because concurrent responses can arrive out of
-        order. A response only has to be as new as the values known when its request was sent.
+        Call this method before sending a request. When the response arrives, pass both the response
+        and the saved values to `check`. Reading the values later would reject valid responses,
+        because responses to concurrent requests can arrive out of order.
         """
         return self._floor
 
     def check_cluster(self, header: Any, address: str) -> None:
-        """Raise `StoreMismatch` unless `header` has the same cluster ID as the first response."""
+        """Raise `StoreMismatch` if the cluster ID has changed since etcd's first response."""
         with self._lock:
             if not self._cluster_id:
                 self._cluster_id = header.cluster_id

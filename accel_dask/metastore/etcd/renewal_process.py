@@ -43,9 +43,9 @@ class _Renewer:
     ) -> None:
         """Initialize the renewer.
 
-        `is_held` is a function that returns whether the process that holds the leases is still
-        alive. It is called before every renewal, because that process may have exited during a slow
-        earlier renewal.
+        The function `is_held` returns whether the parent process, which holds the leases, is still
+        alive. The function is called before every renewal, because the parent may have exited while
+        the previous renewal was in progress.
         """
         self._is_held = is_held
         self._memory = slots

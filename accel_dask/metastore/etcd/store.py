@@ -32,8 +32,8 @@ from accel_dask.metastore.transactions import check_transaction
 logger = logging.getLogger(__name__)
 
 _PAGE_KEYS: Final = (500, 5000)
-"""The number of keys per page when keys are listed. The first value is for the first attempt, and
-the second value is for a retry. A retry is needed if etcd compacts its history during the listing.
+"""The page sizes for listing keys: one for the first attempt and one for a retry. Both are numbers
+of keys. A listing is retried if etcd compacts its history before the last page has been read.
 """
 _UNPAGED: Final = 0
 

@@ -31,7 +31,7 @@ master decides again.
 
 @dataclass(slots=True)
 class Batch:
-    """The shard loads and evictions that were decided together, and are now being carried out."""
+    """A group of shard loads and evictions in progress. They all result from one decision."""
 
     started: float
     is_for_publish: bool
@@ -39,7 +39,7 @@ class Batch:
     admitted: dict[DatasetId, list[Shard]] = field(default_factory=dict)
     decided_on: dict[DatasetId, Served] = field(default_factory=dict)
     is_checked: bool = False
-    """Whether a check has confirmed that the files of these shards still exist at the source."""
+    """Whether the source has been checked and still has the files of every shard in the batch."""
 
     def shards(self, dataset: DatasetId) -> frozenset[ShardId]:
         both = (*self.evicted.get(dataset, ()), *self.admitted.get(dataset, ()))
@@ -65,8 +65,8 @@ class Account:
         self._reports: dict[DatasetId, list[HeatReport]] = {}
         self._reasons: dict[DatasetId, dict[ShardId, str]] = {}
         self._source_failures: dict[DatasetId, tuple[str, float, str]] = {}
-        """The datasets whose files could not be verified at the source. Each value is a tuple of
-        the digest of the checked load plan, the time of the failure, and the error message.
+        """The failed checks of source files, by dataset. Each value is a tuple: (load plan digest,
+        time of the failure, error message).
         """
         self._turnover = Turnover()
 
@@ -74,11 +74,11 @@ class Account:
         self._reports.setdefault(report.dataset_id, []).append(report)
 
     def follow(self, round_: Round) -> list[DatasetId]:
-        """Update the shard statistics (ledgers) from the cluster view and the gateways' read
-        reports.
+        """Update the tenant's shard statistics, which are stored in one ledger per dataset.
 
-        Return the datasets whose ledgers have changed or were removed. The normal decay of read
-        counts over time does not count as a change.
+        The inputs are the cluster view and the reads that gateways have reported. Return a list of
+        datasets. A dataset is listed if its ledger has changed or was removed. The normal decay of
+        read counts over time does not count as a change.
         """
         view, ledgers = round_.view, {}
         for dataset in view.records(Dataset, self.tenant):
@@ -138,7 +138,8 @@ class Account:
             shard._replace(is_pinned=True) if shard.shard_id in needed_ids else shard
             for shard in survey.shards_of(view, self.tenant, self.ledgers.values())
         ]
-        # A dataset that cannot leave shards cold may take the memory of rollups as a last resort.
+        # If the dataset does not allow cold reads, all of its shards must fit. As a last resort, it
+        # may then use memory that rollups occupy.
         for keeps_rollups in (True,) if dataset.cold is ColdPolicy.ALLOW else (True, False):
             room = survey.room_of(view, self.tenant, keeps_rollups=keeps_rollups)
             for incoming in survey.incoming_shards(view, dataset, needed):

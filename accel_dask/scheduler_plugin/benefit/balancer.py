@@ -141,8 +141,8 @@ class Balancer:
     ) -> bool:
         """Return whether evictions would make room for `shards` in a hypothetical cluster state.
 
-        `view` is the hypothetical state, in which more memory is free than in the real cluster.
-        Before calling this method, check that `makes_room` returns False for the real cluster.
+        `view` is the hypothetical state. It has more free memory than the real cluster. Call this
+        method only after `makes_room` has returned False for the real cluster.
         """
         account = self._accounts.get(dataset.tenant)
         if account is None or dataset.cold is ColdPolicy.ALLOW:

@@ -140,10 +140,11 @@ def _shard_rows(ledgers: Sequence[DatasetLedger], now_ns: int) -> list[ShardRow]
 
 
 def _with_guarantee(ledger: DatasetLedger) -> Iterator[tuple[LedgerEntry, Worth, bool]]:
-    """Yield a tuple (ledger entry, costs and benefits, is guaranteed) for each shard.
+    """Yield a tuple `(entry, worth, is_guaranteed)` for each shard in the ledger.
 
-    Pinned shards come first, followed by the others in descending order of benefit. The third value
-    is True until the hot shards yielded so far have used up the dataset's `guaranteed_bytes`.
+    Pinned shards come first, and the other shards follow in descending order of benefit.
+    `is_guaranteed` is True at first. It becomes False once the total size of the preceding hot
+    shards reaches the dataset's `guaranteed_bytes`.
     """
     hot_total = 0
     shards = zip(ledger.entries, worths(ledger), strict=True)

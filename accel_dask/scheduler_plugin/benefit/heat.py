@@ -26,13 +26,15 @@ _DEVIATIONS: Final = 3.0
 deviations.
 """
 _DEVIATIONS_AFTER_CHANGE: Final = 1.5
-"""The threshold, in standard deviations, that replaces `_DEVIATIONS` after a shard's read rate is
-found to have changed. It is lower, so that the estimate switches more readily to a shorter time
-window. A shorter window contains fewer reads from before the change.
+"""The threshold that is used instead of `_DEVIATIONS` once a change in read rate has been detected.
+
+The unit is standard deviations. This threshold is lower than `_DEVIATIONS`, so the estimate
+switches more readily to a shorter time window. A shorter window contains fewer reads from before
+the change.
 """
 _DEVIATION: Final = math.sqrt(1 / 8)
-"""The standard deviation of `sqrt(count)`, where `count` is an exponentially decaying count of
-reads that arrive at random times.
+"""The standard deviation of `sqrt(count)`. Here, `count` is an exponentially decaying read count,
+and the reads are assumed to arrive at random times.
 """
 _MIN_HOURS: Final = 0.25
 """The minimum observation period for computing a read rate. Without it, a single read in the first

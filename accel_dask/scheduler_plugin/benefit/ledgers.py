@@ -41,8 +41,9 @@ class Served(NamedTuple):
 def served(view: ClusterView, name: DatasetId) -> Served | None:
     """Return a dataset with its serving epoch and that epoch's placement.
 
-    Return None unless the master loads and evicts the dataset's shards automatically. That requires
-    a dataset that is being served, allows cold reads and does not set `hot_shards`.
+    Return None unless the master loads and evicts the dataset's shards automatically. Three
+    conditions must hold: the dataset is being served, it allows cold reads, and its `hot_shards`
+    option is not set.
     """
     dataset, epoch = view.dataset(name), view.serving_epoch(name)
     if dataset is None or epoch is None or not is_declared(view, name):

@@ -1,7 +1,8 @@
-"""Finds the shards of an earlier epoch that a new shard replaces.
+"""Matches each new shard with the older shards that it replaces.
 
-A shard's ID changes whenever one of its files does. Queries select shards by their bounds, however,
-so a new shard will be read by the queries that read the old shards within its bounds.
+A shard's ID changes whenever one of its files changes, so shards cannot be matched by ID. They are
+matched by their bounds (minimum and maximum values) instead. Queries select shards by bounds, so a
+new shard can expect the same queries as the old shards in its range.
 
 The functions in this module have no side effects.
 """
@@ -28,10 +29,11 @@ def bounds_of(shard: ShardSummary, column: Column | None) -> Bounds:
 
 
 def key_column(columns: Iterable[Column], shards: Sequence[ShardSummary]) -> Column | None:
-    """Return the column whose value ranges overlap least between shards.
+    """Return the column that best separates the shards, or None if no column has statistics.
 
-    Return None if no column has statistics. Overlap is measured by sorting the shards' ranges and
-    counting the ranges that begin at or after the end of all earlier ones.
+    Each shard has a range of values in each column. The best column has the most non-overlapping
+    ranges. To count them, the ranges are sorted. A range counts if it begins at or after the end of
+    all earlier ranges.
     """
     bounds: dict[str, set[Bounds]] = {}
     for shard in shards:
@@ -53,10 +55,13 @@ def predecessors(
 ) -> list[Sequence[int]]:
     """Return, for each new shard, the indexes of the old shards that it replaces.
 
-    `old` and `new` contain the shards' bounds in `column`. A new shard replaces the old shards with
-    the same bounds. If there are none, it replaces the shards that overlap it. If there are none of
-    those either, it is matched with the preceding shard, such as the previous day's. A shard
-    without bounds is matched by its position.
+    `old` and `new` contain each shard's bounds in `column`. The first matching rule applies:
+
+    1. The old shards whose bounds equal the new shard's bounds.
+    2. The old shards that overlap the new shard.
+    3. The preceding old shard, such as the previous day's.
+
+    A shard without bounds is matched by its position.
     """
     spans = [_span(column, bounds) for bounds in old]
     ordered = sorted((*span, index) for index, span in enumerate(spans) if span)

@@ -47,7 +47,7 @@ def evict(round_: Round, current: Served, shards: Iterable[Shard]) -> Commit | N
 def are_released(view: ClusterView, evicted: Iterable[Shard]) -> bool:
     """Return whether the hosts have deleted the files of the `evicted` shards.
 
-    If a host still needs a file for another purpose, that file is ignored.
+    A file does not have to be deleted if its host still needs it, for example for another epoch.
     """
     return not any(
         replica.worker in shard.hosts

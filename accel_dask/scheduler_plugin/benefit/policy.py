@@ -1,9 +1,12 @@
 """Decides which of a tenant's shards to admit to memory and which to evict.
 
 Pinned shards come first, then shards within their dataset's guarantee, then all others by benefit.
-Free memory goes to any shard that is being read. To displace other shards, a shard must save
-clearly more than they do together, the difference must soon repay its load time, and the tenant's
-turnover limit must allow it.
+Free memory goes to any shard that is being read. A cold shard displaces shards in memory only if
+three conditions hold:
+
+- The cold shard saves clearly more query time than the displaced shards together.
+- The additional savings soon repay the time needed to load the cold shard.
+- The tenant's turnover limit allows the replacement.
 
 The functions in this module have no side effects.
 """
@@ -20,16 +23,17 @@ from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.scheduler_plugin.benefit.worth import Worth
 
 MARGIN: Final = 1.25
-"""A cold shard replaces shards in memory only if it would save at least this many times as much
-query time as those shards save. The margin keeps similar shards from repeatedly replacing each
-other.
+"""The factor by which a cold shard must outperform the shards that it would replace in memory.
+
+The comparison is by query time saved. The margin keeps similar shards from repeatedly replacing
+each other.
 """
 PAYBACK_HOURS: Final = 2.0
 MIN_READS_PER_HOUR: Final = 0.01
 """A shard with fewer reads per hour than this is treated as never read."""
 _MAX_SEARCHES: Final = 50
-"""The maximum number of times that one decision may search for shards to evict and find none. The
-number is limited because each search may scan all shards.
+"""The maximum number of unsuccessful searches for shards to evict. The limit applies to each
+decision. It is needed because each search may scan all shards.
 """
 
 
@@ -102,8 +106,8 @@ def decide(
 
     Return the decisions and the updated state of the eviction rate limit.
 
-    `per_hour` sets that limit, as the fraction of the loaded bytes that may be replaced per hour.
-    No more than that fraction is replaced in a single call.
+    `per_hour` is the eviction rate limit. For example, 0.5 allows half of the bytes in memory to be
+    replaced per hour. A single call never replaces more than one hour's allowance.
     """
     memory = _Memory(shards, room, guarantees)
     allowed = per_hour * _bytes_of(shard for shard in shards if shard.is_hot)
@@ -224,8 +228,8 @@ class _Memory:
                 taken.append(shard)
                 if self._fits(cold):
                     break
-        # Put back the shards whose eviction turned out to be unnecessary: shards on other hosts,
-        # and small shards that were chosen before a large one that frees enough by itself.
+        # Undo the evictions that turned out to be unnecessary. A chosen shard may be on the wrong
+        # host, or a large shard that was chosen later may free enough memory by itself.
         has_room, needed = self._fits(cold), []
         for shard in reversed(taken):
             self._count(shard, 1)

@@ -63,7 +63,10 @@ def is_changing(view: ClusterView, tenant: TenantId) -> bool:
 
 
 def room_of(view: ClusterView, tenant: TenantId, *, keeps_rollups: bool = True) -> Room:
-    """Return the memory that the tenant has left for shards. See `Ledger` for `keeps_rollups`."""
+    """Return the memory that the tenant has left for shards.
+
+    If `keeps_rollups` is False, the memory that rollup files occupy counts as free.
+    """
     budget = Ledger(view, tenant, keeps_rollups=keeps_rollups)
     share = _rollup_share(view, tenant) if keeps_rollups else 0.0
     on_host = round(share * budget.quota.shard_bytes_per_host)
@@ -148,11 +151,11 @@ def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
 def incoming_shards(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]
 ) -> Iterator[list[Shard]]:
-    """Yield several versions of the list of shards that a publish must load.
+    """Yield the shards that a publish must load, several times with different size estimates.
 
-    The versions differ only in their size estimates, because a shard file's size is unknown until
-    the file is built. The first version includes a safety margin. The last version has the smallest
-    sizes with which the publish can start.
+    Each yielded value is a complete list of the shards. Estimates are needed because a shard file's
+    size is unknown until the file is built. The sizes in the first list include a safety margin.
+    The last list has the smallest sizes with which the publish can start.
     """
     loaded = {
         shard_id

@@ -16,15 +16,16 @@ from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.benefit.heat import decayed, heated, reads_per_hour
 
 _GUESSED_COLD_FACTOR: Final = 3.0
-"""The assumed ratio of the time of a cold read to the time of a read from memory. It is used until
-a cold read has been measured.
+"""How many times slower a cold read is assumed to be than a read from memory. The assumption is
+used until a cold read has been measured.
 """
 _GUESSED_COLD_MS_PER_BYTE: Final = 2.0 / MIB
 _GUESSED_LOAD_MS_PER_BYTE: Final = 30.0 / MIB
 _MIN_SAVED_FRACTION: Final = 0.25
-"""Keeping a shard in memory is assumed to save at least this fraction of the time of a cold read.
-The measured savings can be misleadingly low if the queries that read from memory happened to be
-more expensive than the cold queries.
+"""The minimum time that a read from memory is assumed to save, as a fraction of a cold read's time.
+
+A minimum is needed because measurements can understate the savings. For example, the expensive
+queries may happen to read from memory while the cheap queries read cold shards.
 """
 _OLDER_WEIGHT: Final = 0.9
 """The factor by which earlier read timings are weighted when new timings are added."""
@@ -81,7 +82,7 @@ def _blended(older: Scanned, newer: Scanned) -> Scanned:
 
 
 def growth_of(ledger: DatasetLedger) -> float:
-    """Return the ratio of the dataset's shard file sizes to its source file sizes."""
+    """Return the total size of the dataset's shard files divided by the size of their sources."""
     built = [entry for entry in ledger.entries if entry.file_bytes and entry.source_bytes]
     if not built:
         return ledger.growth

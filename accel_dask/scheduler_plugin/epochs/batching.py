@@ -17,9 +17,11 @@ from accel_dask.model.views.indexes import PLANS_BY_TENANT
 from accel_dask.scheduler_plugin.round import Round, is_loaded
 
 _MIN_BATCH: Final = 4
-"""The number of a tenant's other datasets that must be publishing before a loaded epoch waits for
-them, so that they can share one new executor. The threshold keeps a small refresh from waiting for
-a single large refresh.
+"""The minimum number of concurrent publishes for batching.
+
+A loaded epoch waits only if at least this many other datasets of its tenant are being published.
+The new epochs can then share one new executor. The minimum keeps a small refresh from waiting for a
+single large refresh.
 """
 _SECONDS_EACH: Final = 1.0
 _MAX_BATCH: Final = 30
@@ -27,11 +29,11 @@ _SHARE_OF_STALENESS: Final = 0.1
 
 
 def waits_for_batch(round_: Round, epoch: Epoch) -> bool:
-    """Return whether the loaded `epoch` should wait for other publishes of the same tenant.
+    """Return whether the loaded `epoch` should wait for its tenant's other publishes.
 
-    Waiting lets one new executor serve several new epochs. The tenant's executor is replaced at
-    most once every N seconds, where N is the number of other pending datasets. The wait never
-    exceeds the dataset's `max_staleness`.
+    Waiting lets one new executor serve several new epochs. If N other datasets are being published,
+    the tenant's executor is replaced at most once every N seconds. The wait never exceeds the
+    dataset's `max_staleness`.
     """
     view, tenant = round_.view, epoch.tenant
     dataset = view.dataset(epoch.dataset_id)

@@ -22,8 +22,8 @@ from accel_dask.model.views.view import Index, derived
 
 _SWEEP_SECONDS: Final = 24 * 3600.0
 _SWEEPS_AT_ONCE: Final = 32
-"""The maximum number of datasets whose snapshot pins are checked and renewed in one round of the
-control loop. Without a limit, a new leader might check thousands at once.
+"""The maximum number of datasets for which one round of the control loop checks and renews snapshot
+pins. Without a limit, a new leader might check thousands of datasets at once.
 """
 _NEEDS_SOURCE: Final = frozenset(
     {EpochState.LOADING, EpochState.VALIDATING, EpochState.READY, EpochState.RETAINED}
@@ -86,9 +86,7 @@ def _needs_source(epoch: Epoch) -> bool:
 
 @dataclass(slots=True)
 class _PinState:
-    """What this master knows about one dataset's snapshot pins: which exist and which were
-    released.
-    """
+    """Tracks one dataset's existing and released snapshot pins, as far as this master knows."""
 
     dataset: Dataset | None = None
     """The dataset as it was last declared."""
@@ -129,12 +127,12 @@ class Pins:
     def unswept(
         self, view: ClusterView, is_busy: Callable[[DatasetId], bool], now: float
     ) -> Iterator[Dataset]:
-        """Yield the datasets whose snapshot pins are due to be checked at the monotonic time `now`.
+        """Yield the datasets that are due for a sweep at the monotonic time `now`.
 
-        The check (a sweep) renews the pins that are needed and finds unused pins to release. It
-        runs once a day, because pins expire. It also runs after an election, because the previous
-        leader may have died after pinning a snapshot but before creating its epoch. Datasets
-        without epochs are skipped.
+        A sweep renews the snapshot pins that are still needed, and finds unused pins to release.
+        Each dataset is swept once a day, because pins expire. It is also swept after an election,
+        because the previous leader may have died between pinning a snapshot and creating the epoch.
+        Datasets without epochs are skipped.
         """
         self._follow(view)
         due = takewhile(lambda key: self._sweep_at[key] <= now, self._sweep_at)
@@ -151,8 +149,8 @@ class Pins:
     ) -> Iterator[tuple[Dataset, Pin]]:
         """Yield each snapshot pin that is no longer needed, with the declaration of its dataset.
 
-        For a deleted dataset, this is its last known declaration. The datasets in `planning` are
-        skipped, because a publish in progress may be about to use one of their pins.
+        If the dataset has been deleted, its last known declaration is used. The datasets in
+        `planning` are skipped, because a publish in progress may be about to use one of their pins.
         """
         meta = view.meta
         if meta is None:

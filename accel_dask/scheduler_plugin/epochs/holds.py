@@ -38,9 +38,9 @@ def without_failed_hold(
 def describe_lost_hold(view: ClusterView, dataset: DatasetId, gone: str | None) -> str:
     """Return advice for operators if a dataset is held at a snapshot that no longer exists.
 
-    `gone` is the ID of the snapshot that is missing from the source. This is detected when a change
-    of settings requires a reload. Return an empty string unless the dataset is held at that
-    snapshot and is serving it.
+    `gone` is the ID of the missing snapshot. The master notices that the source has lost a snapshot
+    when changed settings require a reload. Return an empty string unless the dataset is both held
+    at the missing snapshot and serving it.
     """
     declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None

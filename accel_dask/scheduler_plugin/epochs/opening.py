@@ -65,8 +65,8 @@ from accel_dask.scheduler_plugin.shard_stats import (
 )
 
 CouldEvict = Callable[[ClusterView, Dataset, tuple[ShardSummary, ...]], bool]
-"""The type of a callback that takes some shards of a dataset. It returns whether they would fit in
-memory if other shards were evicted.
+"""The type of a callback that tests whether evictions would free enough memory. Its arguments are a
+cluster view, a dataset, and the shards that need the memory.
 """
 
 _MAX_NOTICES: Final = 5
@@ -74,8 +74,8 @@ _MAX_NOTICES: Final = 5
 snapshot.
 """
 _MAX_SERVED_BEFORE: Final = 20
-"""Each epoch stores a list of the snapshots that its dataset served earlier. This is the maximum
-length of the list.
+"""The maximum length of an epoch's snapshot history. The history lists the snapshots that the
+dataset served before that epoch.
 """
 _HASHED_FIELDS: Final = (
     "tenant", "name", "source", "columns", "row_filter", "sort_by", "replicas", "spread",
@@ -150,11 +150,11 @@ def can_start(view: ClusterView, request: PublishRequest) -> bool:
 
 
 def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
-    """Return a commit that completes a publish request if its snapshot is already being served.
+    """Return a commit that completes a publish request without loading anything, if possible.
 
-    This applies if the request or a hold names the serving snapshot and a reload would change
-    nothing. The source is not contacted, so this works even if it no longer has the snapshot.
-    Return None in all other cases.
+    This is possible if the requested snapshot is already being served and a reload would change
+    nothing. The snapshot must be named explicitly, by the request or by a hold. The source is not
+    contacted, so the snapshot need not exist there any longer. Return None in all other cases.
     """
     view = round_.view
     dataset, serving = view.dataset(request.dataset_id), view.serving_epoch(request.dataset_id)
@@ -410,10 +410,10 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
 def _inherited(
     view: ClusterView, dataset: DatasetId, snapshot: SourceSnapshot
 ) -> tuple[Contradiction, ...]:
-    """Return the known errors in the source's statistics, which a new epoch inherits.
+    """Return the known errors in the source's statistics, so that a new epoch can inherit them.
 
-    The errors were found by earlier epochs of the same table. The new epoch might not detect them
-    itself, because the rows that contradict the statistics may be in cold shards, which are not
+    These errors were found while earlier epochs of the table were loaded. The new epoch might not
+    detect them again, because the contradicting rows may now be in cold shards. Cold shards are not
     loaded.
     """
     table = snapshot.snapshot_id.table_uuid
@@ -426,14 +426,17 @@ def _inherited(
 
 
 def _noticed_ns(round_: Round, request: PublishRequest) -> int:
-    """Return when new data was first noticed. Retrying a failed publish does not reset this."""
+    """Return when new data was first noticed. Retries of a failed publish keep the first time."""
     failed = round_.view.last_failure(request.dataset_id)
     before = failed.noticed_ns if failed else 0
     return min(before or request.requested_at_ns, round_.now_ns)
 
 
 def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[ServedSnapshot, ...]:
-    """Return the previously served snapshots of the same source table, excluding `snapshot`."""
+    """Return the snapshots that the dataset has served so far, excluding `snapshot`.
+
+    A served snapshot is included only if it belongs to the same source table as `snapshot`.
+    """
     if serving is None or serving.snapshot_id is None:
         return ()
     served = ServedSnapshot(snapshot_id=serving.snapshot_id, sequence=serving.sequence)
@@ -442,7 +445,8 @@ def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[Ser
         one
         for one in (served, *serving.served_before)
         if one.snapshot_id.table_uuid == now.table_uuid
-        # Compare only the snapshot part of the ID, because its schema may have changed.
+        # The full ID also covers the schema, which may have changed. Compare only the snapshot
+        # part.
         and one.snapshot_id.snapshot != now.snapshot
     )
     return tuple(others)[:_MAX_SERVED_BEFORE]
@@ -537,7 +541,10 @@ def complete_request(round_: Round, request: PublishRequest) -> Put | Delete:
 
 
 def _request_requirements(request: PublishRequest) -> tuple[tuple[str, ...], ...]:
-    """Return the paths of the records that must be unchanged for a publish request to complete."""
+    """Return the record paths for the preconditions of completing a publish request.
+
+    The request can complete only if these records are unchanged.
+    """
     dataset = request.dataset_id
     return (
         publish_path(dataset),

@@ -28,8 +28,8 @@ priority. The size is limited because every process in the cluster decodes the r
 """
 _ERROR_LENGTH: Final = 300
 _WAITS_SECONDS: Final = 2.0
-"""The minimum interval between status reports if a delayed publish has a new reason for its delay.
-The interval is shorter than `_REPORT_SECONDS`, so that operators see the new reason soon.
+"""The minimum interval between status reports when there is news about a delayed publish. It is
+shorter than `_REPORT_SECONDS`, so that operators soon see the new reason for the delay.
 """
 _MIN_RETRY_SECONDS: Final = 2.0
 _MAX_RETRY_SECONDS: Final = 60.0
@@ -178,10 +178,12 @@ def _waits(readings: tuple[Reading, ...]) -> set[tuple[str, str, str]]:
 def _published(view: ClusterView, dataset: Dataset) -> str | None:
     """Return the source version from which the dataset's newest epoch was planned, or None.
 
-    A new leader uses this version to decide whether the source has changed. Without it, the leader
-    would publish the newest snapshot even if an operator had deliberately published an older one.
-    Epochs that were discarded by a rollback or a hold are ignored. Their version therefore counts
-    as new once the hold is released.
+    A new leader uses this version to decide whether the source has changed. A leader that did not
+    know the version would always publish the newest snapshot, even after an operator had chosen an
+    older snapshot.
+
+    An epoch is ignored if a rollback or a hold discarded it. The source version of such an epoch
+    therefore counts as new once the hold is released.
     """
     versions = (
         epoch.source_version

@@ -1,7 +1,7 @@
-"""Shards a snapshot so that a refresh loads little more than what changed.
+"""Divides a snapshot into shards so that a refresh loads little more than the changed files.
 
-Serving shards whose files all still exist are reused, shards that lost a few files are trimmed, and
-the remaining files become new shards. `merges/` combines these as they age.
+An existing shard is reused if all of its files still exist, and trimmed if it has lost a few files.
+The remaining files become new shards. The `merges` package later combines small shards.
 
 The functions in this module have no side effects.
 """
@@ -72,10 +72,11 @@ def cut_refresh(
 
 
 def merged_task(served: LoadPlan, parts: Sequence[ShardId]) -> LoadTask:
-    """Return the load task that merges several shards of the served load plan into one.
+    """Return a load task that merges several shards into one.
 
-    `parts` contains the IDs of the shards to merge. The new shard gets the same ID as a shard that
-    is loaded directly from the same source files.
+    `parts` contains the IDs of the shards to merge, which must be in the load plan `served`. The
+    merge does not affect the new shard's ID. Loading its source files directly would give an
+    identical ID.
     """
     files = (file for shard in served.tasks if shard.shard_id in parts for file in shard.files)
     return replace(with_files(served.tasks[0], files), made_of=tuple(parts), age=1)
@@ -104,11 +105,11 @@ def _remaining(snapshot: SourceSnapshot, shards: Iterable[LoadTask]) -> tuple[Da
 def _apart_from_new_files(
     shards: Sequence[LoadTask], snapshot: SourceSnapshot, target_bytes: int
 ) -> list[LoadTask]:
-    """Return the shards that can be reused because no new file falls within their partitions.
+    """Return the shards that can be reused, because their partitions have no new files.
 
-    The other shards are rebuilt together with the new files, which keeps each partition in one
-    shard and so on one host. That makes distributed queries cheaper. Large partitions are ignored,
-    because they span several shards anyway.
+    The remaining shards are rebuilt together with the new files. Each partition then stays in one
+    shard on one host, which makes distributed queries cheaper. New files in a large partition do
+    not cause a rebuild, because a large partition spans several shards anyway.
     """
     sizes: Counter[str] = Counter()
     for file in snapshot.files:

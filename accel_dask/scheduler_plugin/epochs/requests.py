@@ -81,7 +81,11 @@ _SWEEP: Final = "sweep"
 _TIMEOUT_SECONDS: Final = {_POLL: 60.0, _UNPIN: 60.0, _SWEEP: 60.0}
 """A job that exceeds its timeout is abandoned, and its thread is left running."""
 _MAX_ABANDONED: Final = 3
-"""The maximum number of abandoned planning jobs per dataset whose threads may still be running."""
+"""Limits the threads that one dataset's abandoned jobs can occupy.
+
+An abandoned job keeps its thread until it finishes. While a dataset has this many such threads, its
+current planning job is not abandoned to make way for a newer publish request.
+"""
 _REPORT_AFTER_SECONDS: Final = 2.0
 """When a publish request has been pending for this long, the master reports the reason for the
 delay.
@@ -185,8 +189,8 @@ class Publishing:
         ):
             return
         if _extracts(dataset) and job.kind != _POLL:
-            # Let the job finish: it deletes unpinned extract files, which planning might need again
-            # if it ran concurrently.
+            # Let the job finish first. It deletes unpinned extract files, and a concurrent planning
+            # job might need those files.
             return
         self._jobs.abandon(key, None)
         self._jobs.forget(key)
@@ -208,8 +212,8 @@ class Publishing:
         )
         abandoned = self._jobs.abandoned(key)
         plan = partial(self._plan, taken, view.meta.cluster_id, round_.token, abandoned)
-        # A tenant's first plan always gets a thread, even if other tenants' hung sources occupy all
-        # of them.
+        # Each tenant can always run one planning job, even if all threads are waiting for other
+        # tenants' hung sources.
         is_first = not any(
             isinstance(job.subject, ActiveRequest)
             and job.subject.dataset.tenant == key.tenant
@@ -255,8 +259,8 @@ class Publishing:
         if self._uses_pins(dataset):
             label = pin_label(cluster, dataset.dataset_id, snapshot.snapshot_id.snapshot)
             for job in abandoned:
-                # Wait for any abandoned job that is removing this same pin, or it would remove the
-                # new pin.
+                # An abandoned job may still be removing a pin with this label. Wait for that job,
+                # so that it cannot remove the new pin.
                 if job.subject == Pin(dataset.dataset_id, label):
                     job.returned.wait(_TIMEOUT_SECONDS[_UNPIN])
             try:
@@ -383,11 +387,9 @@ class Publishing:
         return bool(self._jobs.get(key) or self._jobs.abandoned(key))
 
     def _uses_pins(self, dataset: Dataset) -> bool:
-        """Return whether the dataset's snapshots are pinned at the source to prevent their
-        deletion.
+        """Return whether the dataset's snapshots are pinned, so that the source cannot delete them.
 
-        This depends on the `pin_snapshots` setting, except that database extracts are always
-        pinned.
+        Database extracts are always pinned. For other sources, the `pin_snapshots` setting decides.
         """
         return self._settings.pin_snapshots or _extracts(dataset)
 
@@ -460,8 +462,8 @@ class Publishing:
         for digest, (dataset, number) in tuple(self._stored.items()):
             epochs = view.epochs_of(dataset)
             if (epochs and epochs[-1].number >= number) or not is_declared(view, dataset):
-                # Stop tracking the plan. If an epoch does use it, it is in `needed` and is not
-                # returned.
+                # Stop tracking the plan. A plan that an epoch uses is in `needed`, and so is left
+                # out of the result.
                 del self._stored[digest]
                 passed.add(digest)
         return frozenset(passed - needed)

@@ -1,4 +1,4 @@
-"""Chooses which shards of a new epoch are loaded into memory at first.
+"""Chooses the shards to load into memory when a new epoch is created.
 
 The `benefit` package later loads and evicts shards according to how they are used.
 
@@ -31,8 +31,8 @@ class Residency:
     hosts: Hosts
     cold_because: str = ""
     is_short: bool = False
-    """Whether some shards are cold only because memory is short, and not because of the dataset's
-    settings.
+    """Whether a lack of memory forced some shards to stay cold. Shards that are cold because of the
+    dataset's settings do not count.
     """
 
     @property

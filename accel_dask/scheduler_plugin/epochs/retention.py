@@ -29,10 +29,10 @@ from accel_dask.scheduler_plugin.round import (
 
 
 def replaced(round_: Round, old: Epoch, new: Epoch) -> Epoch:
-    """Return the epoch `old` with the state that it enters when the epoch `new` replaces it.
+    """Return the epoch `old` with its state updated, now that the epoch `new` replaces it.
 
-    The state is RETAINED if the dataset's settings keep replaced epochs in memory, and otherwise
-    RETIRING.
+    The state becomes RETAINED if the dataset's settings keep replaced epochs in memory. Otherwise
+    the state becomes RETIRING.
     """
     because = f"epoch {new.number} serves now"
     if all(other.number != old.number for other in retained_behind(round_.view, new)):
@@ -70,9 +70,12 @@ def retire_for_memory(
 ) -> Commit | None:
     """Return a commit that retires the tenant's oldest RETAINED epoch to free memory.
 
-    `place` is a function that tries to assign some shards to hosts in a given cluster view, and
-    raises `QuotaExceeded` if they do not fit. Return None if they will fit anyway once the RETIRING
-    epochs are gone. Also return None if they would not fit even without any RETAINED epochs.
+    The function `place` tests whether new shards fit. It tries to assign them to hosts in a given
+    cluster view, and raises `QuotaExceeded` if memory is short.
+
+    Return None if retiring an epoch is unnecessary or useless. It is unnecessary if the new shards
+    will fit once the RETIRING epochs are gone. It is useless if they would not fit even without any
+    RETAINED epochs.
     """
     view = round_.view
     retained = retained_of(view, tenant)
@@ -97,9 +100,9 @@ def retire_for_memory(
 def shrink_generation(round_: Round, tenant: TenantId) -> Commit | None:
     """Return a commit that retires a RETAINED epoch if an executor plan would get too large.
 
-    An executor plan lists every shard of the tenant's epochs on its host. If that record exceeded
-    the metastore's size limit, none of the tenant's datasets could switch epochs again. The oldest
-    RETAINED epoch on an affected host is retired first.
+    An executor plan is a metastore record that lists all of a tenant's shards on one host. If the
+    plan exceeded the metastore's size limit, none of the tenant's datasets could switch epochs
+    again. The oldest RETAINED epoch on an affected host is retired first.
     """
     view = round_.view
     retained = retained_of(view, tenant)

@@ -29,8 +29,8 @@ logger = logging.getLogger(__name__)
 
 _SHARDS_IN_MEMORY: Final = 8
 _MAX_SHARDS: Final = 256
-"""The approximate limit on a dataset's number of shards when the shard size is reduced
-automatically. The number is limited because every shard adds overhead to a query.
+"""Limits how far a dataset's shard size is reduced automatically. The reduction stops when the
+dataset would have about this many shards, because every shard adds overhead to a query.
 """
 
 

@@ -81,11 +81,11 @@ def has_turn(view: ClusterView, dataset: DatasetId) -> bool:
 
 
 def placed_before(view: ClusterView, dataset: Dataset) -> list[str]:
-    """Return the members of the epoch set that must be loaded before `dataset` is given memory.
+    """Return the datasets that must finish loading before `dataset` is given memory.
 
-    A dataset that allows cold reads takes all free memory, and none of its shards can be evicted
-    until its publish ends. Such a dataset therefore waits for the members that must fit in memory
-    entirely.
+    The list is empty unless `dataset` allows cold reads. Such a dataset takes all free memory, and
+    none of its shards can be evicted until its publish ends. Within an epoch set, it therefore
+    waits for the datasets that must fit in memory entirely.
     """
     switch = switch_of(view, dataset.dataset_id)
     if switch is None or dataset.cold is ColdPolicy.REFUSE:
@@ -129,9 +129,9 @@ def switching_with(view: ClusterView, epoch: Epoch) -> tuple[Epoch, ...]:
 
 
 def set_waits_for(view: ClusterView, epoch: Epoch) -> str:
-    """Describe the other members of the epoch set for which `epoch` is waiting.
+    """Describe which datasets in its epoch set `epoch` is waiting for.
 
-    Return an empty string if the epoch is not waiting for any.
+    Return an empty string if the epoch is not waiting for any dataset.
     """
     switch = _switch_with(view, epoch)
     if switch is None:
@@ -189,8 +189,8 @@ def _epochs(view: ClusterView, switch: SetSwitch) -> tuple[Epoch, ...]:
 
 
 def _requested_members(view: ClusterView, switch: SetSwitch) -> tuple[str, ...]:
-    """Return the members of the set whose publish requests have yet to be resolved.
+    """Return the names of the datasets that still have a pending publish request in `switch`.
 
-    A member that was deleted has no request, and is omitted.
+    A deleted dataset has no request, and is omitted.
     """
     return tuple(n for n in switch.unanswered if view.publish_request(DatasetId(switch.tenant, n)))

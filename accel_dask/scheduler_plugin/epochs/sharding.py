@@ -51,7 +51,7 @@ class _Unit:
 
 @dataclass(frozen=True, slots=True)
 class _LoadedColumn:
-    """The properties of a column that affect loading and are therefore hashed into shard IDs.
+    """The column properties that are hashed into shard IDs, because they affect loading.
 
     The fields and their order are frozen, so that adding a field to `Column` does not change
     existing shard IDs.
@@ -67,7 +67,7 @@ class _LoadedColumn:
 
 @dataclass(frozen=True, slots=True)
 class _PositionDeletes:
-    """The properties of a position delete file that are hashed into shard IDs.
+    """Describes a position delete file for the purpose of computing shard IDs.
 
     The fields are frozen, so that adding a field to `DeleteFile` does not change existing shard
     IDs.
@@ -165,10 +165,10 @@ def shard_id_of(
 
 
 def _deletes(file: DataFile) -> tuple[object, ...]:
-    """Return the description of the file's deleted rows that is hashed into the shard ID.
+    """Describe the file's deleted rows. The description is hashed into the shard ID.
 
-    Fields that were added to `DataFile` later are included only if they are set, so that existing
-    shard IDs do not change.
+    Newer fields of `DataFile` are included only if they are set, so that existing shard IDs do not
+    change.
     """
     deletes = tuple(
         _PositionDeletes(delete.path, delete.size_bytes, delete.record_count)
@@ -287,9 +287,9 @@ def _cut(units: Sequence[_Unit], target_bytes: int) -> list[list[_Unit]]:
     size. The split points depend only on the groups' labels. Sizes determine only when the
     splitting stops.
 
-    A piece smaller than a quarter of the target is then joined to the neighbor from which it was
-    last split, so that changes elsewhere in the list do not affect the result. A group larger than
-    twice the target is never joined to another piece.
+    Pieces below a quarter of the target size are then joined to a neighbor. The neighbor is always
+    on the other side of the piece's last split, so changes elsewhere in the list do not affect the
+    result. A group larger than twice the target size is never joined to another piece.
     """
     if not units:
         return []

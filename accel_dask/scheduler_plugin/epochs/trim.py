@@ -29,9 +29,9 @@ remains. Otherwise the shard is reloaded, because deleted rows still occupy spac
 
 @dataclass(slots=True)
 class _Overlapping:
-    """A group of files whose value ranges in one column overlap.
+    """A group of files. In one chosen column, the files have overlapping value ranges.
 
-    The ranges do not overlap the range of any file outside the group.
+    No file outside the group overlaps these ranges.
     """
 
     values: ValueRange
@@ -43,8 +43,8 @@ def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
     """Return a task that copies `shard` and deletes the rows of its removed or changed files.
 
     `unchanged` contains the paths of the files that have not changed. Rows are deleted by their
-    values in one column. If an unchanged file's values overlap those of a removed file, the rows of
-    the unchanged file are therefore deleted too.
+    values in one column. An unchanged file may overlap a removed file in that column. In that case,
+    the unchanged file's rows are deleted too.
 
     Return None if the files' values overlap in every column, or if too little data would remain.
     Also return None if the shard's row count is unknown, because the copy could not be verified.

@@ -27,7 +27,8 @@ def watermark_of(view: ClusterView, epoch: Epoch, name: str) -> Watermark | None
     Return None if the maximum has not been measured for every shard.
     """
     recorded = epoch.watermark
-    # Reuse the recorded watermark, unless it records a problem, which may have been temporary.
+    # Reuse the recorded watermark. If a problem was recorded instead, try again, because the
+    # problem may have been temporary.
     if recorded and recorded.column == name and not recorded.problem:
         return recorded
     column, placement = _column(epoch, name), view.placement(epoch.dataset_id, epoch.number)
@@ -70,13 +71,13 @@ def lacks_watermark(view: ClusterView, dataset: Dataset, serving: Epoch) -> bool
 
 
 def why_watermarks_differ(view: ClusterView, members: Sequence[tuple[str, Epoch]]) -> str:
-    """Return an error message if the epochs of an epoch set do not all have the same watermark.
+    """Return an error message if the watermarks within an epoch set differ from each other.
 
     A watermark is the maximum value of a chosen column. Return an empty string if all watermarks
     measured so far are equal.
 
     Args:
-        members: For each dataset, the name of its watermark column and its epoch.
+        members: One tuple per dataset: (name of the watermark column, epoch).
     """
     found: list[tuple[Epoch, Column, str]] = []
     for name, epoch in members:

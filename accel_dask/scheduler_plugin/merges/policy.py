@@ -23,22 +23,25 @@ once.
 """
 _LARGEST_SHARE: Final = 0.8
 _CHEAP_BYTES: Final = 8 * MIB
-"""Shards are normally not merged if one is much larger than the others. That rule is waived if
-their combined size is within this limit.
+"""The size limit for unbalanced merges. Normally, a large shard is not merged with much smaller
+shards. Such a merge is allowed if the combined size of the shards is within this limit.
 """
 _SHARDS_PER_LIMIT: Final = 8
-"""The tenant's memory and scan limits are divided by this number to get the maximum size of a
-merged shard. Shards must stay well below the memory limit, because a refresh needs a second copy of
-each changed shard. They must stay well below the scan limits, because a query is charged for whole
-shards.
+"""The divisor for computing the maximum size of a merged shard from the tenant's limits.
+
+A shard must be much smaller than the memory limit, because a refresh needs a second copy of each
+changed shard. A shard must also be much smaller than the scan limits, because a query is charged
+for whole shards.
 """
 _SHARDS_PER_HOST: Final = 4
 """If a dataset is spread over several hosts, merging stops at about this many shards per host. With
 fewer shards, the data could not be distributed evenly.
 """
 _RELOADED_BYTES: Final = 32 * MIB
-"""A lower size limit for some merged shards. It applies if a refresh cannot delete rows from the
-shard, and so must reload the whole shard whenever one source file changes.
+"""The maximum size of a merged shard that cannot be trimmed.
+
+A refresh cannot delete rows from such a shard, and must reload all of it whenever one source file
+changes. The limit is therefore smaller than for other merged shards.
 """
 
 
@@ -73,8 +76,8 @@ def choose_parts(
 ) -> Sequence[ShardSummary]:
     """Return the longest sequence of adjacent shards that is worth merging. It may be empty.
 
-    Shards from the latest refresh are excluded, because the next refresh may replace them. They are
-    included if `is_at_rest` is True, which means that the dataset is idle.
+    Shards from the latest refresh are normally excluded, because the next refresh may replace them.
+    If the dataset is idle (`is_at_rest` is True), all shards are considered.
     """
     best: Sequence[ShardSummary] = ()
     for first in range(len(shards)):

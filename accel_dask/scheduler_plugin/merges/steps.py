@@ -141,8 +141,8 @@ def propose(view: ClusterView, step: Begin) -> Merge | None:
         max_file_bytes=size + size // 4 + 2 * MIB,
         plan_digest="",
     )
-    # Allow a shard above the usual size only if there is enough memory for one refresh to replace
-    # all such large shards at once.
+    # A merged shard may exceed the usual size only if a refresh could still replace all of the
+    # dataset's oversized shards at once. Check that there is enough memory for that refresh.
     usual = 2 * dataset.shard_target_bytes
     large = [
         shard.shard_id
@@ -242,7 +242,7 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
 
 
 def why_merged_epoch_fails(view: ClusterView, epoch: Epoch) -> str:
-    """Return the reason to abandon an epoch that was created only to serve a merged shard.
+    """Return why `epoch` should be abandoned, if its only purpose is to serve a merged shard.
 
     Return an empty string if the epoch may continue, or if it was not created for a merge.
     """

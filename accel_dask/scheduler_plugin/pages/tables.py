@@ -141,9 +141,10 @@ def _section(table: StatusTable[Any], state: Summary, search: str) -> str:
 
 
 def _urgency(row: DatasetRow) -> tuple[bool, bool, float]:
-    """Return a sort key that lists datasets with problems first.
+    """Return a sort key that lists datasets with problems before healthy datasets.
 
-    Within each group, datasets that exceed `max_staleness` come first, then those with older data.
+    Within each of these two groups, datasets that exceed `max_staleness` come first. Remaining ties
+    are sorted by the age of the data, oldest first.
     """
     needs_attention = row.failure or row.failed_polls or row.missing_replicas or row.coming
     is_healthy = row.state in {"served", "declared"} and not needs_attention

@@ -106,10 +106,10 @@ class Ledger:
         """Start from the memory use in `view`.
 
         Args:
-            shards: The shards of a new epoch that is about to be placed.
-            wants_cold: Whether that epoch needs cold executors, for which memory is then reserved.
-            keeps_rollups: Whether the memory of rollup files counts as used. Otherwise it counts as
-                free, and rollups are dropped if it is taken.
+            shards: The shards that are about to be placed for a new epoch.
+            wants_cold: Whether to reserve memory for the new epoch's cold executors.
+            keeps_rollups: If True, memory that rollup files occupy counts as used. If False, that
+                memory counts as free, and rollups are dropped when shards need it.
         """
         found = view.tenant(tenant)
         self.tenant = tenant
@@ -275,7 +275,7 @@ class Ledger:
 
 @derived()
 def _short_of_cold_hosts(view: ClusterView) -> frozenset[TenantId]:
-    """Return the tenants that allow cold reads and need more cold executors than are planned."""
+    """Return the tenants that allow cold reads but have too few cold executors planned."""
     live = set(view.workers)
     planned = {(p.tenant, p.worker) for p in view.indexed(COLD_PLANS_BY_TENANT) if p.worker in live}
     counts = Counter(tenant for tenant, _ in planned)

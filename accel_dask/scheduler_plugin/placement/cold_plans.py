@@ -1,7 +1,7 @@
 """Decides which cold executors a tenant should have.
 
-They run on a few hosts and attach every shard of the epochs that may be read cold, so that they can
-serve any shard that is not in memory.
+Cold executors run on a few hosts. If an epoch allows cold reads, they attach all of its shards.
+They can therefore serve any shard that is not in memory.
 
 The functions in this module have no side effects.
 """
@@ -38,7 +38,8 @@ def cold_hosts(view: ClusterView, tenant: TenantId, /) -> tuple[WorkerId, ...]:
 def cold_attachments(view: ClusterView, tenant: TenantId) -> ShardsByEpoch:
     """Return the shards that the tenant's cold executors should attach.
 
-    For each dataset that allows cold reads, this is the VALIDATING epoch, or else the serving one.
+    The executors attach all shards of an epoch if the epoch allows cold reads. `target_epochs`
+    selects the epochs to consider.
     """
     return {
         (epoch.dataset, epoch.number): frozenset(shard.shard_id for shard in epoch.shards)

@@ -58,9 +58,11 @@ _EXECUTOR_LIMITS: Final = ("max_result_rows", "max_result_bytes", "max_cpu_ms", 
 that it was started with.
 """
 _MAX_INDIVIDUAL_EPOCHS: Final = 32
-"""If a commit involves at most this many epochs, it has one precondition for each of their records.
-With more epochs, the commit instead requires that all of the tenant's records are unchanged. The
-reason is that a transaction allows only a limited number of preconditions.
+"""The maximum number of epochs for which a commit has individual preconditions.
+
+Up to this limit, each record of each epoch gets its own precondition. Above the limit, the commit
+requires that all of the tenant's records are unchanged. The limit is needed because a transaction
+allows only a limited number of preconditions.
 """
 
 
@@ -83,7 +85,7 @@ def executor_commit(round_: Round, worker: WorkerId, tenant: TenantId) -> Commit
 
 
 def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
-    """Yield commits that start cold executors on hosts that are new to the tenant."""
+    """Yield commits that start cold executors on hosts where the tenant has nothing yet."""
     view = round_.view
     for worker in cold_hosts(view, tenant):
         if view.names(ExecutorPlan, worker, tenant) or view.names(
@@ -98,11 +100,14 @@ def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
 def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -> ShardsByEpoch:
     """Return the shards that the tenant's executor on `worker` should attach.
 
-    For each dataset, these are the VALIDATING or serving epoch and the retained epochs. An epoch is
-    attached once all of its shards on this host are READY. Until then, the shards that a running
-    generation already attached stay attached, except for damaged ones. After a host restart, each
-    dataset returns completely or not at all, so a dataset whose files are lost does not block the
-    others. Rollup files are added as long as the plan stays within its size limit.
+    The executor serves each dataset's VALIDATING or serving epoch, and the retained epochs. An
+    epoch is attached once all of its shards on this host are READY. Until then, previously attached
+    shards stay attached unless they are damaged.
+
+    After a host restart, each dataset is attached either completely or not at all. If one dataset's
+    files are lost, the other datasets are still attached.
+
+    Rollup files are added as long as the executor plan stays within its size limit.
     """
     desired: ShardsByEpoch = {}
     placed = {placement.dataset for placement in view.indexed(PLACEMENTS_BY_HOST, worker, tenant)}
@@ -128,7 +133,7 @@ def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -
 
 
 def _rollup_files(view: ClusterView, worker: WorkerId, epoch: Epoch) -> frozenset[ShardId]:
-    """Return the rollup files of `epoch` that the executor on `worker` should attach."""
+    """Return the epoch's rollup files that are ready to attach on `worker`."""
     record = view.rollups(epoch.dataset_id, epoch.number)
     ready = record.ready_by_host.get(worker, ()) if record else ()
     return frozenset(shard_id for shard_id in ready if is_intact(view, worker, shard_id))

@@ -1,7 +1,8 @@
 """Chooses the hosts of each shard, for a new epoch or when hosts join or leave.
 
 Shards never move unnecessarily: a shard on a live host stays there. A lost host's replicas are
-assigned to other hosts or, if none has room, remain assigned to it until it returns.
+assigned to other hosts. If no other host has room, the replicas stay assigned to the lost host
+until it returns.
 
 The functions in this module have no side effects.
 """
@@ -75,7 +76,7 @@ def _together(
 ) -> dict[ShardId, tuple[WorkerId, ...]]:
     """Choose hosts for a dataset with `spread=together`.
 
-    Each chosen host gets all shards. The tenant's other datasets with this setting use the same
+    Each chosen host gets all shards. All of a tenant's `spread=together` datasets share one set of
     hosts.
     """
     shard_ids = [shard.shard_id for shard in shards]
@@ -109,12 +110,13 @@ def _together_candidates(
 ) -> Iterator[tuple[WorkerId, bool]]:
     """Yield the live hosts in order of preference for a dataset with `spread=together`.
 
-    Each host comes with a flag that is True if it already stores another such dataset of the
-    tenant.
+    Each host comes with a flag. The flag is True if the host already stores one of the tenant's
+    `spread=together` datasets.
 
-    All such datasets of a tenant use the same order, so they end up on the same hosts. The hosts
-    that store the most of these datasets come first, with ties broken by their size in bytes. The
-    other hosts follow in groups (see `_samples`), ordered by free memory within each group.
+    All of a tenant's `spread=together` datasets use this order, so they end up on one set of hosts.
+    Hosts that store the most such datasets come first. Ties go to the host that stores more bytes
+    of them. The other hosts follow in groups (see `_samples`), and each group is ordered by free
+    memory.
     """
     datasets: dict[WorkerId, set[DatasetId]] = {}
     members: dict[WorkerId, set[ShardId]] = {}
@@ -199,8 +201,8 @@ def _spread(
         for worker in chosen[shard.shard_id]:
             placed_bytes[worker] += ledger.sizes[shard.shard_id]
     _add_replicas(ledger, dataset, chosen, wanted, placed_bytes)
-    # Keep lost hosts in the placement. An EVERYWHERE dataset does not need this, because its shards
-    # are placed on a host again when the host returns.
+    # Keep lost hosts in the placement, except for an EVERYWHERE dataset. The shards of an
+    # EVERYWHERE dataset are placed on a returning host anyway.
     at_most = 0 if dataset.spread is Spread.EVERYWHERE else dataset.replicas
     return {
         shard_id: _with_absent(assigned, before.get(shard_id, ()), at_most)
@@ -224,7 +226,7 @@ def _add_replicas(
     def rank(worker: WorkerId) -> tuple[int, int, float, WorkerId]:
         return placed_bytes[worker], sample_of[worker], -ledger.host_free_bytes(worker), worker
 
-    # A host's free memory is read only when its sample is reached.
+    # Delay reading a host's free memory until the search reaches the host's group.
     heap = sorted((placed_bytes[w], number, -math.inf, w) for w, number in sample_of.items())
     for shard_id, assigned in chosen.items():
         popped = []
@@ -253,8 +255,9 @@ def _existing_hosts(
 ) -> list[WorkerId]:
     """Return the live hosts that already have the shard and should keep it.
 
-    These are the live hosts in the shard's current placement. If there are none, return up to
-    `wanted` hosts that store the same shard for another epoch of the tenant.
+    Normally, these are the live hosts in the shard's current placement. If that placement has no
+    live host, the tenant's other epochs may also contain the shard. Up to `wanted` hosts are then
+    taken from those epochs.
     """
     stay = [worker for worker in before.get(shard_id, ()) if worker in view.workers]
     if stay:
@@ -272,9 +275,9 @@ def _with_absent(
 ) -> tuple[WorkerId, ...]:
     """Return a shard's hosts: the `chosen` hosts first, and then hosts that have been lost.
 
-    Lost hosts are added until the total reaches `replicas`. They stay in the placement in case they
-    return. The `named` argument lists the shard's previous hosts. Any of these that is not in
-    `chosen` counts as lost.
+    The `named` argument lists the shard's previous hosts. A previous host counts as lost if it is
+    not in `chosen`. Lost hosts stay in the placement in case they return, but only until the total
+    number of hosts reaches `replicas`.
     """
     absent = [worker for worker in named if worker not in chosen]
     return (*chosen, *absent[: max(0, replicas - len(chosen))])

@@ -1,7 +1,8 @@
-"""Schedules users' Dask tasks on hosts that have the shards they read in memory.
+"""Schedules each user's Dask task on a host that has the task's shard in memory.
 
-The choice is made when a graph is submitted, because shards may have moved since it was built. It
-is only a preference: without such a host, the task runs anywhere and reads through a gateway.
+The host is chosen when the task graph is submitted, because shards may have moved since the graph
+was built. The choice is only a preference. If no host has the shard, the task runs anywhere and
+reads through a gateway.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from accel_dask.model.serving.shard_ref import ShardRef
 
 _MAX_DEPTH: Final = 8
 _MAX_ITEMS: Final = 1000
-"""When a Dask task is searched for a `ShardRef`, only this many items of each list or dict are
-examined. That is enough, because the reference is always among the task's first arguments.
+"""Limits the search for a `ShardRef` in a Dask task to this many items of each list or dict.
+The limit is safe, because the reference is always among the task's first arguments.
 """
 
 

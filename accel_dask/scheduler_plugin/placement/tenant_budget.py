@@ -23,8 +23,8 @@ from accel_dask.scheduler_plugin.placement.budget import Ledger, memory_remedies
 def admit(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -> None:
     """Check that `shards` fit alongside the tenant's existing shards.
 
-    The serving epoch counts too, because both epochs are in memory during a refresh. A shard that
-    they share counts once.
+    The old and the new epoch are both in memory during a refresh, so both are counted. A shard that
+    belongs to both epochs is counted once.
 
     Raises:
         QuotaExceeded: If the shards do not fit. The message gives the sizes and the remedies.
@@ -76,7 +76,7 @@ def _has_unwanted_files(view: ClusterView, worker: WorkerId, /) -> bool:
 
 
 def _colocated_shards(view: ClusterView, dataset: Dataset) -> set[ShardId]:
-    """Return the in-memory shards of all of the tenant's datasets that have `spread=together`."""
+    """Return the in-memory shards of the tenant's `spread=together` datasets."""
     used: set[ShardId] = set()
     for placement in view.records(Placement, dataset.tenant):
         other = view.dataset(placement.dataset_id)

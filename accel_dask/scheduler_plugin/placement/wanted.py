@@ -49,9 +49,10 @@ class WantedLoad:
 def wanted_loads(view: ClusterView) -> tuple[WantedLoad, ...]:
     """Return all shard loads that should be running, one per host and shard.
 
-    The loads of different tenants are interleaved, so that a tenant with many loads does not delay
-    the others. If several tenants need the same shard, its load gets the largest of their size
-    limits. Otherwise one tenant's small budget could make the load fail for all of them.
+    The list alternates between tenants, so that a tenant with many loads does not delay the others.
+
+    Several tenants may need one shard, each with its own size limit. The shared load then gets the
+    largest limit, so that one tenant's small budget cannot make the load fail for every tenant.
     """
     return WantedLoads().of(view)
 

@@ -288,7 +288,7 @@ def _check_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
 
 
 def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
-    """Yield a problem for each served dataset if an executor cannot read its source files."""
+    """Yield a problem for each served dataset whose source files an executor cannot read."""
     failures: dict[DatasetId, tuple[Epoch, set[str], str]] = {}
     for executor in view.records(Executor):
         for subject, because in executor.unread:
@@ -299,7 +299,7 @@ def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
                 hosts.add(executor.worker)
     for key, (epoch, hosts, because) in failures.items():
         placement = view.placement(key, epoch.number)
-        # If all shards are in memory, the files are read only while an executor is unavailable.
+        # If all shards are in memory, the source files are needed only during an executor outage.
         is_needed = placement is not None and bool(placement.cold_shards or placement.warming)
         yield (_error if is_needed else _warning)(
             key,

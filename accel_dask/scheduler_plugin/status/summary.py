@@ -61,9 +61,8 @@ def summarize(
 ) -> Summary:
     """Return the state of the cluster for operators.
 
-    The `residency` argument reports which shards are in memory. The `master` argument is the status
-    of the master that calls this function. Both are optional, and are passed separately because
-    `view` does not contain them.
+    Two optional arguments supply information that `view` does not contain. `residency` reports
+    which shards are in memory. `master` is the calling master's own status.
     """
     leader = view.leader
     findings = problems(view, now_ns)

@@ -62,8 +62,8 @@ class Cell(NamedTuple):
     text: str
     tone: str = ""
     shares: tuple[float, ...] = ()
-    """The segments of a bar chart that is drawn before the text, as fractions of its width. Only
-    the web page draws the bar.
+    """The widths of the segments of a bar chart, as fractions of the whole bar. The web page draws
+    the bar in front of the cell's text. The CLI does not draw it.
     """
 
 
