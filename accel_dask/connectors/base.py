@@ -75,16 +75,17 @@ class SnapshotSource(Protocol):
         return
 
     def distrust_statistics(self) -> None:
-        """Make `plan` apply all delete files, even if the statistics show that they match no rows.
+        """Make `plan` apply every delete file, regardless of statistics.
 
-        This is called after the source's statistics have been found to be wrong.
+        Normally, `plan` may skip a delete file if the statistics show that it matches no rows. This
+        method is called after the source's statistics have been found to be wrong.
         """
         return
 
     def preview(self, snapshot: str | None) -> SourceSnapshot:
-        """Return a cheaper version of the result of `plan`, for showing a snapshot to the user.
+        """Describe a snapshot for display. This is like `plan`, but may do less work.
 
-        The list of files may be left empty if it can be found only by reading all the data.
+        The list of files may be left empty if building the list would require reading all the data.
 
         Raises:
             SnapshotGone, NotAcceleratable, SchemaUnsupported: See `plan`.
@@ -116,8 +117,8 @@ class SnapshotSource(Protocol):
     def renew_pins(self, labels: Collection[str]) -> None:  # noqa: ARG002
         """Renew the pins with the given labels, and remove all expired pins.
 
-        A pin expires if it is not renewed for several days. The cluster that created such a pin is
-        assumed to no longer exist.
+        A pin expires if it is not renewed for several days. By then, the cluster that created the
+        pin has presumably been shut down.
         """
         return
 

@@ -20,7 +20,9 @@ from accel_dask.model.names import did_you_mean
 from accel_dask.object_stores.options import STORAGE_OPTIONS, scheme_of
 
 EXTRACT_DIR: Final = "extract_dir"
-"""The option that sets where a connector writes the rows that it copies from a database."""
+"""The name of the option that sets the location for extracted files. A connector writes these files
+when it copies rows from a database.
+"""
 
 CredentialProvider = Callable[[], Mapping[str, str]]
 """The type of a function that returns current object store options, including credentials."""
@@ -150,8 +152,9 @@ class Connector:
     ) -> Iterable[SourceTable]:
         """Return the tables at the location of `dataset`, sorted by label.
 
-        The secrets of `dataset` are unresolved, because the returned sources are saved in the
-        metastore. Call `with_secrets` to get a copy with which to connect.
+        `dataset` contains references to secrets instead of their values, because the returned
+        sources are saved in the metastore. To connect, first call `with_secrets` to get a copy with
+        the values.
 
         Args:
             on_skip: Called with the reason for each table that cannot be declared.

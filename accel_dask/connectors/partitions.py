@@ -63,10 +63,11 @@ class PartitionKeys:
     def split(
         self, stored: Mapping[str, str], refused: Iterable[str]
     ) -> tuple[PartitionKeys, PartitionKeys]:
-        """Split the partition keys by whether the files also store them as columns.
+        """Split the partition keys into two groups, depending on whether the files store them too.
 
-        Return the keys that no file stores, and the keys that files store with a supported type.
-        The second group has the types of the stored columns.
+        The first group has the keys that appear only in directory names. The second group has the
+        keys that the files also store as columns of a supported type. Each key in the second group
+        takes the type of its stored column.
 
         Args:
             stored: The types of the files' columns.

@@ -72,8 +72,8 @@ def left_out_by_default(dataset: Dataset, caveats: Mapping[str, str]) -> Mapping
     A column in `caveats` is loaded only if the dataset lists it explicitly.
 
     Args:
-        caveats: The columns that would behave differently than at the source, such as strings
-            with a collation. Each maps to a description of the difference.
+        caveats: The columns that would behave differently in accel-dask than in the source, such as
+            strings with a collation. Each column maps to a description of the difference.
     """
     return {
         name: f"{caveat}. To serve the stored values, list the column in --columns"
@@ -83,7 +83,7 @@ def left_out_by_default(dataset: Dataset, caveats: Mapping[str, str]) -> Mapping
 
 
 def stored_value_notices(columns: Sequence[Column], caveats: Mapping[str, str]) -> tuple[str, ...]:
-    """Return a notice for each served column that does not behave as it does at its source."""
+    """Return a notice for each column that behaves differently in accel-dask than in its source."""
     notices = [
         f"Column {column.name!r} is served as stored: it {caveats[column.name]}."
         for column in columns

@@ -1,7 +1,7 @@
-"""Resolves secrets in a source's options. The metastore contains only references to them.
+"""Resolves secrets in a source's options. The metastore stores references instead of the secrets.
 
-The value of the option `NAME` can come from the environment variable in `NAME_env`, or from the
-file in `NAME_file`. It is read in the process that opens the source.
+For an option `NAME`, the option `NAME_env` can name an environment variable that contains the
+value. Likewise, `NAME_file` can name a file. The process that opens the source reads the value.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from accel_dask.errors import AccessRefused
 from accel_dask.model.datasets.dataset import Dataset
 
 VARIABLE_PREFIX: Final = "ACCEL_SOURCE_"
-"""The required prefix for the names of environment variables that contain secrets. It prevents a
-dataset's options from reading unrelated variables.
+"""A secret can be read only from an environment variable whose name has this prefix. This prevents
+a dataset's options from reading unrelated variables.
 """
 
 _SECRET: Final = re.compile(

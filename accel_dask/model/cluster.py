@@ -138,7 +138,7 @@ class ClusterView(View):
         return {poll.dataset_id: poll for poll in polls.polls} if polls else {}
 
     def rows_read(self, dataset: DatasetId) -> int:
-        """Return how many rows the dataset's current publish has read from the source database."""
+        """Return the number of rows extracted so far for the dataset's publish in progress."""
         polls = self.find(Polls, POLLS_PATH)
         readings = polls.readings if polls else ()
         return next((r.rows for r in readings if (r.tenant, r.dataset) == dataset), 0)
@@ -159,10 +159,10 @@ class ClusterView(View):
         return next((e for e in self.epochs_of(dataset) if e.state in OPEN_STATES), None)
 
     def last_failure(self, dataset: DatasetId) -> Epoch | None:
-        """Return the dataset's latest epoch if that epoch failed, or None otherwise.
+        """Return the dataset's latest epoch if that epoch failed. Otherwise return None.
 
-        A failure is ignored if a later publish found that the requested snapshot was already
-        served.
+        Also return None if the failure no longer matters. That is the case if a later publish had
+        nothing to load, because its snapshot was already being served.
         """
         epochs = self.epochs_of(dataset)
         if not epochs or epochs[-1].state is not EpochState.FAILED or epochs[-1].is_made_good:
@@ -186,12 +186,15 @@ class ClusterView(View):
     def ready_replicas(self, shard_id: ShardId) -> tuple[Replica, ...]:
         """Return the shard's READY replicas.
 
-        Replicas that were reported before their host last registered are excluded.
+        A replica is excluded if its host has registered again since reporting the replica.
         """
         return tuple(filter(self.is_ready, self.replicas_of(shard_id)))
 
     def is_ready(self, replica: Replica) -> bool:
-        """Return whether `replica` is READY and was reported after its host last registered."""
+        """Return whether `replica` is READY.
+
+        The result is False if the host has registered again since it reported the replica.
+        """
         host = self.get(worker_path(replica.worker))
         is_current = host is not None and host.create_revision == replica.worker_incarnation
         return is_current and replica.state is ReplicaState.READY
@@ -214,8 +217,8 @@ class ClusterView(View):
     def wanted_shards(self) -> Mapping[WorkerId, frozenset[ShardId]]:
         """The shards that each host must store.
 
-        These are the shards and rollup files that are placed on the host, and the merged shards
-        that it is building.
+        This includes the shards and rollup files that are placed on the host. It also includes any
+        merged shards that the host is building.
         """
         indexes = (PLACEMENTS_BY_HOST, MERGES_BY_HOST, ROLLUPS_BY_HOST)
         return Lookup(

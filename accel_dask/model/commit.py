@@ -86,10 +86,10 @@ def unchanged(view: ClusterView, path: Path) -> Unchanged:
 
 
 def fence_by(view: ClusterView, token: FencingToken) -> tuple[Requirement, ...]:
-    """Return preconditions that make a commit fail if the master is no longer the leader.
+    """Return preconditions that make a commit fail if its master is no longer the leader.
 
-    `token` identifies the master that makes the commit. The commit also fails if a backup was
-    restored after `view` was read.
+    `token` identifies that master. The commit also fails if a backup has been restored since `view`
+    was read.
     """
     return (Incarnation(LEADER_PATH, token.create_revision), unchanged(view, META_PATH))
 

@@ -1,8 +1,9 @@
 """Measures how far a dataset is behind its source, relative to its `max_staleness`.
 
 A dataset is stale from the moment new data is noticed until that data is served. Old data is not
-stale if the source has nothing newer. The times come from the wall clocks of several machines, so
-they affect only CPU weights and warnings, and never cause an epoch to fail.
+stale if the source has nothing newer. Staleness is computed from the wall clocks of several
+machines, which may disagree. It therefore affects only CPU weights and warnings, and never causes
+an epoch to fail.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """Computes the resources that hosts have reserved for tenants, and prevents overcommitting them.
 
-A host reserves executor memory, space for shard files and a share of its CPU for each tenant that
-has data on it. The master adds reservations when it places shards, and an operator adds them by
-raising a quota.
+If a tenant has data on a host, the host reserves executor memory, space for shard files and a share
+of its CPU for that tenant. Reservations grow when the master places shards or an operator raises a
+quota.
 
-A commit that adds a reservation fails if another reservation was added concurrently. This prevents
-two reservations that each fit on a host from exceeding its capacity together.
+Two reservations may each fit on a host but exceed its capacity together. A commit that adds a
+reservation therefore fails if another reservation was added concurrently.
 """
 
 from __future__ import annotations
@@ -45,8 +45,10 @@ class HostPromises:
     """The resources that one host has reserved."""
 
     files: Mapping[ShardId, int]
-    """The size of each shard file on the host. This includes files that are no longer placed there
-    but are still used by an executor that is shutting down.
+    """The size of each shard file on the host.
+
+    A file that is no longer placed on the host is still included while an outgoing executor uses
+    it.
     """
     executors: Mapping[tuple[TenantId, ExecutorKind], int]
     """The memory reserved on the host for each tenant's executors.
@@ -94,7 +96,7 @@ def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
 def check_possible(view: ClusterView, tenant: Tenant) -> None:
     """Check that each increased limit in the tenant's quota fits on the largest host.
 
-    Default values are always accepted, even if they exceed the capacity of every host.
+    A limit that has its default value is always accepted, even if no host is large enough for it.
 
     Raises:
         QuotaExceeded: If an increased limit exceeds the capacity of every host.

@@ -22,7 +22,10 @@ reports.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardReads:
-    """The shards that one query reads from a dataset that allows cold reads."""
+    """The shards that one query reads from one dataset.
+
+    This is recorded only for datasets that allow cold reads.
+    """
 
     dataset_id: DatasetId
     shards: tuple[ShardId, ...]
@@ -33,7 +36,10 @@ class ShardReads:
 
 @dataclass(frozen=True, slots=True)
 class Scanned:
-    """A timing sample: the time spent reading or loading shards, and their size at the source."""
+    """A timing sample for reading or loading shards.
+
+    It has the elapsed time and the total size of the shards' source files.
+    """
 
     ms: float = 0.0
     source_bytes: float = 0.0
@@ -48,7 +54,7 @@ class Scanned:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeatReport:
-    """The reads of one dataset by one gateway since the gateway's previous report."""
+    """One gateway's report of how a dataset was read since the previous report."""
 
     dataset_id: DatasetId
     reads: dict[ShardId, int]
@@ -74,17 +80,19 @@ class LedgerEntry:
     is_pinned: bool = False
     since_ns: int = 0
     because: str = ""
-    """The reason why the shard was most recently loaded into memory or evicted. `since_ns` is the
-    time of that change. Empty if neither has happened since the shard was published.
+    """Why the shard was last loaded into memory or evicted.
+
+    The time of that change is in `since_ns`. The string is empty if there has been no such change
+    since the shard was published.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetLedger:
-    """The statistics from which the master decides which of a dataset's shards stay in memory.
+    """The statistics that the master uses to choose which shards of a dataset stay in memory.
 
-    They include how often each shard is read, how much query time it saves by being in memory, and
-    why it was last loaded or evicted.
+    For each shard, the ledger records how often the shard is read and why it was last loaded or
+    evicted. It also records how much query time is saved by having the shard in memory.
     """
 
     dataset_id: DatasetId
@@ -97,8 +105,9 @@ class DatasetLedger:
     observed_seconds: float = 0.0
     """The length of the period over which reads have been counted."""
     key_column: str = ""
-    """The column whose minimum and maximum best distinguish the shards from each other. Empty if no
-    column has such statistics.
+    """The column that best distinguishes the shards, judging by each shard's minimum and maximum.
+
+    Empty if no column has such statistics.
     """
     entries: tuple[LedgerEntry, ...] = ()
     heat: tuple[Heat, ...] = ()

@@ -12,13 +12,13 @@ from accel_dask.model.ids import Path
 class LongHistory:
     """A warning that the metastore's history is not being compacted.
 
-    The warning is removed once the history has been compacted past the warning's own revision.
+    The warning is removed once compaction passes the revision at which the warning was written.
     """
 
     KIND: ClassVar[str] = "long_history"
 
     hours: int
-    """The age, in hours, of the oldest uncompacted revision when the warning was written."""
+    """The age, in hours, that the oldest uncompacted revision had when this warning was written."""
 
     @property
     def path(self) -> Path:

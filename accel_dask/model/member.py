@@ -164,11 +164,14 @@ class Gateway:
     latest_revision: Revision = _NEVER
     """The metastore revision that the gateway uses for all tenants except those in `deferred`."""
     deferred: tuple[tuple[TenantId, Revision], ...] = ()
-    """The tenants that stay at an earlier revision while the gateway warms its caches for them."""
+    """The tenants that are still routed with an earlier revision, each paired with that revision.
+
+    A tenant is listed here while the gateway warms the tenant's caches.
+    """
     mismatches: tuple[Mismatch, ...] = ()
     """The wrong results that this gateway has found. No gateway reads a rollup listed here."""
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
-    """Replaced epochs that the gateway's open transactions still read."""
+    """The replaced epochs that are still in use by open transactions on this gateway."""
     life_sign_in: str = ""
     """Identifies the gateway's machine and network namespace. Processes in the same namespace can
     check directly whether the gateway is alive. Empty if no such check is possible. See
@@ -186,7 +189,7 @@ class Gateway:
     latencies: tuple[TenantLatency, ...] = ()
     """The latencies of the busiest tenants."""
     reuse: tuple[TenantReuse, ...] = ()
-    """The cache hits and rollup reads of the busiest tenants."""
+    """The number of cache hits and the number of rollup reads for each of the busiest tenants."""
     activity: Activity = _IDLE
     admission: tuple[TenantLoad, ...] = ()
     engines: tuple[EngineLoad, ...] = ()
@@ -202,9 +205,10 @@ class Gateway:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Share:
-    """The number of a tenant's queries that one gateway may run concurrently.
+    """One gateway's share of a tenant's concurrency limit.
 
-    The record is attached to the gateway's lease. See `model/slot_shares.py`.
+    The gateway may run this many of the tenant's queries at once. The record is attached to the
+    gateway's lease. See `model/slot_shares.py`.
     """
 
     KIND: ClassVar[str] = "share"
@@ -213,11 +217,11 @@ class Share:
     gateway: GatewayId
     slots: int
     wanted: int = 0
-    """The number of queries that the gateway would run concurrently without a limit."""
-    served_at: Revision = _NEVER
-    """The metastore revision at which this gateway most recently went from having no slots to
-    having at least one.
+    """The gateway's demand: how many of the tenant's queries it would run at once if there were no
+    limit.
     """
+    served_at: Revision = _NEVER
+    """The metastore revision at which this gateway's share last increased from zero slots."""
 
     @property
     def path(self) -> Path:

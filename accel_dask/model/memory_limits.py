@@ -19,8 +19,8 @@ LOADER_SLACK_BYTES: Final = 2 * PROCESS_BYTES
 def executor_limit_bytes(quota: Quota, shard_bytes: int) -> int:
     """Return an executor's memory limit: the tenant's per-host quota minus the shard files' size.
 
-    Shard files count toward the quota, but the kernel charges their memory to the loader that wrote
-    them. The executor's limit must therefore leave room for them.
+    Shard files count toward the quota. However, the kernel charges a file's memory to the loader
+    that wrote the file, not to the executor. The files' size must therefore be subtracted here.
     """
     left = quota.memory_bytes_per_host - shard_bytes
     return max(left, quota.executor_memory_bytes, MIN_EXECUTOR_BYTES)
@@ -35,8 +35,8 @@ def engine_quota(quota: Quota, limit_bytes: int) -> Quota:
     """Return `quota` with DuckDB's memory limit lowered to fit in a process of `limit_bytes`.
 
     The process also needs memory for its own overhead, and for rows fetched from other executors.
-    These rows may take half as much memory as DuckDB. With this margin, an oversized query fails
-    with an error before the kernel kills the executor.
+    The allowance for those rows is half of DuckDB's limit. Because of this margin, an oversized
+    query fails with an error before the kernel kills the executor.
     """
     room = (limit_bytes - PROCESS_BYTES) * 2 // 3
     return replace(quota, executor_memory_bytes=min(quota.executor_memory_bytes, room))

@@ -70,12 +70,15 @@ class DatasetRoute:
     rollups: tuple[Rollup, ...] = ()
     """The rollups that have a file for at least one shard."""
     rollup_rows: tuple[tuple[int | None, ...], ...] = ()
-    """For each shard, the row count of each rollup, or None if the shard lacks that rollup."""
-    table: str = DATA_TABLE
-    """The name of the table to read in each shard file. `columns` and the row counts describe this
-    table.
+    """The row counts of the rollup files, by shard and then by rollup.
 
-    It is the main data table, unless the planner chose a rollup.
+    A count is None if the shard has no file for that rollup.
+    """
+    table: str = DATA_TABLE
+    """The name of the table to read in each shard file.
+
+    This is the main data table, unless the planner chose a rollup. `columns` and the row counts
+    describe the table that is named here.
     """
     cold: ColdPolicy = ColdPolicy.REFUSE
     cold_shards: frozenset[ShardId] = frozenset()
@@ -95,12 +98,14 @@ class DatasetRoute:
     rollup_routes: dict[int, DatasetRoute] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
-    """The planner's cache of the route of each rollup, by position in `rollups`."""
+    """The routes that the planner has cached for rollups. The key is the rollup's index in
+    `rollups`.
+    """
     disabled_rollups: frozenset[str] = frozenset()
     """The names of the rollups that must not be read, because they gave a wrong result."""
 
     def has_rows_of(self, epoch: int) -> bool:
-        """Return whether this route has exactly the same rows as `epoch`."""
+        """Return whether this route's epoch and the given `epoch` contain identical rows."""
         return epoch in {self.epoch, self.same_rows_as, *self.merges_between}
 
 
@@ -136,7 +141,7 @@ DisabledRollups = frozenset[tuple[DatasetId, str]]
 
 
 class _ExecutorShards(NamedTuple):
-    """An executor and the shards of one epoch that it has attached."""
+    """An executor and its attached shards. All of the shards belong to one epoch."""
 
     executor: ExecutorRoute
     shards: tuple[ShardId, ...]
@@ -172,8 +177,9 @@ class RoutingTable:
         self.revision = Revision(revision)
         self.datasets = ByDataset[DatasetRoute]().changed(datasets)
         self.replaced = ByDataset[Mapping[EpochNumber, DatasetRoute]]()
-        """The routes of replaced epochs that can still be queried, because all of their shards are
-        available. Open transactions and `AS OF` queries use these routes.
+        """The routes of replaced epochs, for open transactions and `AS OF` queries.
+
+        An epoch is included only while all of its shards are available.
         """
         self.quotas = quotas
         self.users = users
@@ -206,8 +212,8 @@ class RoutingTable:
         table.declared = self.declared.changed({key: e.is_declared or None for key, e in new})
         table.failures = self.failures.changed({key: e.failure for key, e in new})
         table.fallbacks = self.fallbacks.changed({key: e.fallback for key, e in new})
-        # `_summarize` needs to run only if a dataset was added, was removed or is not declared, or
-        # if a fallback route changed.
+        # `_summarize` is needed in only two cases: a dataset is new, removed or undeclared, or a
+        # fallback route has changed.
         is_same = table.declared is self.declared and table.fallbacks is self.fallbacks
         if not is_same or not all(entry.is_declared for entry in entries.values()):
             table._summarize({key.tenant for key in entries})  # noqa: SLF001 - the copy is under construction
@@ -216,7 +222,7 @@ class RoutingTable:
     def with_routes_of(self, other: RoutingTable, tenant: TenantId) -> RoutingTable:
         """Return a copy of this table in which the routes of `tenant` come from `other`.
 
-        Both tables must have the same datasets and fallback policies for that tenant.
+        This table and `other` must agree on the tenant's datasets and fallback policies.
         """
         table = copy(self)
         table.datasets = self.datasets.with_entries_of(other.datasets, tenant)
@@ -237,7 +243,7 @@ class RoutingTable:
 
     @property
     def retiring(self) -> Mapping[tuple[DatasetId, EpochNumber], DatasetRoute]:
-        """The routes of replaced epochs that can still be queried, by dataset and epoch."""
+        """The route of each replaced epoch that can still be queried, by dataset and epoch."""
         return Lookup(
             lambda pin: self.replaced.get(pin[0], {}).get(pin[1]),
             lambda: [(key, epoch) for key, routes in self.replaced.items() for epoch in routes],
@@ -263,9 +269,9 @@ class RoutingTable:
         return tuple(r for r in self.replaced.get(dataset, {}).values() if r.served_until)
 
     def served_before(self, dataset: DatasetId, switch: int) -> DatasetRoute | None:
-        """Return the route of the epoch that `dataset` served just before a metastore revision.
+        """Return the route of the epoch that `dataset` served just before revision `switch`.
 
-        `switch` is that revision. Return None if the epoch is no longer available.
+        `switch` is a metastore revision. Return None if that epoch is no longer available.
         """
         routes = (*self.retained(dataset), self.datasets[dataset])
         return next(
@@ -284,9 +290,10 @@ class RoutingTable:
         return tuple(key for key, other in others if other.epoch_set == route.epoch_set)
 
     def is_same_for(self, tenant: TenantId, other: RoutingTable) -> bool:
-        """Return True if `other` is known to have the same datasets and quota for `tenant`.
+        """Return whether this table and `other` agree on the tenant's datasets and quota.
 
-        Only identities are compared, so the result can be False although the tables are equal.
+        The entries are compared with `is`, not `==`. The result can therefore be False even if the
+        entries are equal.
         """
         pairs = (
             (self.datasets.of(tenant), other.datasets.of(tenant)),

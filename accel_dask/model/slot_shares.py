@@ -77,7 +77,9 @@ class Holding:
     """The number of slots that the gateway currently has, as confirmed by the metastore."""
     running: int
     wanted: int
-    """The number of queries that the gateway would run concurrently without a limit."""
+    """The gateway's demand: how many of the tenant's queries it would run at once if there were no
+    limit.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,8 +102,9 @@ def aim(view: ClusterView, holding: Holding, shares: Iterable[Share]) -> int:
 def next_move(view: ClusterView, holding: Holding, shares: tuple[Share, ...]) -> Move:
     """Return the next change that a gateway must make to its share of a tenant's query slots.
 
-    `shares` must be all of the tenant's shares in `view`. The gateway must start enforcing its
-    current target before it counts the running queries for `holding.running`.
+    `shares` must be all of the tenant's shares in `view`. Before the call, the gateway must do two
+    things in this order: enforce its current target as the limit, then count its running queries
+    for `holding.running`.
     """
     concurrency = concurrency_of(view, holding.tenant)
     stored = _own(shares, holding)
@@ -155,7 +158,8 @@ def _claims(
 ) -> tuple[Claim, ...]:
     """Return the slot request (`Claim`) of every live gateway.
 
-    For this gateway, `own` is used instead of the share that is stored in the metastore.
+    The calling gateway's claim is based on `own`. All other claims are based on the shares in the
+    metastore.
     """
     claims = {gateway.gateway: Claim(gateway.gateway, 0, 0) for gateway in view.records(Gateway)}
     for share in (*shares, own):
@@ -168,7 +172,8 @@ def _claims(
 def _turn_of(share: Share) -> int:
     """Return a gateway's priority for receiving a slot. Lower values come first.
 
-    Gateways without a slot come first, in the order in which they last received one. They are
-    followed by the gateways that have a slot, starting with the most recent recipient.
+    Gateways without a slot come first. Among them, the one that received a slot longest ago is
+    first. Gateways with a slot come next. Among them, the one that received a slot most recently is
+    first.
     """
     return _SERVED - share.served_at if share.slots else share.served_at

@@ -104,7 +104,7 @@ def parts_of(kind: str) -> tuple[tuple[str, str], ...]:
 def nested_type(like: str, parts: Sequence[tuple[str, str]]) -> str:
     """Build a list, map or struct type from `parts`, the names and types of its children.
 
-    `like` is an example type that determines whether the result is a list, a map or a struct.
+    The result is a list if the type `like` is a list, and likewise for a map or a struct.
     """
     if like.endswith("[]"):
         return f"{parts[0][1]}[]"

@@ -57,8 +57,9 @@ class Copy:
     version: str
     """The version of the object that was copied."""
     filled_from: int
-    """The offset at which the downloaded tail of the file begins. All bytes from this offset onward
-    are present, so 0 means that the whole object has been downloaded.
+    """The offset from which the rest of the object has been downloaded.
+
+    An offset of 0 means that the whole object has been downloaded.
     """
 
 

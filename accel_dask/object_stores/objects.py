@@ -1,7 +1,7 @@
-"""Range reads from any object store. This module wraps the client library, obstore.
+"""Reads byte ranges from any object store. This module wraps the client library, obstore.
 
-A read can require a specific version. The object store then rejects it if the object was replaced,
-so an object that is read in several requests never mixes two versions.
+A read can require a specific version of an object. The object store rejects such a read if the
+object has been replaced. Reading an object in several requests therefore never mixes two versions.
 """
 
 from __future__ import annotations
@@ -31,8 +31,9 @@ _REQUEST_SECONDS: Final = 60
 _RETRIES: Final = 8
 _RETRY_SECONDS: Final = 60
 _INTERACTIVE_RETRY_SECONDS: Final = 15
-"""How long to retry a request while a user is waiting. It is short so that a wrong address is
-reported quickly.
+"""How long to retry a request while a user is waiting.
+
+The time is short so that a wrong address is reported quickly.
 """
 _DEFAULT_CREDENTIAL_LIFETIME: Final = timedelta(minutes=10)
 """Credentials without an expiration time are renewed after this long."""
@@ -235,8 +236,8 @@ class Objects:
                 "timeout": timedelta(seconds=_REQUEST_SECONDS),
             },
             retry_config={
-                # With a progress callback, `read` does most retries itself so that it can report
-                # them.
+                # If there is a progress callback, `read` performs most retries instead of obstore.
+                # This lets `read` report each retry.
                 "max_retries": _RETRIES if self._on_progress is None else 2,
                 "retry_timeout": timedelta(
                     seconds=_INTERACTIVE_RETRY_SECONDS

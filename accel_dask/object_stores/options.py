@@ -86,7 +86,7 @@ _PROFILE_VARIABLES: Final = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE")
 _PROFILE_SOURCES: Final = (
     "aws_access_key_id", "credential_process", "role_arn", "sso_session", "sso_start_url",
 )  # fmt: skip
-"""The settings that provide credentials in a profile of the AWS configuration file."""
+"""The settings with which an AWS configuration profile can provide credentials."""
 _KEY_VARIABLES: Final = (
     "AWS_ACCESS_KEY_ID",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
@@ -117,8 +117,8 @@ _EXPIRIES: Final = (
     "adls.sas-token-expires-at-ms",
     "gcs.oauth2.token-expires-at",
 )
-"""Name prefixes of the options that contain the expiration time of a catalog's temporary
-credentials.
+"""The name prefixes of expiration time options. A catalog uses these options to state when its
+temporary credentials expire.
 """
 
 _SECRETS: Final = ("key-id", "key", "token", "secret", "file", "anonymous", "string")
@@ -163,10 +163,10 @@ class Connection:
     config: Mapping[str, Any]
     allows_http: bool
     credential: Mapping[str, Any] | None
-    """The credential that the options provide, or None.
+    """The credential from the options, or None if the options contain none.
 
-    It is in obstore's format and includes the expiration time. If it is set, credentials in the
-    environment are ignored.
+    The credential is in obstore's format and includes the expiration time. It takes precedence over
+    any credentials in the environment.
     """
     needs_profile: bool
     """Whether the credentials come from a profile in the AWS configuration files."""

@@ -38,7 +38,7 @@ class _RangeResponse:
 
 
 class SignedStore:
-    """A thread-safe client for one S3 bucket, whose requests are signed by an Iceberg catalog."""
+    """A thread-safe client for one S3 bucket. An Iceberg catalog signs each request."""
 
     def __init__(
         self,

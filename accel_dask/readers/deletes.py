@@ -19,13 +19,14 @@ def collect_deletes(
     deleted_rows: str = DELETED_ROWS,
     path_of: PathOf = local_path,
 ) -> int:
-    """Collect the rows of the position delete files in a relation, and return their number.
+    """Collect the rows of all position delete files into one relation. Return the row count.
 
-    `deleted_rows` is the name of the relation. It is a temporary table if it has the default name,
-    and a view otherwise.
+    `deleted_rows` is the name of the relation. With the default name, the relation is a temporary
+    table. With any other name, it is a view.
 
-    A delete file applies only to the data files that the snapshot associates with it. Its entries
-    for other data files, such as newer files or files of other shards, are ignored.
+    The snapshot associates each delete file with certain data files. A delete file may also have
+    entries for other data files, such as newer files or files of other shards. Those entries are
+    ignored.
     """
     pairs = [
         f"({quoted_text(path_of(delete.path))}, {quoted_text(path_of(file.path))}, "

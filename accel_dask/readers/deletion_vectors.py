@@ -22,7 +22,10 @@ from accel_dask.readers.source_files import VECTORS, PathOf, local_path
 _MAGIC: Final = 1681511377
 _WITH_RUNS, _WITHOUT_RUNS = 12347, 12346
 _OFFSET_TABLE_THRESHOLD: Final = 4
-"""A bitmap with run containers has an offset table only if it has this many containers or more."""
+"""The number of containers at which an offset table becomes required.
+
+Below this number, a bitmap omits the offset table if it uses run containers.
+"""
 _MAX_ARRAY_CARDINALITY: Final = 4096
 """The maximum cardinality of an array container. Larger containers are stored as bitsets."""
 _CONTAINER_BYTES: Final = 8192

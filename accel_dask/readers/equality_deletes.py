@@ -38,7 +38,10 @@ _SEQUENCED = " JOIN (VALUES {}) AS s(file, partition, sequence) ON d.accel_file 
 
 @dataclass(frozen=True, slots=True)
 class _DeletedValues:
-    """The key values from all equality delete files that have the same key columns."""
+    """The deleted key values from a group of equality delete files.
+
+    All files in the group use the same key columns.
+    """
 
     field_ids: tuple[int, ...]
     is_global: bool

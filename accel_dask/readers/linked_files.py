@@ -135,7 +135,8 @@ class LinkedFiles(AbstractFileSystem):  # type: ignore[misc]
         """Read the bytes from `start` to `end` of an object.
 
         Raises:
-            OSError: If the object store does not return that range of the expected version.
+            OSError: If the object store does not return those bytes from the expected object
+                version.
         """
         headers = {"Range": f"bytes={start}-{end - 1}", "Accept-Encoding": "identity"}
         if version := self._versions.get(location):

@@ -50,8 +50,9 @@ PathOf = Callable[[str], str]
 
 NOT_RESPONDING = "is not responding at"
 REPLACED = "was replaced or removed after the snapshot was planned"
-"""Fixed phrases in the messages of object store errors. DuckDB passes on only the text of such an
-error, so cold executors recognize the error by these phrases.
+"""Fixed phrases by which cold executors recognize an object store error.
+
+The phrases are needed because DuckDB passes on only an error's message, not its type.
 """
 
 DELETED_ROWS = "temp.main.gone_rows"
@@ -91,10 +92,11 @@ class Footer:
     """
     columns: tuple[FileColumn, ...] = ()
     signed_bounds: frozenset[str] = frozenset()
-    """The paths of the string and decimal columns whose statistics are unsafe to use.
+    """The paths of the string and decimal columns that have unsafe statistics.
 
-    These columns have only Parquet's deprecated `min` and `max`, which compare bytes as signed
-    values. DuckDB treats them as ordinary bounds, and can therefore skip the wrong row groups.
+    These columns have only Parquet's deprecated `min` and `max` statistics, which are computed by
+    comparing bytes as signed values. DuckDB treats these statistics as ordinary bounds, and can
+    therefore skip the wrong row groups.
     """
 
     def has_signed_bounds(self, name: str) -> bool:
@@ -118,7 +120,7 @@ def file_list(paths: Iterable[str]) -> str:
 def read_footers(
     connection: duckdb.DuckDBPyConnection, files: Sequence[DataFile], path_of: PathOf = local_path
 ) -> Mapping[str, Footer]:
-    """Return the Parquet footer of each file by path, after checking that no file has changed.
+    """Check that no file has changed, then return a map from each path to its Parquet footer.
 
     Raises:
         SnapshotGone: If a file is missing or was replaced.
@@ -147,7 +149,7 @@ def read_footers(
 def check_files(files: Iterable[DataFile]) -> None:
     """Check that each local file still has the size and version that the snapshot recorded.
 
-    Files in object stores are checked when they are read instead.
+    Files in object stores are skipped here. Each of those files is checked when it is read.
 
     Raises:
         SnapshotGone: If a file is missing or was replaced.
@@ -266,7 +268,7 @@ def select_rows(
 
 
 def columns_read(task: LoadTask, file: DataFile, footer: Footer) -> frozenset[str]:
-    """Return the names of the file's columns that `select_rows` reads.
+    """Return the names of the columns that `select_rows` reads from `file`.
 
     This raises the same errors as `select_rows`.
     """

@@ -36,8 +36,9 @@ class SourceRows:
     deletes, because the number is then not known in advance.
     """
     contradictions: tuple[Contradiction, ...]
-    """The first file whose row count differs between the table's metadata and its Parquet footer.
-    Empty if all counts match.
+    """The first file that has a row count mismatch, or empty if there is none.
+
+    A mismatch means that the table's metadata and the file's Parquet footer give different counts.
     """
     footers: Mapping[str, Footer]
     path_of: PathOf

@@ -31,8 +31,8 @@ _TIME: Final = (
     "option.seconds."
 )
 
-# Maps a PostgreSQL SQLSTATE or SQLSTATE class, or a MySQL error number, to an error and its
-# message.
+# Maps a database error code to an error and its message. The code is a PostgreSQL SQLSTATE, a
+# SQLSTATE class, or a MySQL error number.
 _KNOWN: Final[dict[str | int, tuple[type[AccelError], str]]] = {
     "28000": (AccessRefused, _LOGIN),
     "28P01": (AccessRefused, _LOGIN),

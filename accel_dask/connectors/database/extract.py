@@ -96,7 +96,8 @@ class Extract:
     """The file names, relative to `ExtractOrder.location`."""
     notices: tuple[str, ...] = ()
     types: tuple[tuple[str, str], ...] = ()
-    """The name and type of each column that the files store as strings. See `Pin.types`."""
+    """The columns that are stored as strings in the files, as (name, type) pairs. See `Pin.types`.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -41,9 +41,9 @@ class FileStore(Protocol):
     def remove(self, names: Iterable[str]) -> None: ...
 
     def place(self, names: Collection[str], read_ns: int) -> Place:
-        """Return a `Place` whose file listing contains only the files in `names`.
+        """Return a `Place` that lists only the files in `names`.
 
-        The listing reports `read_ns` as the time of its last change.
+        The listing's modification time is set to `read_ns`.
         """
 
     def name_of(self, path: str) -> str:

@@ -33,17 +33,20 @@ from accel_dask.model.type_names import enum_refusal, enum_type
 
 _BATCH_ROWS: Final = 10_000
 _WRITE_TIMEOUT_SQL: Final = "SET SESSION net_write_timeout = 600"
-"""Raises the server's write timeout. By default, the server disconnects a client that stops reading
-for a minute, which can happen while the client writes to a busy disk.
+"""SQL that increases the server's write timeout.
+
+By default, the server disconnects a client that stops reading for a minute. The client can pause
+that long while it writes to a busy disk.
 """
 _BEGIN_SNAPSHOT: Final = (
     _WRITE_TIMEOUT_SQL,
     "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY",
 )
 _BEGIN: Final = {"mariadb": _BEGIN_SNAPSHOT, "mysql": _BEGIN_SNAPSHOT, "starrocks": (), "doris": ()}
-"""The statements that begin a snapshot, by dialect.
+"""The statements that begin a snapshot transaction, by dialect.
 
-StarRocks and Doris have no such transactions, but each statement reads a single version.
+StarRocks and Doris have no snapshot transactions. In those systems, each statement reads a single
+version of the table.
 """
 
 _TRUNCATED: Final = frozenset({1260, 1301, 1931})
@@ -193,8 +196,8 @@ def _labels(
 ) -> list[str]:
     """Return the labels of an ENUM column in ascending order.
 
-    The declaration alone is not enough: it shows `?` for characters above U+FFFF, and it omits the
-    empty string that represents an invalid value.
+    The labels cannot be taken from the column's declaration alone. The declaration shows `?` for
+    characters above U+FFFF. It also omits the empty label, which MySQL uses for invalid values.
     """
     labels = {
         number: _ESCAPE.sub(lambda escape: _ESCAPED.get(escape[0], escape[0][1]), label)

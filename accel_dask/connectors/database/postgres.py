@@ -1,9 +1,10 @@
 """Reads a consistent snapshot of a PostgreSQL table.
 
-The rows are read by one statement at READ COMMITTED. A REPEATABLE READ transaction would take its
-snapshot before waiting for a table that is being reloaded (TRUNCATE and INSERT in one transaction),
-and would then see an empty table. Instead, the columns are queried first in the same transaction.
-That locks the tables against TRUNCATE and ALTER before the reading statement takes its snapshot.
+The rows are read by one statement at READ COMMITTED. Before that statement, the same transaction
+queries the table's columns. This first query locks the tables against TRUNCATE and ALTER.
+
+REPEATABLE READ would be unsafe if another transaction is reloading the table with TRUNCATE and
+INSERT. The snapshot would be taken before the reload commits, and the table would appear empty.
 """
 
 from __future__ import annotations
@@ -123,7 +124,8 @@ def _describe(cursor: Any, base: str) -> list[PostgresColumn]:
 def _of_null_row(cursor: Any, base: str, expressions: Sequence[str]) -> list[str]:
     """Evaluate `expressions` without reading any rows, and return the results as SQL literals.
 
-    The expressions can refer to a row `q`, which has the columns of `base` and is entirely NULL.
+    The expressions can refer to a row named `q`. That row has the columns of `base`, and every
+    value in it is NULL.
     """
     items = ", ".join(f"quote_nullable({expression})" for expression in expressions)
     cursor.execute(
@@ -146,10 +148,10 @@ def _collations(cursor: Any, base: str, names: Sequence[str]) -> list[tuple[str,
 
 
 def _modifiers(cursor: Any, base: str, numerics: Sequence[PostgresColumn]) -> list[int]:
-    """Return the type modifier (`typmod`) of each column, which encodes precision and scale.
+    """Return each column's type modifier (`typmod`), which encodes precision and scale.
 
-    The driver reports no modifier for an array column, so one of the array's elements is selected
-    instead.
+    The driver reports no modifier for an array column. For such a column, the query selects one
+    array element and uses the element's modifier.
     """
     if not numerics:
         return []

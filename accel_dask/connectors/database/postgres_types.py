@@ -48,7 +48,9 @@ _NATIVE: Final = {
     "json": pa.json_(),
     "jsonb": pa.json_(),
 }
-"""Types that the driver returns unchanged, with the Arrow type that they are stored as."""
+"""The PostgreSQL types that the driver returns unchanged. Each maps to the Arrow type in which its
+values are stored.
+"""
 _STRINGS: Final = (
     "text", "varchar", "name", "char", "citext", "xml", "bit", "varbit", "macaddr", "macaddr8",
     "bpchar",  # the cast removes its padding, which PostgreSQL ignores in comparisons
@@ -62,8 +64,9 @@ _CAST: Final = {
     "money": ("numeric", pa.decimal128(22, 3)),
     "oid": ("bigint", pa.int64()),
 }
-"""Maps each PostgreSQL type that must be cast before it is read to a pair: the target type of the
-cast, and the resulting Arrow type.
+"""The PostgreSQL types that must be cast before they are read.
+
+Each type maps to a pair: the target type of the cast, and the resulting Arrow type.
 """
 _INTERVAL: Final = (
     "CASE WHEN isfinite({0}) THEN "

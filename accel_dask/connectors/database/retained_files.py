@@ -1,7 +1,7 @@
-"""Retains extracted files for as long as an epoch may be loaded from them.
+"""Retains extracted files for as long as they may be needed to load an epoch.
 
-A *pin* is a small file that lists the extracted files of one snapshot. A dataset's pins are stored
-next to its extracted files. An extracted file is removed when no pin lists it anymore.
+A *pin* is a small file that lists one snapshot's extracted files. Pins are stored next to the
+dataset's extracted files. An extracted file is removed when no pin lists it anymore.
 """
 
 from __future__ import annotations
@@ -17,10 +17,13 @@ from accel_dask.model.codec import decode, encode
 
 _PINS: Final = "pins/"
 _PIN: Final = re.compile(rf"(\w+)\.(\w+)/{_PINS}accel-\w+-\1-\2-.+", re.DOTALL)
-"""Matches a pin's path relative to `extract_dir`, which may also contain unrelated files."""
+"""Matches the path of a pin, relative to `extract_dir`. That directory may also contain unrelated
+files.
+"""
 _WEEK: Final = 7 * 24 * 3600.0
-"""The time, in seconds, after which a pin expires if it is not renewed. The cluster that created
-such a pin is assumed to no longer exist.
+"""The lifetime of a pin that is not renewed, in seconds.
+
+After this time, the cluster that created the pin has presumably been shut down.
 """
 
 
@@ -32,7 +35,7 @@ class Pin:
     read_ns: int
     """The time at which the table was read."""
     types: tuple[tuple[str, str], ...] = ()
-    """The name and type of each column that the files store as strings."""
+    """The columns that are stored as strings in the files, as (name, type) pairs."""
 
 
 class RetainedFiles:

@@ -34,17 +34,18 @@ class ReadColumn:
     refusal: str = ""
     """Why the column is not supported, followed by a remedy. Empty if it is supported."""
     notice: str = ""
-    """A message about how the served column behaves differently from the source column. Empty if
-    there is no difference.
+    """A message that explains how the column behaves differently in accel-dask than in the source
+    database. Empty if there is no difference.
     """
     served_type: str = ""
-    """The DuckDB type of a column whose values are stored as strings because Parquet has no
-    matching type. Empty for all other columns.
+    """The column's DuckDB type, if the values are stored as strings. Otherwise empty.
+
+    Values are stored as strings when Parquet has no matching type.
     """
     collation: str = ""
     """The name of the column's collation. Empty if strings are compared byte by byte."""
     ignores_case: bool = False
-    """Whether the column's collation treats some different strings as equal, such as `a` and `A`.
+    """Whether the column's collation can treat two distinct strings as equal, such as `a` and `A`.
     """
 
 
@@ -97,7 +98,7 @@ def collation_notices(columns: Sequence[ReadColumn]) -> Iterator[str]:
 
 
 def cast(column: ReadColumn, values: pa.Array, remedies: Mapping[str, str]) -> pa.Array:
-    """Cast `values` from the type that the database sent to the column's type.
+    """Cast `values`, as received from the database, to the type of `column`.
 
     Args:
         remedies: Maps fragments of unsupported values to a suggested remedy.

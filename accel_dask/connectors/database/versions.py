@@ -1,8 +1,8 @@
-"""Computes version strings, which polls compare to detect changes to a database table.
+"""Computes version strings for database tables. A poll detects a change by comparing these strings.
 
-A version can miss a change, so the table is also read at least once per `recheck_period`. Extracted
-files are named by a hash of their content, so reading an unchanged table again does not create a
-new epoch.
+Some changes do not affect the version string, so each table is also read at least once per
+`recheck_period`. Reading an unchanged table again does not create a new epoch, because extracted
+files are named by a hash of their content.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from accel_dask.model.names import quoted_text
 
 _SERVER: Final = """pg_current_snapshot()::text
     || CASE WHEN EXISTS (SELECT FROM pg_foreign_table) THEN clock_timestamp()::text ELSE '' END"""
-"""SQL for a version string that changes whenever any transaction on the server ends.
+"""SQL that returns a version string for the whole server.
 
-If the database has foreign tables, the string is different every time. Foreign tables can change
-without a local transaction.
+The string changes whenever any transaction ends. If the database has foreign tables, every call
+returns a new string, because foreign tables can change without a local transaction.
 """
 _COUNTERS_SUFFICE: Final = """current_setting('server_version_num')::int >= 150000
     AND current_setting('track_counts')::bool AND NOT pg_is_in_recovery()
@@ -29,8 +29,9 @@ _COUNTERS_SUFFICE: Final = """current_setting('server_version_num')::int >= 1500
         AND (c.relkind IN ('p', 'm') OR c.relkind = 'r' AND NOT c.relhassubclass))"""
 """A SQL condition that is true if the table's statistics counters reliably show every change.
 
-Servers before PostgreSQL 15 may report counters late, and standbys have none. Views, row security
-policies and inheritance make the rows depend on other tables.
+The counters are unreliable before PostgreSQL 15, which may report them late, and on standbys, which
+have none. They are also unreliable if the rows depend on other tables through a view, a row
+security policy or inheritance.
 """
 _RELATION: Final = """concat_ws('/', c.oid, c.xmin, pg_relation_filenode(c.oid),
     has_table_privilege(c.oid, 'SELECT'),
@@ -38,16 +39,19 @@ _RELATION: Final = """concat_ws('/', c.oid, c.xmin, pg_relation_filenode(c.oid),
         WHERE a.attrelid = c.oid),
     pg_stat_get_tuples_inserted(c.oid), pg_stat_get_tuples_updated(c.oid),
     pg_stat_get_tuples_deleted(c.oid))"""
-"""SQL that computes a table's version string from the table's catalog rows and write counters. The
-`xmin` of a catalog row changes with every ALTER and GRANT that affects the row.
+"""SQL that computes a table's version string.
+
+The string is built from the table's write counters and its rows in the system catalogs. The `xmin`
+of a catalog row changes whenever an ALTER or GRANT modifies that row.
 """
 _DATABASE: Final = """concat_ws('/', pg_postmaster_start_time(),
     (SELECT stats_reset FROM pg_stat_database WHERE datname = current_database()),
     (SELECT string_agg(e.xmin::text, ' ' ORDER BY e.oid) FROM pg_enum e))"""
 """SQL for the database-wide part of a table's version string.
 
-This part changes after a restart or a statistics reset, because the write counters can then repeat
-earlier values. It also includes enum labels, which can change without a write to the table.
+After a restart or a statistics reset, the write counters can repeat earlier values. This part
+therefore changes on either event. It also includes enum labels, because a label can change without
+a write to the table.
 """
 _POSTGRES_SQL: Final = f"""
 SELECT CASE WHEN {_COUNTERS_SUFFICE}

@@ -1,8 +1,8 @@
-"""Writes a database's rows to Parquet files that are named by a hash of their content.
+"""Writes a database's rows to Parquet files. Each file is named by a hash of its content.
 
-Rows are sorted and split so that a small change to the table changes few files. A file ends at the
-end of its partition or after a boundary row. Whether a row is a boundary row depends only on the
-hash of its values. Inserting one row therefore usually changes only one file.
+Rows are sorted and split so that a small change to the table affects few files. A file ends either
+at the end of its partition or after a *boundary row*. Boundary rows are chosen only by the hash of
+their values. Inserting one row therefore usually changes only one file.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from accel_dask.errors import NotAcceleratable
 from accel_dask.model.names import quoted_text
 
 _STEP_ROWS: Final = 2048
-"""The number of rows between checks of a file's size, counted from the start of the file."""
+"""A file's size is checked each time that this many rows have been added to the file."""
 _GROUP_ROWS: Final = 122_880
 _GROUP_BYTES: Final = 64 * 1024 * 1024
 _FILE_BYTES: Final = 128 * 1024 * 1024
 """The target size of a file, measured as the size of its rows in memory.
 
-Once a file reaches this size, it ends at the next boundary row. If no boundary row occurs, it ends
-at 8 times this size.
+Once a file reaches this size, the file ends at the next boundary row. If no boundary row occurs,
+the file ends when it reaches 8 times this size.
 """
 _BOUNDARY_ROWS: Final = 1024
 """The average distance, in rows, between boundary rows. A file can end after a boundary row."""
@@ -106,9 +106,10 @@ def _stored_type(kind: pa.DataType) -> pa.DataType:
 
 
 class _Rows:
-    """A stream of batches that saves any exception raised while it is read.
+    """Wraps a stream of batches, and saves any exception that the stream raises.
 
-    DuckDB wraps such an exception in its own error. Saving it lets the caller raise the original.
+    DuckDB wraps such an exception in its own error. The caller can raise the saved exception
+    instead.
     """
 
     def __init__(self, batches: Iterable[pa.RecordBatch]) -> None:

@@ -30,8 +30,9 @@ from deltalake.schema import Schema
 from pyarrow.fs import FileSelector, FileSystem
 
 ORIGINAL_TYPE: Final = "accel.originalType"
-"""The field metadata key that records a column's original type. It is set in the corrected copy of
-a log, where unknown types are replaced by `void`.
+"""The metadata key under which a field's original type is recorded.
+
+The corrected copy of a log needs this key, because the copy replaces unknown types with `void`.
 """
 _LOG: Final = "_delta_log"
 _COMMIT: Final = re.compile(r"(\d{20})\.json")
@@ -39,13 +40,15 @@ _CHECKPOINT: Final = re.compile(
     r"(\d{20})\.checkpoint(?:\.\d{10}\.(\d{10})|\.[0-9a-f-]{36})?\.(?:parquet|json)"
 )
 _TYPE_FEATURES: Final = re.compile(r"(geospatial|collations|userDefinedType)(-\w+)?")
-"""Matches the table features that only enable additional column types. These features do not affect
-how other columns are read.
+"""Matches the table features whose only effect is to allow additional column types.
+
+These features do not affect how columns of other types are read.
 """
 _SURROGATE: Final = re.compile(rb"\\ud[89ab]", re.IGNORECASE)
 _LAST_MILLISECOND: Final = 2**63 // 10**6
-"""The largest valid commit time, in milliseconds. A larger value must be in a different unit, and
-would overflow when converted to nanoseconds.
+"""The largest valid commit time, in milliseconds.
+
+A larger value is assumed not to be in milliseconds. Converting it to nanoseconds would overflow.
 """
 _REQUESTS: Final = 8
 
@@ -116,8 +119,8 @@ class DeltaLog:
 def _segment(names: Iterable[str], version: int | None) -> list[str]:
     """Return the names of the log files that are needed to open `version`.
 
-    These are the files of the last complete checkpoint up to `version`, and the commits since that
-    checkpoint.
+    The list starts from the last complete checkpoint at or before `version`. It contains that
+    checkpoint's files and the commit files that follow the checkpoint.
     """
     matches = (_COMMIT.fullmatch(name) or _CHECKPOINT.fullmatch(name) for name in sorted(names))
     files = [match for match in matches if match and (version is None or int(match[1]) <= version)]

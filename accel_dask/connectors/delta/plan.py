@@ -65,8 +65,9 @@ _TYPES: Final = MappingProxyType(
 _DECIMAL: Final = re.compile(r"decimal\((\d+),\s*(\d+)\)")
 _PHYSICAL_NAME, _FIELD_ID = "delta.columnMapping.physicalName", "delta.columnMapping.id"
 _MAPPING_VERSION: Final = 2
-"""The Delta Lake reader version in which column mapping is always available. With a later reader
-version, column mapping is available only if the table lists it as a feature.
+"""The Delta Lake reader version that always supports column mapping.
+
+A table with a later reader version supports column mapping only if it lists the feature explicitly.
 """
 _Z85: Final = string.digits + string.ascii_letters + ".-:+=^!/*?&<>()[]{}@%$#"
 _B85: Final = (
@@ -75,7 +76,9 @@ _B85: Final = (
 _FROM_Z85: Final = str.maketrans(_Z85, _B85)
 _UUID_CHARACTERS: Final = 20
 _ABSOLUTE: Final = re.compile(r"/|[A-Za-z][A-Za-z0-9+.-]*:/")
-"""Matches the absolute path of a file outside the table's directory, as in a shallow clone."""
+"""Matches an absolute file path. Such a path refers to a file outside the table's directory, for
+example in a shallow clone.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

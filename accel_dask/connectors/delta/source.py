@@ -118,10 +118,10 @@ class DeltaSource(SnapshotSource):
             return found
 
     def history(self) -> tuple[SnapshotInfo, ...]:
-        """Return the table versions whose log and data files still exist.
+        """Return the table versions that still have their log files and data files.
 
-        VACUUM removes the oldest files first. If a version still has all its files, every later
-        version is therefore assumed to have its files too.
+        VACUUM removes the oldest files first. Once one version is found to be complete, all later
+        versions are therefore assumed to be complete too.
         """
         with self._operation():
             newest, log = self._open(), DeltaLog(self._files())
@@ -262,7 +262,8 @@ def _storage(path: str, options: Mapping[str, str]) -> dict[str, str] | None:
 def _may_be_misread(snapshot: SourceSnapshot) -> bool:
     """Return whether a column name or a partition value has a character above U+FFFF.
 
-    deltalake 1.7 misreads some of these characters if the log escapes them as surrogate pairs.
+    The log may escape such a character as a surrogate pair. deltalake 1.7 misreads some of these
+    pairs.
     """
     values = {value for file in snapshot.files for _, value in file.constants if value}
     names = (f"{column.name} {column.type}" for column in snapshot.columns)
@@ -270,9 +271,10 @@ def _may_be_misread(snapshot: SourceSnapshot) -> bool:
 
 
 def _first_missing(files: FileSystem, table: DeltaTable, newest: DeltaTable) -> str | None:
-    """Return the first file of `table` that no longer exists, or None.
+    """Return the first data file that is missing from `table`, or None if no file is missing.
 
-    Files that are also in `newest` or are outside the table's directory are assumed to exist.
+    Two kinds of files are not checked: files that also belong to `newest`, and files outside the
+    table's directory.
     """
     found = files.get_file_info(sorted(file_paths(table) - file_paths(newest)))
     return next((info.path for info in found if info.type == FileType.NotFound), None)

@@ -1,7 +1,8 @@
-"""Convert the statistics in a Delta Lake log to bounds that the protocol guarantees.
+"""Converts the statistics in a Delta Lake log to bounds that are safe to rely on.
 
-`minValues` and `maxValues` are not always bounds as they are written: strings and timestamps are
-truncated, and numbers keep the digits of the type that the column had when the file was added.
+The logged `minValues` and `maxValues` are not always true bounds. Strings and timestamps are
+truncated. Also, if a column's numeric type was widened, the statistics of older files still have
+the precision of the old type.
 """
 
 from __future__ import annotations
@@ -22,8 +23,9 @@ _Bounds = tuple[str | None, str | None]
 
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),")
 _EXACT_DIGITS: Final = 15
-"""The highest decimal precision for which the log's bounds are exact. Some writers convert bounds
-to doubles, which cannot store more digits.
+"""The highest decimal precision for which the log's bounds are exact.
+
+Some writers convert bounds to doubles, and a double cannot store more digits than this.
 """
 _REPLACEMENT: Final = "\ufffd"
 """The Unicode replacement character. It appears where a writer truncated a string in the middle of
@@ -32,15 +34,17 @@ a multibyte character.
 _SUFFIXES: Final = f"{_REPLACEMENT}?\x7f"
 """Characters that a writer may append when it truncates the maximum of a string column.
 
-These characters are removed before the maximum is used, because appending them does not always
-produce an upper bound. For example, U+FFFD sorts before every emoji.
+Appending such a character does not always produce an upper bound. For example, U+FFFD sorts before
+every emoji. The characters are therefore removed before the maximum is used.
 """
 _SUPPLEMENTARY: Final = re.compile("[\U00010000-\U0010ffff]")
 """Matches the characters above U+FFFF, which deltalake 1.7 can misread as lower code points. The
 maximum of a string column is truncated before the first such character.
 """
 _LAST_ODD_OFFSET: Final = 1972
-"""The last year in which a time zone's UTC offset included seconds. The log omits those seconds."""
+"""The last year in which any time zone had a UTC offset with a seconds part. The log omits the
+seconds part of an offset.
+"""
 
 
 def guaranteed_stats(column: Column, logged: ColumnStats, rows: int, deleted: bool) -> ColumnStats:
@@ -48,8 +52,8 @@ def guaranteed_stats(column: Column, logged: ColumnStats, rows: int, deleted: bo
 
     Args:
         logged: The statistics as the Delta Lake log records them.
-        deleted: Whether the file has a deletion vector. Its null count is then meaningful only if
-            it is zero or equals the row count.
+        deleted: Whether the file has a deletion vector. If so, the logged null count is meaningful
+            only if it is zero or equals the row count.
     """
     bounds = logged.lower, logged.upper
     decimal = _DECIMAL.match(column.type)
@@ -117,7 +121,7 @@ def _timestamps(lower: str | None, upper: str | None) -> _Bounds:
 
 
 def _moved(text: str | None, *, is_upper: bool) -> str | None:
-    """Widen a timestamp bound to allow for the precision that the writer may have truncated."""
+    """Widen a timestamp bound, because the writer may have truncated the timestamp."""
     if text is None:
         return None
     try:

@@ -50,7 +50,7 @@ _NOT_ICEBERG = "is not an Iceberg table. Specify its directory with --parquet or
 
 
 class _BoundedRestCatalog(RestCatalog):
-    """A REST catalog with request timeouts, which PyIceberg does not set."""
+    """A REST catalog that adds request timeouts. PyIceberg sets no timeouts by default."""
 
     def _create_session(self) -> Session:
         session = super()._create_session()
@@ -109,7 +109,10 @@ def _restricted(how: str) -> NotAcceleratable:
 
 
 def _make_parsable(response: Response, **_: object) -> None:
-    """Edit a catalog response so that column types that PyIceberg cannot parse become `unknown`."""
+    """Replace the unsupported column types in a catalog response with `unknown`.
+
+    A type is unsupported if PyIceberg cannot parse it.
+    """
     if response.ok and b'"schemas"' in response.content:
         known = with_known_types(response.text)
         if known is not None:
@@ -269,9 +272,9 @@ def _check_sqlite_file(dataset: Dataset, uri: str) -> None:
 
 
 def _missing(dataset: Dataset) -> str:
-    """Return the part of an error message that names the missing namespace or table.
+    """Return text for an error message about a missing namespace or table.
 
-    The text also suggests existing names.
+    The text names the missing object and suggests existing names.
     """
     table = dataset.source.option("table") or ""
     namespace, _, name = table.rpartition(".")

@@ -148,7 +148,7 @@ def catalog_error(where: str, error: Exception) -> ConfigError | SourceUnavailab
 
 
 def _url_of(error: BaseException) -> str:
-    """Return the URL of the failed request, which went to the catalog or its token server."""
+    """Return the URL of the failed request. The URL belongs to the catalog or its token server."""
     request = getattr(error, "request", None)
     if request is None:
         return _url_of(error.__cause__) if error.__cause__ else "its address"

@@ -128,7 +128,7 @@ def _check_catalog(probe: Probe) -> str:
 
 
 def _describe_credentials(dataset: Dataset) -> str:
-    """Describe where the catalog's credentials come from."""
+    """Describe where the credentials for logging in to the catalog come from."""
     from accel_dask.connectors.iceberg.catalog_types import catalog_type
 
     options = dict(dataset.source.options)

@@ -43,10 +43,10 @@ def delete_keys(planned: PlanInputs, live: Iterable[LiveFile]) -> Mapping[int, N
 def unselected_keys(
     keys: Iterable[NestedField], fields: Sequence[NestedField]
 ) -> tuple[NestedField, ...]:
-    """Return the columns that equality deletes compare, but that the dataset does not load.
+    """Return the key columns that the dataset does not load.
 
-    `fields` are the loaded columns. A returned column is renamed if a loaded column already has the
-    same name.
+    `keys` are the key columns of equality deletes, and `fields` are the loaded columns. If a key
+    column has the same name as a loaded column, the key column is renamed in the result.
     """
     selected = {field.field_id for field in fields}
     taken = {field.name for field in fields}
@@ -63,10 +63,10 @@ def unselected_keys(
 
 
 def without_idle_deletes(live: LiveFile, keys: Mapping[int, NestedField]) -> LiveFile:
-    """Return `live` without the equality deletes that cannot match any of its rows.
+    """Drop the equality deletes that cannot match any row of the data file `live`.
 
-    The decision is based on column statistics. As a result, a new delete file causes only the
-    shards that it affects to be reloaded.
+    Return a copy of `live` with the remaining deletes. Column statistics determine which deletes
+    can match. A new delete file therefore reloads only the shards that it affects.
     """
     return replace(
         live,
@@ -93,9 +93,9 @@ def _may_have_nulls(file: ManifestFile, key: NestedField) -> bool:
 
 
 def _may_reach(one: ManifestFile, other: ManifestFile, key: NestedField) -> bool:
-    """Return whether the first file's maximum may be at or above the second file's minimum.
+    """Return whether the maximum in file `one` may be at or above the minimum in file `other`.
 
-    Both bounds are those of the column `key`.
+    The maximum and the minimum both refer to the column `key`.
     """
     greatest, least = _bound(key, one.upper_bounds), _bound(key, other.lower_bounds)
     if greatest is None or least is None:
@@ -112,10 +112,10 @@ def _bound(key: NestedField, bounds: Mapping[int, bytes] | None) -> Any:
 
 
 def _key(planned: PlanInputs, field_id: int) -> NestedField:
-    """Return the column with `field_id`, which an equality delete uses as a key.
+    """Return the key column of an equality delete, given the column's field ID.
 
-    If the column has been dropped, it is looked up in the table's earlier schemas. The definition
-    with the widest type is used.
+    If the column has been dropped, it is looked up in the table's earlier schemas. If the column's
+    type differs between schemas, the widest type is used.
 
     Raises:
         NotAcceleratable: If the column is nested or its values cannot be compared.

@@ -1,6 +1,7 @@
-"""A PyIceberg FileIO that reads metadata with the same library and credentials as the data.
+"""A PyIceberg FileIO for table metadata. It uses the library and credentials that read data files.
 
-PyIceberg's own file systems each have different options, dependencies and errors.
+PyIceberg's own file systems are avoided because they differ from each other in their options,
+dependencies and errors.
 """
 
 from __future__ import annotations

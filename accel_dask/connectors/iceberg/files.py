@@ -31,11 +31,11 @@ from accel_dask.connectors.iceberg.vectors import deletion_vector, read_deletes
 from accel_dask.model.datasets.snapshot import DeletionVector
 
 _PATH_IDS: Final = (2147483546, 2147483646)
-"""The field IDs of the column in a position delete file that contains data file paths. They are
-used to look up the minimum and maximum path.
+"""The possible field IDs of the path column in a position delete file.
 
-The first ID is the standard one. DuckDB mistakenly writes the second, which is the ID of the
-`_file` column.
+The path column contains the paths of data files. The IDs are used to look up the column's minimum
+and maximum. The first ID is the standard one. DuckDB mistakenly writes the second, which is the ID
+of the `_file` column.
 """
 EVERYWHERE = ""
 """The partition key of deletes that apply to all partitions."""
@@ -126,12 +126,12 @@ def _entries(table: Table, snapshot: Snapshot) -> Iterator[ManifestEntry]:
 
 
 def _only_path(deletes: DataFile) -> str | None:
-    """Return the path of the only data file that a position delete file applies to.
+    """Return the data file's path if a position delete file applies to exactly one data file.
 
     Return None if the delete file may apply to several data files.
 
-    The delete file's partition is not used to find the data file, because DuckDB can write a delete
-    file to a different partition than its data file.
+    Partitions are ignored, because DuckDB can write a delete file and its data file to different
+    partitions.
     """
     lower, upper = deletes.lower_bounds or {}, deletes.upper_bounds or {}
     for field_id in _PATH_IDS:
@@ -145,9 +145,9 @@ def _match_truncated_paths(
 ) -> None:
     """Match delete files to data files when the manifest records only a prefix of the path.
 
-    `by_path` maps a data file's path to its delete files, and is updated in place. `paths` lists
-    all data files in sorted order. A key of `by_path` that is not in `paths` is a prefix, and its
-    delete files are added to every path that starts with it.
+    `paths` lists all data files in sorted order. `by_path` maps a data file's path to its delete
+    files, and is updated in place. If a key of `by_path` is not in `paths`, the key is treated as a
+    prefix. Its delete files are then assigned to every path with that prefix.
     """
     for prefix in sorted(by_path.keys() - paths):
         for index in range(bisect_left(paths, prefix), len(paths)):

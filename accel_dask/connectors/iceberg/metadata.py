@@ -1,7 +1,7 @@
-"""Locates metadata files, and reads tables that have column types PyIceberg cannot parse.
+"""Locates metadata files, and works around column types that PyIceberg cannot parse.
 
-PyIceberg rejects a whole table for one such type, for example `variant`. This module replaces the
-type with `unknown`, so that the other columns can be read.
+PyIceberg rejects a whole table if one column has such a type, for example `variant`. This module
+replaces the type with `unknown`, so that the other columns can be read.
 """
 
 from __future__ import annotations

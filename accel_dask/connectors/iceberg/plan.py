@@ -128,7 +128,8 @@ def _column(field: NestedField) -> Column:
 def _sort_columns(planned: PlanInputs, selected: dict[int, str]) -> tuple[str, ...]:
     """Return the table's sort columns, or its partition columns if it has no usable sort order.
 
-    The list stops before the first sort column that has a transform or that is not in `selected`.
+    A sort column is usable if it is in `selected` and has no transform. Only the sort columns
+    before the first unusable one are returned.
     """
     names: list[str] = []
     for ordered in planned.table.sort_order().fields:
@@ -196,7 +197,8 @@ def _data_file(
         names=None if names is None else _named(read, names),
         part_names=None if names is None else _part_names(read, names),
         constants=_constants(spec, read, file),
-        # An imported file's statistics follow the name mapping at import time, not the current one.
+        # Ignore the statistics of an imported file. They were recorded with the name mapping at the
+        # time of the import, and that mapping may have changed.
         stats=() if names is not None else tuple(_column_stats(field, file) for field in fields),
         deletes=_delete_files(planned, live),
         deletion_vector=live.vector,
@@ -276,8 +278,8 @@ def _constants(
         if field is None or not isinstance(part.transform, IdentityTransform):
             continue
         value = file.partition[index]
-        # A NULL partition value must be listed if the column has a default, which would apply
-        # otherwise.
+        # If the column has a default, list even a NULL partition value. An unlisted column would be
+        # read as its default.
         if value is not None or field.initial_default is not None:
             found.append((field.name, value_text(field.field_type, value)))
     return tuple(found)
@@ -291,8 +293,8 @@ def _column_stats(field: NestedField, file: ManifestFile) -> ColumnStats:
     if isinstance(field.field_type, FloatType | DoubleType):
         nans = (file.nan_value_counts or {}).get(key)
         if nans is None:
-            # Such bounds come from Parquet footers, and may omit every row group that contains a
-            # NaN.
+            # Without a NaN count, the bounds come from Parquet footers. Such bounds may ignore
+            # every row group that contains a NaN.
             return ColumnStats(name=field.name)
         nulls = None if nulls is None else nulls + nans  # NaN is served as NULL
     upper = bound_text(field.field_type, (file.upper_bounds or {}).get(key))
@@ -337,9 +339,9 @@ def _names_in_file(
 def _find_names(
     mapped: Sequence[MappedField], kind: pa.DataType, names: dict[int, str]
 ) -> tuple[str, str] | None:
-    """Add the name of each field in the Arrow type `kind` to `names`, keyed by field ID.
+    """Record the field names of the Arrow type `kind` in `names`, keyed by field ID.
 
-    If two names map to the same field ID, stop and return both names. Otherwise return None.
+    Return None on success. If two names map to one field ID, stop and return those two names.
     """
     by_name = {name: field for field in mapped for name in field.names}
     if pa.types.is_struct(kind):

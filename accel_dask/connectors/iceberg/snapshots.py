@@ -18,15 +18,17 @@ TAG_PREFIX = "accel-"
 """The name prefix of the tags that accel-dask creates."""
 
 _SEQUENCED = 2**41
-"""An offset that is greater than any Unix time in milliseconds until 2039. See `history_order`."""
+"""An offset for `history_order`. It is greater than every Unix time in milliseconds before the year
+2039.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanInputs:
     """The inputs for planning one snapshot.
 
-    The latest snapshot of a branch uses the table's current schema, which can change without a new
-    snapshot. Any other snapshot uses its own schema.
+    The latest snapshot of a branch is read with the table's current schema. That schema can change
+    without a new snapshot. Any other snapshot is read with the schema that it was written with.
     """
 
     dataset: Dataset

@@ -45,8 +45,9 @@ work_around()
 
 _TAG_ATTEMPTS = 4
 _PIN_MS = 7 * 24 * 3600 * 1000
-"""How long a tag that pins a snapshot lasts. If the tag is not renewed within this time, Iceberg's
-snapshot expiration removes it.
+"""The lifetime of a tag that pins a snapshot.
+
+If the tag is not renewed within this time, Iceberg removes the tag when it next expires snapshots.
 """
 
 

@@ -124,9 +124,12 @@ def refusal(field: NestedField) -> str:
 def bound_text(iceberg_type: IcebergType, bound: bytes | None) -> str | None:
     """Return a manifest's bound as a string that DuckDB can cast to the column's type.
 
-    Return None if the bound is missing or unreliable. That applies to binary values, UUIDs (which
-    older writers ordered as signed numbers), NaN, dates outside the years 1 to 9999, and bounds
-    whose length does not match the type.
+    Return None if the bound is missing or unreliable. The following bounds are unreliable:
+
+    - Binary values and NaN.
+    - UUIDs, because older writers ordered them as signed numbers.
+    - Dates outside the years 1 to 9999.
+    - Bounds whose length does not match the type.
     """
     if bound is None:
         return None

@@ -1,7 +1,7 @@
 """Locates the deletion vectors of Iceberg format v3 within Puffin files.
 
-PyIceberg reads manifests with the v2 schema, which lacks the fields that locate a vector, so it
-cannot distinguish two vectors in the same Puffin file.
+PyIceberg reads manifests with the v2 schema, which has no fields for a vector's position. PyIceberg
+therefore cannot distinguish two vectors in the same Puffin file.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def read_deletes(manifest: ManifestFile, io: FileIO) -> list[ManifestEntry]:
 def deletion_vector(file: DataFile) -> tuple[str, DeletionVector]:
     """Read the manifest entry of a deletion vector.
 
-    Return the path of the data file that the vector applies to, and the vector.
+    Return a pair: the path of the affected data file, and the deletion vector.
 
     Raises:
         ValueError: If the entry lacks the vector's position or its data file.

@@ -1,6 +1,6 @@
-"""Workarounds for PyIceberg bugs, each applied only if the installed version has the bug.
+"""Workarounds for PyIceberg bugs. Each is applied only if the installed version has the bug.
 
-Each workaround has a test that fails once the bug is fixed, so that it can be removed.
+Each workaround has a test that fails once the bug is fixed. The workaround can then be removed.
 """
 
 from __future__ import annotations
@@ -66,7 +66,8 @@ def _any(_: object, __: object) -> str:
 def work_around() -> None:
     """Patch the known bugs of the installed PyIceberg version in this process.
 
-    The patch for decoding doubles affects only partition values, the only doubles in manifests.
+    The patch for decoding doubles affects only partition values, because manifests contain no other
+    doubles.
     """
     if not reads_all_defaults():
         register: Any = from_json.register

@@ -45,11 +45,13 @@ _POSTGRES_SETTINGS: Final = {
 }
 """The session settings that affect query results.
 
-They are set on every connection, because a server, database or role can change their defaults.
-`lc_monetary` is deliberately left alone, because it defines the meaning of stored `money` values.
+These settings are applied to every connection, because their defaults can be overridden for a
+server, database or role. `lc_monetary` is deliberately not set, because it defines the meaning of
+stored `money` values.
 """
 _POSTGRES_SESSION: Final = (
-    # Keep the role's search path for tables, but let nothing shadow a built-in function.
+    # Keep the role's search path for finding tables. Built-in functions must still take precedence
+    # over user-defined ones.
     (
         "SELECT pg_catalog.set_config('search_path', pg_catalog.concat('pg_catalog, ', "
         "pg_catalog.current_setting('search_path')), false) "

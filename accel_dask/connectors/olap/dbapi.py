@@ -30,15 +30,17 @@ Probes are sent every `PROBE_SECONDS`, and the connection is dropped after `PROB
 PROBE_SECONDS: Final = 10
 PROBES: Final = 6
 _BROKEN: Final = "driver is in unknown state"
-"""The error text that indicates that a driver is unusable until the process restarts."""
+"""The error text of a fatal driver failure. After this error, the driver is unusable until the
+process restarts.
+"""
 LOGIN_REFUSED: Final = re.compile(
     r"authentication failed|no password supplied|unauthenticated|access denied for user|"
     r'FATAL:\s+(role|database) "|no pg_hba.conf entry',
     re.IGNORECASE,
 )
-"""Matches the messages with which servers reject a login.
+"""Matches the error messages for a rejected login.
 
-The PostgreSQL client reports no SQLSTATE when it fails to connect.
+Messages must be matched because the PostgreSQL client reports no SQLSTATE when it fails to connect.
 """
 
 
@@ -174,7 +176,8 @@ class OlapEngine:
             self._pool.release(connection, is_good=is_good)
 
         def batches() -> Iterator[pa.RecordBatch]:
-            # Execute only when the first batch is read, so that the caller can already cancel.
+            # Delay execution until the first batch is read. The caller then has the stream, and can
+            # use it to cancel the query.
             self.prepare(connection, cursor, limits.seconds)
             cursor.execute(sql)
             yield from self._batches(cursor, schema)

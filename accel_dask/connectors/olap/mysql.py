@@ -45,8 +45,10 @@ _COMMON_SESSION: Final = (
     ),
     "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY",
 )
-"""Statements that reset the session settings that affect query results. The server's `SET GLOBAL`
-or `init_connect` may have changed these settings.
+"""Statements that reset session settings to known values.
+
+These settings affect query results, and the server may have changed them through `SET GLOBAL` or
+`init_connect`.
 """
 _SESSION: Final[dict[str, tuple[str, ...]]] = {
     "mariadb": (

@@ -1,7 +1,8 @@
-"""Reads ordered categories from Parquet files, so that they can be served as an ENUM.
+"""Reads ordered categorical columns from Parquet files, so that they can be served as ENUM columns.
 
-These are pandas ordered categoricals, Arrow ordered dictionaries and Polars enums. The footer only
-marks such a column; the categories are in the dictionary page of each row group.
+This covers pandas ordered categoricals, Arrow ordered dictionaries and Polars enums. The footer
+records only that a column is ordered. The categories themselves are in the dictionary page of each
+row group.
 """
 
 from __future__ import annotations
@@ -91,9 +92,9 @@ def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
 
 
 def order_remedy(name: str, kind: str) -> str:
-    """Return advice for an error message about a column whose category order is unknown.
+    """Return the remedy to suggest when the order of a column's categories is unknown.
 
-    `kind` is the type that the column has if the order is ignored.
+    `kind` is the type that the column would have if the order were ignored.
     """
     return (
         f"declare the order with the option schema=\"{name} ENUM('low', 'high')\", or ignore it "

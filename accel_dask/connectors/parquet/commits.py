@@ -66,9 +66,10 @@ def _sink_files(place: Place, directory: str) -> frozenset[str]:
 
 
 def _uncommitted_by_databricks(place: Place, listing: Listing) -> Iterator[tuple[str, str]]:
-    """Yield each file that Databricks has not committed or has replaced, with the reason.
+    """Yield the files that Databricks would not read, each with the reason.
 
-    This is determined from the `_started_<id>` and `_committed_<id>` files in the same directory.
+    Such a file is either uncommitted or has been replaced. Its status comes from the
+    `_started_<id>` and `_committed_<id>` files in its directory.
     """
     markers = map(_DATABRICKS_MARKER.fullmatch, (*listing.others, *listing.empty))
     found = {marker[0]: marker for marker in markers if marker}

@@ -37,8 +37,8 @@ from accel_dask.model.type_names import FLOATS
 _FEW_FILES: Final = 32
 """The maximum number of footers to read with the shared DuckDB instance.
 
-That instance has no metadata cache, so it parses each footer several times. For more files, it is
-cheaper to start a new instance with a cache, which costs 12 ms of CPU.
+The shared instance has no metadata cache, so it parses each footer several times. Above this number
+of files, it is cheaper to start a new instance that has a cache. Starting one costs 12 ms of CPU.
 """
 _BATCH: Final = 250
 _READERS: Final = 8
@@ -46,8 +46,10 @@ _MAX_CACHED_COLUMNS: Final = 300_000
 """The capacity of the footer cache, as a total number of columns. A full cache uses about 100 MiB.
 """
 _SETTLED_NS: Final = 1_000_000_000
-"""The minimum age of a file whose footer may be cached. A newer file could be modified again
-without a change in its timestamp, so the cache would miss the modification.
+"""A footer is cached only if its file is at least this old.
+
+A newer file could be modified again without a change in its timestamp. The cache would not detect
+that modification.
 """
 # The statistics of these types do not round-trip through strings.
 _NO_BOUNDS: Final = ("BLOB", "UUID", "INT96")
@@ -76,8 +78,8 @@ class FileFacts:
 def read_facts(files: Sequence[ListedFile], place: Place, source: str) -> Mapping[str, FileFacts]:
     """Return the footer information of `files` by path, using the cache where possible.
 
-    `files` must include all current files of `source`. Cached footers of any other files of
-    `source` are evicted.
+    `files` must include all current files of `source`. If the cache has a footer from `source`
+    whose file is not in `files`, that footer is evicted.
 
     Raises:
         duckdb.Error: If a file is missing or is not a Parquet file.
@@ -156,9 +158,9 @@ _KNOWN: Final = _FooterCache()
 
 @contextmanager
 def _engine_for(files: int) -> Iterator[duckdb.DuckDBPyConnection]:
-    """Provide a DuckDB connection for reading footers.
+    """Provide a DuckDB connection for reading footers. `files` is the number of files to read.
 
-    A small number of `files` is read with the shared instance. A larger number gets a new instance.
+    For a few files, the shared DuckDB instance is used. For many files, a new instance is started.
     """
     if files <= _FEW_FILES:
         with _shared_engine().cursor() as cursor:

@@ -27,9 +27,10 @@ _READERS: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class KeyConflict:
-    """A mismatch between a partition directory's value and the same column's value in a file.
+    """A conflict between two values of a partition column.
 
-    A value of None represents NULL.
+    One value comes from a directory name, and the other from a file in that directory. A value of
+    None represents NULL.
     """
 
     path: str
@@ -47,8 +48,8 @@ def first_conflict(
 ) -> KeyConflict | None:
     """Find the first file in which a partition column disagrees with the directory name.
 
-    Only the columns in `keys` are checked. A column's values are not read if the statistics in
-    the file's footer already match the directory name. Return None if there is no such file.
+    Return None if all files agree. Only the columns in `keys` are checked. If a column's footer
+    statistics already match the directory name, its values are not read.
 
     Raises:
         NotAcceleratable: If a column cannot be read.

@@ -19,7 +19,8 @@ class ListedFile:
     size_bytes: int
     modified_ns: int
     changed_ns: int
-    """The file's status change time (ctime). Unlike the modification time, programs cannot set it.
+    """The file's status change time (ctime). Programs can set a file's modification time, but not
+    its ctime.
     """
     inode: int
     version: str
@@ -44,7 +45,7 @@ class Listing:
 
 
 def list_files(root: Path, pattern: str | None) -> Listing:
-    """List the files below `root`, or the files that match `pattern`.
+    """List the files below `root`. If `pattern` is given, list the matching files instead.
 
     Raises:
         OSError: If a directory cannot be read.

@@ -30,8 +30,9 @@ from accel_dask.object_stores.ranged import RangedFile
 
 _PATTERN: Final = re.compile(r"[*?\[]")
 _SAMPLE_SIZE: Final = 1000
-"""The number of objects to list when searching for table metadata. This many fit in a single
-response from an object store.
+"""The number of objects to list when searching for table metadata.
+
+An object store can return this many objects in a single response.
 """
 
 
@@ -150,12 +151,13 @@ class ObjectPlace:
                 # Other empty objects are directory markers.
                 others.append(listed.location)
         if self._pattern is None and not found:
-            # A listing includes the objects below a prefix, but not the object with exactly that
-            # name.
+            # Listing a prefix returns only the objects below it. An object whose name equals the
+            # prefix must be looked up separately.
             single = self._objects.head(self._location) if split(self._location)[1] else None
             found = [_listed(single)] if single else []
         files = tuple(sorted((f for f in found if f.size_bytes), key=lambda file: file.path))
-        # Object stores do not record deletion times, so a later listing counts as newer.
+        # Object stores do not record when objects were deleted. Use the current time as the time of
+        # the last change.
         now = max([time.time_ns(), *(file.modified_ns for file in files)])
         empty = tuple(sorted(file.path for file in found if not file.size_bytes))
         return Listing(files, empty, now, tuple(sorted(others)))

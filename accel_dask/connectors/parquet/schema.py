@@ -1,7 +1,8 @@
-"""Merges the schemas of a directory's files, which can evolve over time.
+"""Merges the schemas of the Parquet files in a directory.
 
-Columns can be added, dropped or widened, and a file can have only NULLs in a column. Types are
-merged where that is lossless. A conflict is an error only if the dataset loads that column.
+The schema can change over time: columns can be added, dropped or widened. A file can also have only
+NULLs in a column. Types are merged if no information is lost. A type conflict is an error only if
+the dataset loads the affected column.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ class _Column:
     path: str = ""
     """The path of the file that determined the type."""
     is_in_nonempty_file: bool = False
-    """Whether the column occurs in a non-empty file. If so, the column's type in empty files is
-    ignored.
+    """Whether any non-empty file has this column. If so, empty files do not affect the column's
+    type.
     """
     has_unknown_zone: bool = False
     """Whether every file so far stores the column as an INT96 timestamp with no time zone
@@ -77,8 +78,9 @@ class DirectorySchema:
     has both True and False if the files disagree.
     """
     ordered: frozenset[str] = frozenset()
-    """The lower-case names of the ordered categorical columns whose category order is not stored in
-    the files.
+    """The lower-case names of the columns whose category order is unknown.
+
+    These columns are ordered categoricals, but the files do not store the order.
     """
 
 
@@ -110,7 +112,8 @@ def common_schema(
 ) -> DirectorySchema:
     """Merge the schemas of `files` into one schema.
 
-    Column names that differ only in case are treated as the same column, unless one file has both.
+    Two column names that differ only in case are treated as one column, unless both names occur in
+    a single file.
 
     Args:
         files: The path and footer of each file, oldest first.
@@ -279,14 +282,16 @@ def _check_declared(known: _Column, column: FileColumn, path: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ColumnMapping:
-    """Maps a dataset's columns to the columns in a group of files that have the same schema."""
+    """Maps a dataset's columns to the columns of a file.
+
+    Files with identical schemas share one mapping.
+    """
 
     names: tuple[tuple[str, str], ...] | None
-    """Pairs of names: a column's name in the dataset, and its name in the files. Columns that the
-    files lack are omitted.
+    """The (name in the dataset, name in the files) pair of each column.
 
-    None if no mapping is needed. That is the case if the files use the dataset's names for all
-    columns and do not store a partition key as a column.
+    A column is omitted if the files lack it. The value is None if no mapping is needed. No mapping
+    is needed if the files use the dataset's column names and store no partition key as a column.
     """
     columns: tuple[tuple[str, str, FileColumn | None], ...]
     """The name, type and matching file column of each dataset column.
@@ -298,10 +303,10 @@ class ColumnMapping:
 def map_columns(
     columns: Iterable[FileColumn], selected: Mapping[str, str], keys: Iterable[str]
 ) -> ColumnMapping:
-    """Map a dataset's columns to the columns in a group of files that have the same schema.
+    """Map a dataset's columns to the columns of one file schema.
 
     Args:
-        columns: The columns of the files.
+        columns: The columns of the file schema.
         selected: The types of the dataset's columns, by name.
         keys: The partition keys, which take precedence over columns in the files.
     """

@@ -123,10 +123,11 @@ class ParquetSource(SnapshotSource):
         )
 
     def current_version(self) -> str:
-        """Return the snapshot ID, followed by a hash of the paths of any empty files.
+        """Return a version string that consists of the snapshot ID and a hash.
 
-        Empty files are not part of the snapshot, but users are warned about them. The hash ensures
-        that the warning is updated when the set of empty files changes.
+        The hash covers the paths of any empty files. Empty files are not part of the snapshot, but
+        users are warned about them. The hash ensures that the warning is updated when those paths
+        change.
         """
         listing = self._list()
         snapshot = _snapshot_of(listing.files)
@@ -270,8 +271,8 @@ class ParquetSource(SnapshotSource):
         annotations = annotations_of((facts[file.path] for file in by_age), stored)
         caveats = {name: found.caveat for name, found in annotations.items() if found.caveat}
         unordered = schema.ordered - declared.keys()
-        # A string column is in `unordered` only if it has no categories, so it has no order to
-        # lose.
+        # String columns get no caveat. A string column is in `unordered` only if it has no
+        # categories, in which case no order is lost.
         caveats |= {
             n: _ORDER_LOST
             for n, kind in stored.items()
@@ -440,7 +441,10 @@ def _describe_empty(paths: Sequence[str]) -> str:
 
 
 def _unread(others: Sequence[str], root: PurePath) -> tuple[str, ...]:
-    """Return a notice about skipped files that may be Parquet but do not end in `.parquet`."""
+    """Return a notice about files that were skipped because their names do not end in `.parquet`.
+
+    The notice covers only files that may nevertheless be Parquet files.
+    """
     unread = [
         path
         for path in others
@@ -470,8 +474,8 @@ def _data_file(
 ) -> DataFile:
     """Return the `DataFile` for a listed file.
 
-    `keys` are the columns whose values always come from directory names. `defaults` are the columns
-    whose values come from directory names only if the file lacks the column.
+    Both `keys` and `defaults` are partition columns. A column in `keys` always takes its value from
+    the directory name. A column in `defaults` does so only if the file lacks that column.
     """
     types = dict(keys.types)
     constants = keys.constants(values)

@@ -1,8 +1,8 @@
 """Detects Parquet files that belong to a table format such as Delta Lake or Iceberg.
 
-Such files can contain deleted, replaced and uncommitted rows, and only the table's metadata
-identifies the current ones. A table is recognized by its metadata directory, at any level above a
-file, or by the names and footers of its data files.
+Such files can contain deleted, replaced and uncommitted rows. Only the table's metadata shows which
+rows are current. A table is recognized in one of two ways: by a metadata directory in any ancestor
+of a file, or by the names and footers of the data files.
 """
 
 from __future__ import annotations
@@ -103,10 +103,10 @@ class Table:
 
 
 def find_tables(place: Place, listing: Listing) -> Mapping[str, Table]:
-    """Map each listed file that belongs to a table, such as a Delta Lake table, to that table.
+    """Find the listed files that belong to a table in a format such as Delta Lake.
 
-    If the listing has no files but `place` is inside a table, the result maps the directory of
-    `place` to that table.
+    Return a map from each such file to its table. If the listing has no files but `place` is inside
+    a table, the map has one entry, whose key is the directory of `place`.
     """
     above = (place.real_directory, *parents_of(place.real_directory))
     probes = [f"{path}/{name}" for path in above for name in _METADATA_DIRECTORIES]
@@ -163,9 +163,10 @@ def _tables_in(paths: Iterable[str]) -> Iterator[Table]:
 
 
 def _precedence(table: Table) -> tuple[bool, int, int]:
-    """Return a sort key for choosing among several tables that a file may belong to.
+    """Return a sort key for choosing one table when a file may belong to several.
 
-    A table found by its metadata is preferred to one found by file names. Ties go to the table with
-    the deepest directory, and then to a supported format.
+    A table that was detected by its metadata is preferred to one that was detected by file names.
+    The next criterion is the deepest directory. The last criterion is whether the format is
+    supported.
     """
     return not table.has_metadata, -len(table.directory), list(Format).index(table.format)

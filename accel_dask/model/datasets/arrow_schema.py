@@ -1,9 +1,9 @@
-"""Reads the parts of a Parquet footer's Arrow schema that affect the meaning of stored values.
+"""Reads type information from the Arrow schema in a Parquet footer.
 
 PyArrow and Polars store durations and periods as plain integers, and 128-bit integers as plain
-bytes. Only the schema under the footer key `ARROW:schema` identifies them. PyArrow cannot read a
-schema that contains 128-bit integers, so this module parses the FlatBuffer itself. The format is
-defined by Schema.fbs; see https://arrow.apache.org/docs/format/Columnar.html.
+bytes. The original types are recorded only in the schema under the footer key `ARROW:schema`.
+PyArrow cannot read a schema that contains 128-bit integers, so this module parses the FlatBuffer
+itself. The format is defined by Schema.fbs; see https://arrow.apache.org/docs/format/Columnar.html.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ class _Type(IntEnum):
 Kinds = tuple[tuple[str, "Kinds"], ...]
 """The Arrow type information of a nested column's children.
 
-Each child is a pair. The first item is a type name as returned by `arrow_kinds`. The second is the
-`Kinds` of the child's own children.
+Each child is described by a pair: its type name, as returned by `arrow_kinds`, and a nested `Kinds`
+value for its own children.
 """
 
 _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
@@ -89,10 +89,10 @@ def arrow_zones(value: bytes) -> Mapping[str, str]:
 
 @lru_cache(maxsize=256)
 def arrow_extensions(value: bytes) -> Mapping[str, str]:
-    """Return the names of the unsupported Arrow extension types, keyed by top-level column.
+    """Find the top-level columns that contain an unsupported Arrow extension type.
 
-    An extension type is unsupported if its values lose their meaning when they are read as the
-    plain storage type. If a column contains several unsupported types, the first is returned.
+    Return a map from each such column to the name of its first unsupported type. An extension type
+    is unsupported if reading it as its plain storage type would change the meaning of the values.
     `value` is the same as for `arrow_kinds`.
     """
     return MappingProxyType({name: kind for name, kind in _read(value, _extension) if kind})

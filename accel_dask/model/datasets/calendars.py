@@ -1,8 +1,9 @@
-"""Corrects dates and timestamps that Spark and Hive store in another calendar or time zone.
+"""Corrects dates and timestamps that Spark and Hive store in a nonstandard calendar or time zone.
 
-Parquet counts days in the proleptic Gregorian calendar. Spark 2, later versions in the rebase mode
-`LEGACY`, and Hive count days before 1582-10-15 in the Julian calendar, and record this in the
-footer. Such a value is read by preserving its year, month and day, which changes its day number.
+Parquet uses the proleptic Gregorian calendar. Some writers instead use the Julian calendar for days
+before 1582-10-15, and record this in the footer. These writers are Hive, Spark 2, and later Spark
+versions in the rebase mode `LEGACY`. The correction changes a value's day number so that its year,
+month and day are preserved.
 """
 
 from __future__ import annotations
@@ -32,7 +33,9 @@ AMBIGUOUS: Final = (
     "later, with spark.sql.parquet.datetimeRebaseModeInWrite and int96RebaseModeInWrite set to "
     "CORRECTED)"
 )
-"""The error text for old dates and timestamps that `Calendar.sql` cannot convert reliably."""
+"""The error text for an old date or timestamp, used when `Calendar.sql` cannot convert the value
+reliably.
+"""
 
 _INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
 _UTC: Final = re.compile(r"|(Etc/)?(UTC|UCT|GMT|Zulu|Universal|Greenwich|UT|Z)?([+-]?0+(:00)?)?")
@@ -135,9 +138,10 @@ def _zone(value: bytes | None) -> str:
 
 
 def without_julian_bounds(kind: str, stats: ColumnStats) -> ColumnStats:
-    """Return `stats` without any date or timestamp bound that is old enough to need correction.
+    """Return a copy of `stats` with very old date and timestamp bounds removed.
 
-    `Calendar` may change such values when they are read, so the stored bound would be wrong.
+    `Calendar` may correct very old values when they are read. The stored bound would then no longer
+    match the values.
     """
     if kind != "DATE" and not kind.startswith("TIMESTAMP"):
         return stats

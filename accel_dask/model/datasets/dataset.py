@@ -216,21 +216,23 @@ class PublishRequest:
     snapshot: str | None = None
     """The snapshot's ID at the source, or None for the latest snapshot."""
     turn: int = 0
-    """This request's position in a series of back-to-back requests for the dataset. The position is
-    0 if no other request was pending, and increases by one with each queued request.
+    """The number of requests that ran back to back before this one.
+
+    The number is 0 if no other request for the dataset was pending when this one arrived.
     """
     next: PublishRequest | None = None
-    """A request that arrived while this one was pending, and that runs afterward.
+    """The request that runs after this one. It arrived while this request was pending.
 
-    The two cannot be combined, because this request may have read the source before the newer data
-    was written.
+    The two requests cannot be merged. This request may have read the source too early to see the
+    data that the next request is meant to publish.
     """
 
     def joined_by(self, notice: PublishRequest) -> PublishRequest:
         """Combine this pending request with the new request `notice`, and return the result.
 
-        If the two ask for different snapshots, `notice` replaces this request. Otherwise `notice`
-        is queued behind this request, or is dropped if another request is already queued.
+        If the two requests name different snapshots, `notice` replaces this request. If they name
+        the same snapshot, `notice` is queued behind this request. At most one request is queued, so
+        `notice` is dropped if the queue is full.
         """
         if notice.snapshot != self.snapshot:
             return replace(notice, turn=self.turn)

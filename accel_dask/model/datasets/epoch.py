@@ -71,8 +71,9 @@ class ShardSummary:
     rows: int | None
     source_bytes: int
     stats: tuple[ColumnStats, ...] = ()
-    """The column statistics that let queries skip this shard. To save space, they may be limited to
-    the most selective columns.
+    """The column statistics that let queries skip this shard.
+
+    To save space, statistics may be stored only for the most selective columns.
     """
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""
@@ -126,15 +127,18 @@ class Epoch:
     contradictions: tuple[Contradiction, ...] = ()
     """Columns whose source statistics are known to be wrong, and are not used."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE
-    """How this epoch treats Iceberg delete files that match no rows according to their statistics.
+    """Whether this epoch skips or applies idle Iceberg delete files.
+
+    A delete file is idle if its statistics show that it matches no rows.
     """
     watermark: Watermark | None = None
     """The maximum value of the dataset's watermark column, measured before this epoch began
     serving. None if the dataset had no watermark column.
     """
     incomplete: str = ""
-    """A warning about source files that should contain data but are empty, or an empty string if
-    there are none. It is updated whenever the source is checked.
+    """A warning that some source files are unexpectedly empty, or an empty string if no file is.
+
+    The warning is updated whenever the source is checked.
     """
     source_version: str = ""
     """The source's version string from the poll that preceded this epoch. Empty if the source was
@@ -143,32 +147,41 @@ class Epoch:
     committed_ns: int = 0
     """The Unix time at which the source committed the snapshot, or 0 if unknown."""
     noticed_ns: int = 0
-    """The time at which this epoch's new data was first noticed, or 0 if it has no new data. If
-    earlier attempts to publish the data failed, this is the time of the first attempt.
+    """The time at which this epoch's new data was first noticed, or 0 if the epoch has no new data.
+
+    If publishing the data took several attempts, the time is taken from the first attempt.
     """
     served_before: tuple[ServedSnapshot, ...] = ()
-    """Other snapshots of the same table that were served earlier, most recent first."""
+    """The snapshots that were served before this epoch's snapshot, most recent first. All of them
+    come from this epoch's source table.
+    """
     publish_nonce: str = ""
     """The unique ID (`nonce`) of the publish request that created this epoch."""
     same_rows_as: EpochNumber | None = None
-    """For an epoch that was created by merging shards, the number of the originally published
-    epoch. Both epochs have the same rows. None for any other epoch.
+    """The number of the published epoch from which this epoch was derived by merging shards.
+
+    This epoch has exactly the rows of that epoch. None if this epoch was not created by a merge.
     """
     merges_between: tuple[EpochNumber, ...] = ()
-    """The numbers of any intermediate epochs, which earlier merges created after the epoch in
-    `same_rows_as`. All of them have the same rows as this epoch.
+    """The numbers of the epochs between `same_rows_as` and this epoch.
+
+    Earlier shard merges created those epochs, so each of them has exactly this epoch's rows.
     """
     busy_hosts: tuple[WorkerId, ...] = ()
     """The hosts that cannot start loading this epoch's shards, because their Dask worker is busy
     with other tasks. Set only while the epoch is LOADING.
     """
     is_made_good: bool = False
-    """Whether the failure of this epoch no longer matters, because a later publish found that the
-    requested snapshot was already served.
+    """Whether this epoch's failure no longer matters.
+
+    This is set when a later publish has nothing to load, because its snapshot is already being
+    served.
     """
     served_from: int = 0
-    """The metastore revision at which the master decided to start serving this epoch. Epochs of an
-    epoch set that switch together have the same value.
+    """The metastore revision at which the master decided to start serving this epoch.
+
+    When the datasets of an epoch set switch together, all of their new epochs get the same
+    revision.
     """
     served_until: int = 0
     """For a RETAINED epoch, the revision at which it stopped serving. This equals `served_from` of
@@ -194,10 +207,10 @@ class Epoch:
         return tuple(one for one in self.served_before if one.sequence < self.sequence)
 
     def is_older_than(self, other: Epoch) -> bool:
-        """Return whether this epoch's snapshot is older than that of `other`.
+        """Return whether this epoch's snapshot is older than the snapshot of `other`.
 
-        Only snapshots of the same table are ordered. An epoch from a different source is never
-        older.
+        Return False if the two snapshots come from different tables, because they cannot be
+        ordered.
         """
         own, others = self.snapshot_id, other.snapshot_id
         is_same_table = own is None or others is None or own.table_uuid == others.table_uuid

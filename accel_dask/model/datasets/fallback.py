@@ -51,7 +51,10 @@ _REASONS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FallbackSpec:
-    """A fallback engine that also has the dataset's rows, and the policy for using it."""
+    """A dataset's fallback engine, and the policy for using that engine.
+
+    The engine must have its own access to the dataset's rows.
+    """
 
     engine: str
     """The engine's protocol: `flightsql`, `mysql` or `postgresql`."""

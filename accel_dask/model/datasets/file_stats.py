@@ -20,8 +20,8 @@ def file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnSta
             by_name[name] = ColumnStats(
                 name=name, null_count=0, lower=value, upper=value, exact=True
             )
-    # Drop the file's bounds for values that are changed when they are read, such as padded strings
-    # and Julian dates.
+    # Some values are changed when they are read, such as padded strings and Julian dates. The
+    # file's bounds do not apply to the changed values, so drop those bounds.
     for column in all_columns:
         stats = by_name.get(column.name)
         if stats is not None and column.is_padded:

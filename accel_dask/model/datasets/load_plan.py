@@ -42,18 +42,21 @@ class LoadTask:
     """The merged statistics of the source files. The loader reports any that turn out to be wrong.
     """
     made_of: tuple[ShardId, ...] = ()
-    """Existing shards that contain the rows of `files`. A host that has these shards builds the new
-    shard from them instead of reading the source.
+    """The existing shards that already contain the rows of `files`.
+
+    If a host has those shards, it copies the rows from them instead of reading the source.
     """
     without: tuple[ValueRange, ...] = ()
     """The value ranges to delete when this shard is built by copying an existing shard.
 
-    The existing shard is the single entry of `made_of`. Its rows in these ranges came from source
-    files that are not part of the new shard.
+    The existing shard is the single entry of `made_of`. The rows in these ranges are deleted
+    because the new shard no longer includes their source files.
     """
     trimmed_bytes: int = 0
-    """The total size of the source files whose rows were deleted from this shard by any refresh so
-    far. The deleted rows may still occupy space in the shard file. See the `without` field.
+    """The total size of the source files that refreshes have removed from this shard.
+
+    The rows of those files were deleted, but may still occupy space in the shard file. See
+    `without`.
     """
     age: int = 0
     """The number of refreshes that have left the shard's rows unchanged."""
@@ -109,8 +112,10 @@ class LoadOrder:
     """Whether the shard is being built for a background merge. If so, no epoch is waiting for it.
     """
     rollups: tuple[RollupOrder, ...] = ()
-    """If not empty, the loader builds these rollups of the shard instead of the shard itself.
-    `max_file_bytes` then limits their total size.
+    """The rollups to build for the shard.
+
+    If any are listed, the loader builds only the rollups and not the shard. `max_file_bytes` then
+    limits the total size of the rollup files.
     """
     is_resident: bool = False
     """Whether the loader reads the host's shard file to build `rollups`, instead of the source."""
@@ -119,8 +124,9 @@ class LoadOrder:
     shard_dir: str = ""
     """The directory for the shard file, usually on an in-memory file system."""
     spill_dir: str = ""
-    """The directory for the temporary files of sorts that do not fit in memory. It is never the
-    shard directory.
+    """The directory to which a sort writes temporary files if it does not fit in memory.
+
+    This is never the shard directory.
     """
     memory_bytes: int = 0
 

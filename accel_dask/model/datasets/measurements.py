@@ -13,8 +13,9 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.ids import EpochNumber
 
 ALL_COLUMNS: Final = ""
-"""The placeholder column name for a `Contradiction` that concerns a whole file, such as a wrong row
-count.
+"""A placeholder for the column name in a `Contradiction`.
+
+It is used when the error concerns a whole file, for example a wrong row count.
 """
 _DETAIL_CHARACTERS: Final = 160
 _MAX_COLUMNS: Final = 64
@@ -54,8 +55,9 @@ class InspectionResult:
     dataset: str
     epoch: EpochNumber
     shard_count: int
-    """The number of the epoch's shards that were cold at the time of the check. The number of cold
-    shards can increase before the epoch is served, but it cannot decrease.
+    """The number of cold shards that the epoch had at the time of the check.
+
+    More shards can become cold before the epoch is served, but the number cannot decrease.
     """
     contradictions: tuple[Contradiction, ...] = ()
     watermark: Watermark | None = None
@@ -70,9 +72,9 @@ def find_contradictions(
 ) -> Iterator[Contradiction]:
     """Compare the source's statistics with measured ones, and yield each mismatch.
 
-    `claimed` contains the source's statistics. They are wrong if they rule out a value that was
-    measured, because a query could then skip matching rows. The measured rows may be a subset of
-    the rows that `claimed` describes, for example after deletes.
+    `claimed` contains the source's statistics. A mismatch means that `claimed` rules out a value
+    that actually occurs, so a query could skip matching rows. Bounds that are too wide are not a
+    mismatch, because `claimed` may also cover rows that have been deleted.
     """
     claims: Mapping[str, ColumnStats] = {stats.name: stats for stats in claimed}
     facts = {stats.name: stats for stats in measured}

@@ -249,8 +249,10 @@ _TIME_IS_EXACT: Final = "{0}.time::TIME::TIME_NS = {0}.time"
 
 
 Find = Callable[[Sequence[FileColumn], Column], FileColumn | None]
-"""The type of a function that finds a dataset's struct field among the fields in a file. It returns
-None if the file lacks the field.
+"""The type of a function that looks up a struct field in a file.
+
+The function receives the file's fields and the dataset's field. It returns the matching field of
+the file, or None if there is none.
 """
 
 
@@ -305,9 +307,10 @@ def _convert_scalar(file_column: FileColumn, target: str) -> Conversion | None:
 
 
 def _declared(kind: str, target: str) -> Conversion | None:
-    """Return a conversion that is allowed only if the user declares the column's type.
+    """Return a conversion from `kind` to `target` for a column whose type the user has declared.
 
-    An example is VARCHAR to DATE. Return None if `kind` cannot be converted to `target`.
+    These conversions, such as VARCHAR to DATE, are never applied without a declaration. Return None
+    if `kind` cannot be converted to `target`.
     """
     if (kind, target) == ("BLOB", "VARCHAR"):  # old writers do not annotate strings
         found = _checked(kind, "decode({0})", "TRY(decode({0})) IS NOT NULL")
@@ -387,7 +390,9 @@ def _rebuild_sql(shape: str, parts: Sequence[Column], values: Sequence[str]) -> 
 
 
 def digits_lost(bound: str) -> str:
-    """Return why converting `bound` would lose digits, or an empty string if it would not.
+    """Check whether loading the value `bound` would lose precision.
+
+    Return the reason if it would, or an empty string if it would not.
 
     Args:
         bound: A time or an integer from a file's statistics, as a string.

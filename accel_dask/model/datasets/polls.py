@@ -21,7 +21,7 @@ class Poll:
     error: str = ""
     """The error of the latest poll, or an empty string if it succeeded."""
     failing_since_ns: int = 0
-    """The time of the first of the consecutive failures."""
+    """The time at which the current run of failed polls began."""
 
     @property
     def dataset_id(self) -> DatasetId:
@@ -30,7 +30,7 @@ class Poll:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reading:
-    """The progress of a publish request whose source the master is still reading."""
+    """The progress of a publish request while the master is reading the source."""
 
     tenant: TenantId
     dataset: str

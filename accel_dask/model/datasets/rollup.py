@@ -101,8 +101,8 @@ class RollupTable:
     def select(self, source: str) -> str:
         """Return the SELECT that computes the rollup's rows from the dataset's rows.
 
-        `source` is a FROM item, optionally followed by a WHERE clause. If it has no rows, the
-        result has none, even if the rollup has no dimensions.
+        `source` is a FROM item, optionally followed by a WHERE clause. If `source` has no rows, the
+        SELECT returns no rows. This is true even for a rollup without dimensions.
         """
         values = zip((*self.key_sql, *self.value_sql), self.columns, strict=True)
         items = ", ".join(f"{sql} AS {quoted(column.name)}" for sql, column in values)

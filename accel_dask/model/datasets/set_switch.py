@@ -15,10 +15,11 @@ metastore transaction.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetSwitch:
-    """A publish in progress for all datasets (members) of an epoch set.
+    """A publish in progress for an epoch set.
 
-    The publish covers one request for each member. This record is stored under the name of the
-    first member, and the master completes the publish when it processes that member.
+    The datasets in the set are called members, and the publish covers one request for each member.
+    This record is stored under the name of the first member. The master completes the publish when
+    it processes that member.
     """
 
     KIND: ClassVar[str] = "set_switch"

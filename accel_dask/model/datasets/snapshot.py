@@ -29,8 +29,9 @@ class Column:
     """The type as DuckDB prints it, such as `BIGINT` or `STRUCT(a DECIMAL(12,2), b DATE[])`."""
     nullable: bool = True
     source_name: str = ""
-    """The name under which the column is stored in data files that have no field IDs. Empty if that
-    name is the same as the `name` field.
+    """The column's name in the data files, or empty if the files use `name`.
+
+    This is used only for files that have no field IDs.
     """
     field_id: int | None = None
     """The Iceberg field ID, or None if the column is matched by name."""
@@ -39,24 +40,29 @@ class Column:
     are displayed. Empty if the zone is UTC or differs between files.
     """
     has_na: bool = False
-    """Whether the column has a pandas nullable type, such as `Int64`, in all files that pandas
-    wrote. It affects only how the client compares missing values.
+    """Whether the column has a pandas nullable type, such as `Int64`.
+
+    This is true only if every file written by pandas uses a nullable type. The flag affects only
+    how the client compares missing values.
     """
     default: str | None = None
     """The default value, which is used for files that lack the column. It is a string that DuckDB
     can cast, or None for NULL.
     """
     is_ordered: bool = False
-    """For an ENUM column, whether the source compares values by the order of the labels. This is
-    false for MySQL, which sorts by label order but compares values as strings.
+    """For an ENUM column, whether comparisons at the source follow the order of the labels.
+
+    This is false for MySQL, which uses the label order for sorting but compares the values as
+    strings.
     """
     is_padded: bool = False
     """Whether it is a `char(n)` column at the source. Trailing spaces are removed on reading."""
     parts: tuple[Column, ...] = ()
-    """The children of a nested column, if they have field IDs or different names in the files.
+    """The children of a nested column.
 
-    These are a struct's fields, a list's `element`, or a map's `key` and `value`. If this is empty,
-    the files use the names in `type`.
+    The children are a struct's fields, a list's `element`, or a map's `key` and `value`. They are
+    listed only if they have field IDs, or if the files and `type` name them differently. If the
+    tuple is empty, the files use the names in `type`.
     """
 
 
@@ -91,7 +97,10 @@ def field_name(column: str, way: Iterable[str]) -> str:
 
 
 class IdleDeletes(StrEnum):
-    """How a snapshot treats delete files whose statistics show that they match no rows."""
+    """Whether a snapshot skips or applies idle delete files.
+
+    A delete file is idle if its statistics show that it matches no rows.
+    """
 
     NONE = "none"
     SKIPPED = "skipped"
@@ -139,10 +148,10 @@ class EqualityScope:
     sequence: int
     partition: str
     columns: tuple[Column, ...] = ()
-    """Columns that the equality deletes compare, but that the dataset itself does not load.
+    """The key columns of the equality deletes, except for those that the dataset loads.
 
-    Their names are chosen to differ from those of the dataset's columns. `DataFile.names` and
-    `DataFile.constants` have entries for these columns too.
+    Each key column is given a name that no dataset column uses. `DataFile.names` and
+    `DataFile.constants` also have entries for these key columns.
     """
 
 
@@ -182,19 +191,20 @@ class DataFile:
     """The file's partition values, formatted as a string by which files can be sorted."""
     matching: Matching = Matching.NAME
     names: tuple[tuple[str, str], ...] | None = None
-    """Pairs of names: a column's name in the dataset, and its name in this file. Columns that the
-    file lacks are omitted. The pairs are used with `Matching.NAME`.
+    """The (name in the dataset, name in this file) pair of each column, for `Matching.NAME`.
 
-    None means that the file has every column, stored under the column's `source_name` or `name`.
+    A column is omitted if the file lacks it. None means that the file has every column, stored
+    under the column's `source_name` or `name`.
     """
     part_names: tuple[tuple[int, str], ...] | None = None
-    """Pairs of a nested field's ID and that field's name in this file. It is used together with
-    `names`.
+    """The (field ID, name in this file) pair of each nested field. This supplements `names`.
 
     None means that the file has all nested fields, under their usual names.
     """
     constants: tuple[tuple[str, str | None], ...] = ()
-    """Column values that come from the file's path or partition, and that the file itself may lack.
+    """The column values that come from the file's path or partition.
+
+    The file itself does not need to store these columns.
     """
     stats: tuple[ColumnStats, ...] = ()
     deletes: tuple[DeleteFile, ...] = ()
@@ -240,6 +250,7 @@ class SourceSnapshot:
     """Messages for the dataset's owner, such as which columns were omitted and why."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE
     incomplete: str = ""
-    """A warning about files that should contain data but do not, for example after a writer
-    crashed. Empty if there are no such files.
+    """A warning that some files are unexpectedly empty, for example because a writer crashed.
+
+    The string is empty if there are no such files.
     """

@@ -1,4 +1,4 @@
-"""Reads annotations in Spark's JSON schema that change the meaning of a column's stored values.
+"""Reads column annotations from Spark's JSON schema. They affect the meaning of stored values.
 
 Delta Lake has such a schema in its log, and Spark writes one into each Parquet footer.
 """
@@ -24,10 +24,10 @@ class Annotation:
     """Information from the writer's metadata that affects the meaning of a column's values."""
 
     caveat: str = ""
-    """A warning that the stored values alone do not have the column's full meaning, for example
-    because the column has a collation. Empty if there is no warning.
+    """A warning that reading only the stored values loses part of the column's meaning.
 
-    The text continues a sentence that begins with "The column".
+    For example, a collation is lost. The text continues a sentence that begins with "The column".
+    It is empty if there is no warning.
     """
     is_padded: bool = False
     """Whether the column has the type `char(n)`, in which trailing spaces are not significant."""

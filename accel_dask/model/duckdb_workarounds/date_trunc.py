@@ -38,8 +38,10 @@ class Truncation(NamedTuple):
     close: int
     """The position of the closing parenthesis."""
     column: str
-    """The unqualified, lower-case name of the truncated column. It is empty if the argument is an
-    expression, or if the unit gives wrong results whatever the column's type.
+    """The name of the truncated column, in lower case and without a table qualifier.
+
+    The name is empty if the argument is an expression. It is also empty if DuckDB handles the unit
+    incorrectly for every column type.
     """
 
     @property

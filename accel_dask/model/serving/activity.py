@@ -14,8 +14,9 @@ RECENT_MINUTES: Final = 5
 up to one minute longer.
 """
 FAILURE_SECONDS: Final = 60.0
-"""A query failure is considered resolved if it has not recurred for this many seconds, unless its
-cause is known to still exist.
+"""A query failure is considered resolved after this many seconds without a recurrence.
+
+The exception is a failure whose cause is known to persist.
 """
 
 
@@ -45,9 +46,10 @@ class Failures:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetFailure:
-    """A group of queries on one dataset that fail because of a problem in the cluster.
+    """A group of failed queries that were caused by a problem in the cluster.
 
-    Queries that fail because of an error in their SQL are not included.
+    All queries in the group read one dataset. Failures caused by errors in the SQL are not
+    included.
     """
 
     tenant: str
@@ -71,7 +73,7 @@ class TenantLatency:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TenantReuse:
-    """How a tenant's recent queries were served, and the size of its result cache.
+    """How a tenant's recent queries were served, and the size of the tenant's result cache.
 
     The counts cover the last `RECENT_MINUTES` minutes. They include only successful queries that
     read a dataset.

@@ -1,4 +1,4 @@
-"""Records of the executors that should run (`ExecutorPlan`) and that do run (`Executor`)."""
+"""Records of planned executors (`ExecutorPlan`) and running executors (`Executor`)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ shard ID.
 
 
 class Attachment(NamedTuple):
-    """One shard of one epoch that an executor has attached."""
+    """A shard that an executor has attached, identified by dataset, epoch and shard ID."""
 
     dataset: str
     epoch: EpochNumber
@@ -51,9 +51,9 @@ class ExecutorKind(StrEnum):
 
 @dataclass(frozen=True, kw_only=True)
 class ExecutorPlan:
-    """Specifies an executor that a host must run for a tenant, and the shards that it serves.
+    """Instructs a host to run an executor for a tenant, and lists the shards to attach.
 
-    A plan is never modified. It is replaced by a plan with the next generation number.
+    A plan is never modified. Instead, it is replaced by a plan with the next generation number.
     """
 
     KIND: ClassVar[str] = "executor_plan"
@@ -113,8 +113,9 @@ class Executor:
     resident_bytes: int = 0
     reason: str = ""
     inspected: tuple[InspectionResult, ...] = ()
-    """For a cold executor, the results of checking the cold shards of new epochs. It covers the
-    epochs that were VALIDATING when the executor started.
+    """For a cold executor, the results of checking the cold shards of new epochs.
+
+    The executor checks each epoch that was in the state VALIDATING when the executor started.
     """
     unread: tuple[tuple[str, str], ...] = ()
     """For a cold executor, the epochs whose source files it cannot read. Each is a pair of

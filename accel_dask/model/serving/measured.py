@@ -9,11 +9,12 @@ import msgspec
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeasuredPart:
-    """The measurements for a partial result that another executor computed for a query."""
+    """The measurements for one partial result. A remote executor computed it as part of a query."""
 
     address: str
-    """The address of the executor that computed the part. Receipts show that executor's host and
-    generation instead.
+    """The address of the executor that computed this partial result.
+
+    Receipts do not show the address. They show the executor's host and generation.
     """
     rows: int
     bytes: int

@@ -12,9 +12,9 @@ from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
 class Merge:
     """The master's instruction to hosts to merge several shards into one.
 
-    A dataset has at most one merge at a time. The merged shard belongs to no epoch until a new
-    epoch starts to use it. A merge uses only unreserved memory, and is canceled when that memory is
-    needed.
+    A dataset has at most one merge at a time. The merged shard is not part of any epoch until a new
+    epoch includes it. A merge uses only unreserved memory. It is canceled if that memory is needed
+    for something else.
     """
 
     KIND: ClassVar[str] = "merge"

@@ -49,8 +49,9 @@ class Placement:
     cold_because: str = ""
     """A message that explains why some shards are cold."""
     warming: tuple[ShardId, ...] = ()
-    """Cold shards that are being loaded into memory while the epoch is serving. Queries read them
-    from the source until executors have attached them.
+    """The cold shards that are being loaded into memory while the epoch is serving.
+
+    Until an executor attaches such a shard, queries read its rows from the source.
     """
     failed_admission: FailedAdmission | None = None
     """The most recent failed attempt to load a cold shard into memory, if any."""

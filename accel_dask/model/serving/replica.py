@@ -50,9 +50,9 @@ class Replica:
     worker: WorkerId
     shard_id: ShardId
     worker_incarnation: Revision
-    """Identifies the host registration under which this replica was reported. The value is the
-    metastore revision of that registration. If the host has registered again since then, the
-    replica does not count as ready.
+    """The metastore revision at which the host had last registered when it reported this replica.
+
+    If the host has registered again since then, the replica does not count as ready.
     """
     state: ReplicaState
     attempt: int = 1

@@ -41,7 +41,9 @@ _INPUT_NAME = re.compile(r"input_[0-9]{1,6}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EpochToken:
-    """An epoch of a dataset, and the subset of its shards that a ticket's SQL reads."""
+    """Identifies the data that a ticket's SQL reads from one dataset: an epoch and a list of
+    shards.
+    """
 
     dataset: str
     epoch: EpochNumber
@@ -58,7 +60,7 @@ class Source:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Piece:
-    """The subset of an `Input`'s rows that is fetched from one other executor."""
+    """A part of an `Input`. All rows in the part are fetched from a single remote executor."""
 
     alternatives: tuple[Source, ...]
     """The executors that can provide these rows. They are tried in order until one of them responds
@@ -77,12 +79,14 @@ class Input:
     """The name of the input in the statement, such as `input_0`."""
     pieces: tuple[Piece, ...]
     max_rows: int
-    """The row limit that applies while this input is fetched. Rows already fetched for the ticket's
-    other inputs count toward it.
+    """The maximum number of rows to fetch.
+
+    The limit is cumulative: it also counts the rows already fetched for the ticket's other inputs.
     """
     max_bytes: int
-    """The size limit, in Arrow bytes, that applies while this input is fetched. Data already
-    fetched for the ticket's other inputs counts toward it.
+    """The maximum amount of data to fetch, in Arrow bytes.
+
+    The limit is cumulative: it also counts the data already fetched for the ticket's other inputs.
     """
     enough_rows: int | None = None
     """The number of rows that the query needs from this input, or None if it needs all of them.
@@ -128,10 +132,11 @@ class Ticket:
     inputs of its own, and does not count toward the concurrency limit of ordinary queries.
     """
     store_unreachable: bool = False
-    """Whether the gateway has lost its connection to the metastore.
+    """Whether the gateway that sent this ticket has lost its connection to the metastore.
 
-    Other gateways may then have taken over this gateway's share of the tenant's concurrency limit.
-    To enforce that limit, an executor rejects the ticket if its own host can reach the metastore.
+    In that case, other gateways may have taken over the sender's share of the tenant's concurrency
+    limit. To enforce the limit, an executor rejects such a ticket if the executor's host can still
+    reach the metastore.
     """
 
 

@@ -36,15 +36,17 @@ class Incremental(Generic[V]):
         self.decided = 0
         """The number of times that a result has been computed."""
         self._roots: dict[object, Any] = {}
-        """The previous view's root node for each record kind and index that has been read.
-        Comparing these nodes with the new view's root nodes shows what has changed.
+        """The root nodes of the previous view, keyed by record kind or index.
+
+        Only the kinds and indexes that have been read are included. Comparing these nodes with the
+        new view's root nodes shows what has changed.
         """
         self._own = set(self._sources)
-        """The record kinds and indexes in which subjects read their own records.
+        """The record kinds and indexes from which any subject has read its own records.
 
-        A subject's own records have paths that begin with the subject's path, so a changed record
-        identifies the affected subject directly. Most reads are like this, and they need no entry
-        in `_readers`.
+        A record belongs to a subject if the record's path begins with the subject's path. When such
+        a record changes, its path identifies the affected subject, so no entry in `_readers` is
+        needed. Most reads are of this kind.
         """
         self._read: dict[Path, tuple[Address, ...]] = {}
         self._readers: dict[Address, set[Path]] = {}
@@ -89,9 +91,9 @@ class Incremental(Generic[V]):
         return [self.results[subject] for subject in sorted(self.results)]
 
     def follow(self, view: View, now: float = 0.0) -> bool:
-        """Mark results as outdated if their inputs differ in `view` or they have expired by `now`.
+        """Mark each result as outdated if its inputs have changed in `view` or it has expired.
 
-        Return whether any result must be recomputed.
+        `now` is the current time. Return whether any result must be recomputed.
         """
         if not self._roots:
             self._roots = {source: view.read((source,)) for source in self._sources}
@@ -111,9 +113,9 @@ class Incremental(Generic[V]):
     def touch(self, address: Address) -> None:
         """Mark every result that depends on `address` as outdated.
 
-        This also supports dependencies on state outside the view. The cached function reads an
-        address that has no record, and the owner of the state calls `touch` with that address after
-        each change.
+        This lets a result depend on state outside the view. To do so, choose an unused address to
+        stand for that state. The cached function reads the address, and the state's owner calls
+        `touch` after each change.
         """
         self._stale.update(self._readers.get(address, ()))
         if address[0] in self._own and len(address) == self._depth + 1:

@@ -1,4 +1,4 @@
-"""Secondary indexes over the cluster's records that are used by several modules."""
+"""Secondary indexes over the cluster's records. Each index here is used by several modules."""
 
 from __future__ import annotations
 

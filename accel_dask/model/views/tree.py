@@ -1,7 +1,7 @@
 """An immutable tree of values, keyed by path.
 
-A modified tree shares all unchanged nodes with the original, so `is` shows whether anything under a
-prefix has changed.
+A modified tree shares all unchanged nodes with the original. Comparing two nodes with the `is`
+operator therefore shows whether anything below them has changed.
 """
 
 from __future__ import annotations

@@ -76,8 +76,9 @@ class _Derived:
     value: object
     reads: Reads
     checked: object
-    """The `stamp` of the most recent view against which this cached result was validated.
-    Validation is skipped for a view with the same stamp.
+    """The `stamp` of the last view in which this cached result was found to be valid.
+
+    If the next view has this stamp too, the result is reused without another check.
     """
 
 
@@ -207,9 +208,10 @@ class View:
     def changes_since(
         self, old: View, record_type: type[R]
     ) -> Iterator[tuple[Path, Versioned[R] | None, Versioned[R] | None]]:
-        """Yield the path, old entry and new entry of each record that differs from the view `old`.
+        """Yield each record that differs between the view `old` and this view.
 
-        Only records of the given type are compared.
+        Each item is a tuple of the path, the old entry and the new entry. Only records of the given
+        type are compared.
         """
         kind = (kind_of(record_type),)
         return differences(old.read(kind), self.read(kind), kind)
