@@ -46,7 +46,7 @@ from dashboard_load.client import Pools, Run, connect, error_of, fetch, is_equal
 from dashboard_load.data import END, START, Source, open_source
 from dashboard_load.plot import plot_viewers
 from dashboard_load.servers import Accel, Server
-from dashboard_load.workload import NEED_ROWS, TENANTS, TILES, ZONES, Page, Period, Query
+from dashboard_load.workload import TENANTS, TILES, ZONES, Page, Period, Query
 
 TENANT: Final = TENANTS[0]
 CLIENTS: Final = 64
@@ -185,13 +185,11 @@ def time_periods(options: argparse.Namespace, rows: int) -> tuple[list[float], l
     """Return each tile's mean milliseconds on the gateway and in DuckDB, and the wrong results."""
     wrong = 0
     with open_source(options.data, rows) as source, servers.accel(source, [TENANT]) as server:
-        started, complete = time.monotonic(), 0
+        started = time.monotonic()
         with closing(new_periods(server, "learn")) as rounds:
-            while complete < 3 and time.monotonic() - started < options.learn_seconds:
+            while time.monotonic() - started < options.learn_seconds:
                 samples = next(rounds)
                 wrong += sum(not sample.is_right for sample in samples.values())
-                scanned = {name for name, sample in samples.items() if not sample.used_rollup}
-                complete = complete + 1 if scanned <= NEED_ROWS else 0
         note(f"{rows:,} rows, after {time.monotonic() - started:.0f} s of load:")
         with closing(new_periods(server, "measure")) as rounds:
             measured = list(itertools.islice(rounds, options.periods))
@@ -423,7 +421,7 @@ def parse_options() -> argparse.Namespace:
         "--learn-seconds",
         type=float,
         default=90,
-        help="load before `periods` (at most) and `viewers` measure; `publish` runs a third",
+        help="load before `periods` and `viewers` measure; `publish` runs a third",
     )
     add("--periods", type=int, default=8, help="periods: number of measured periods")
     add("--growth", type=int, default=10, help="periods: factor of the larger table; 1 skips it")

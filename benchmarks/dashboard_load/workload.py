@@ -73,8 +73,6 @@ TILES: Final = {
         "ORDER BY ts DESC, order_id DESC LIMIT 50"
     ),
 }
-NEED_ROWS: Final = frozenset({"distinct customers", "latest orders"})
-"""The tiles that no small rollup can serve."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,6 +37,7 @@ def dataset_settings() -> str:
     )
     docstrings = attribute_docstrings(code.Dataset)
     docstrings["poll"] = docstrings["poll_seconds"]
+    docstrings["automatic_rollups"] = docstrings["allows_automatic_rollups"]
     docstrings["max_staleness"] = docstrings["max_staleness_seconds"]
     return entries(
         (named(name, _default(default)), docstrings[name])
