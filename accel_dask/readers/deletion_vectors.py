@@ -168,7 +168,7 @@ def _containers(bitmap: bytes) -> Iterator[tuple[int, bytes]]:
                 yield first_byte, words.translate(_REVERSED)
                 at += _CONTAINER_BYTES
     if at != len(bitmap):
-        raise ValueError(f"it has {len(bitmap)} bytes, but its contents end after {at}")
+        raise ValueError(f"the bitmap has {len(bitmap) - at} unexpected bytes after its end")
 
 
 def _header(bitmap: bytes, at: int) -> tuple[int, int, int]:

@@ -1,4 +1,4 @@
-"""The context of one round of the control loop, and queries that several decisions share.
+"""The context of one round of the control loop, and helpers that several decisions share.
 
 The functions in this module have no side effects.
 """

@@ -93,5 +93,6 @@ def delete_row(owner: Series, label: Any) -> None:
 def _in_pandas(owner: Lazy, what: str, advice: str) -> Finished:
     result = deferred_to_pandas(owner, what)
     if result is None:
-        raise refuse(f"Unless the rows have an index and a defined order, {what}", advice)
+        needs = "It requires rows that have an index and a defined order."
+        raise refuse(what.capitalize(), f"{needs} {advice}")
     return result

@@ -1,5 +1,6 @@
-"""A PyIceberg FileIO for table metadata. It uses the library and credentials that read data files.
+"""A PyIceberg FileIO for table metadata.
 
+It reads metadata with the same library and credentials that are used for data files.
 PyIceberg's own file systems are avoided because they differ from each other in their options,
 dependencies and errors.
 """

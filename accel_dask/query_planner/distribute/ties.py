@@ -129,7 +129,7 @@ def more_places(query: exp.Expr, names: Names) -> list[int]:
 def _may_have_more(query: exp.Expr, names: Names) -> bool:
     """Return whether `*` must be appended to ORDER BY to break ties.
 
-    This is needed if the query returns table rows but the planner cannot list all result columns.
+    This is needed if the query does not aggregate and the planner cannot list its result columns.
     """
     if not isinstance(query, exp.Select) or not _is_top_n(query) or _is_by_all(query):
         return False

@@ -195,9 +195,9 @@ def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
 def is_value(literal: exp.Expr) -> bool:
     """Return whether the value of `literal` can be changed without parsing the statement again.
 
-    The literal must be an operand in a condition. It must not be inside a function call or a
-    similar construct, where the value could affect parsing or validation. As an exception, a date
-    or timestamp may be inside the time functions that clients use to compute a period's limits.
+    This is true for an operand in a condition. It is false inside a function call or a similar
+    construct, where the value could affect parsing or validation. The exception is a date or
+    timestamp inside a time function such as `date_trunc`, which still counts as a value.
     """
     node: exp.Expr = literal
     cast = literal.parent

@@ -383,7 +383,7 @@ class BucketProof:
         return _Advancing("integer", (0, factor.number)) if is_positive else None
 
     def _floor_modulo(self, node: exp.Mod) -> _Value:
-        """Evaluate `(x % n + n) % n`, which rounds down for negative values too."""
+        """Evaluate `(x % n + n) % n`, the remainder that is never negative even if `x` is."""
         total, step = node.this.unnest(), self._number(node.expression)
         inner = total.this.unnest() if isinstance(total, exp.Add) else None
         if not isinstance(inner, exp.Mod) or not step.is_integer or (step.number or 0) <= 0:

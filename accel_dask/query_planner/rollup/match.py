@@ -328,7 +328,7 @@ class RollupMatch:
             found = self._scope.resolve(column) if column is not None else None
             known = self._scope.column(column) if column is not None else None
             if found is None or known is None or found[1] != folded(node.value) or not found[0]:
-                raise UnsupportedExpression("a name is not a column of a dataset")
+                raise UnsupportedExpression("one of its names matches no column of a dataset")
             table = "" if found[0] == fact.name else found[0]
             return expressions.column(known.name, known.type, table)
 

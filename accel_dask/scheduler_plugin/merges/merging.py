@@ -49,7 +49,8 @@ class _Stored:
 class _Attempt:
     """The latest attempt at a merge step, and the earliest time for the next attempt.
 
-    A step is repeated only if it failed or lacked memory, so repeated attempts are delayed.
+    A step is repeated if it failed or lacked memory. An immediate retry would probably end the same
+    way, so the next attempt is delayed.
     """
 
     step: Step

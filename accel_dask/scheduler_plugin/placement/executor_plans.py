@@ -100,9 +100,9 @@ def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
 def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -> ShardsByEpoch:
     """Return the shards that the tenant's executor on `worker` should attach.
 
-    The executor serves each dataset's VALIDATING or serving epoch, and the retained epochs. An
-    epoch is attached once all of its shards on this host are READY. Until then, previously attached
-    shards stay attached unless they are damaged.
+    For each dataset, the executor attaches the retained epochs and one more epoch: the epoch that
+    is being validated, or else the serving epoch. An epoch is attached once all of its shards on
+    this host are READY. Until then, the shards that are already attached stay, unless damaged.
 
     After a host restart, each dataset is attached either completely or not at all. If one dataset's
     files are lost, the other datasets are still attached.

@@ -82,11 +82,11 @@ def translate_template(
 
 
 def _predicates(node: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield the WHERE predicates of a query, skipping any predicate that contains a subquery.
+    """Yield the predicates in the WHERE clauses of a query and of its nested SELECTs.
 
-    The search includes nested SELECTs in FROM, WITH and WHERE. It excludes subqueries in the select
-    list. MySQL can use the text of such a subquery as a column name, so its literals must not
-    change.
+    A predicate that contains a subquery is not yielded, but the predicates inside that subquery
+    are. Subqueries in the select list are skipped entirely. MySQL can use their text as a column
+    name, so their literals must not change.
     """
     if isinstance(node, exp.Select):
         for child in node.iter_expressions():

@@ -81,10 +81,10 @@ class _Statement(NamedTuple):
 def expectation_of(
     parsed: ParsedQuery, columns: Iterable[Column], names: list[str]
 ) -> Expectation | None:
-    """Return which parts of a repeatable statement's result can be verified.
+    """Return which parts of a statement's result can be verified.
 
-    Return None if correct executions could return different sets of rows. `columns` are the columns
-    of the statement's datasets, and `names` are the column names of its result.
+    Return None if SQL leaves open which rows the statement returns. `columns` are the columns of
+    the statement's datasets, and `names` are the column names of its result.
     """
     tree = parsed.tree
     calls = [node for node in tree.walk() if _combines_rows(node)]

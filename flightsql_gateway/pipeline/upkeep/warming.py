@@ -57,7 +57,7 @@ class Warmer:
         self._running: set[Deferral] = set()
 
     def watched(self, tenant: TenantId) -> frozenset[DatasetId]:
-        """Return the datasets that the tenant's popular results read, if they can be warmed now."""
+        """Return the datasets of the tenant's popular queries, or none if warming cannot start."""
         if not self._seconds or len(self._running) >= MAX_TENANTS:
             return frozenset()
         popular = self._popular(tenant)

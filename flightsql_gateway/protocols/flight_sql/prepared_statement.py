@@ -1,7 +1,7 @@
 """Creation, binding and closing of prepared statements, which need no state on the gateway.
 
-A handle is the signed statement itself, and binding returns a new handle that includes the values.
-The `bindings` module supports clients that ignore the new handle.
+A handle contains the statement and a signature. Binding returns a new handle that also contains the
+values. The `bindings` module supports clients that ignore the new handle.
 """
 
 from __future__ import annotations

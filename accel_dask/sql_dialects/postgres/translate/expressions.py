@@ -259,9 +259,9 @@ class Expressions:
                 return self.value(Operation("and" if node.operator == "=" else "or", pairs))
             case "row" | ".", _:
                 raise not_supported(
-                    "a row as a value",
-                    "compare the columns individually, or access a struct field as "
-                    "address->>'city'",
+                    "row constructors or row-valued expressions",
+                    "compare the columns individually, or use ->> to read a struct field, "
+                    "for example address->>'city'",
                 )
             case operator, operands if operator in _TESTS and not self._is_grouped:
                 values = self._values(operands)
