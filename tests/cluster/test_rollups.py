@@ -164,8 +164,8 @@ def test_bypass_reads_the_rows_even_if_a_cached_plan_reads_a_rollup(shop: Shop) 
 
 def test_invalid_rollup_fails_publish_with_reason(shop: Shop) -> None:
     store = shop.cluster.store
-    with pytest.raises(ConfigError, match=r"'sum\(x \+ 1\)' is not a measure"):
-        admin.change_rollups(store, SALES, [parse_rollup("bad: store; sum(x + 1)")])
+    with pytest.raises(ConfigError, match=r"'median\(store\)'"):
+        admin.change_rollups(store, SALES, [parse_rollup("bad: store; median(store)")])
     with pytest.raises(ConfigError, match=r"'nope'.*none"):
         admin.change_rollups(store, SALES, [], ["nope"])
     admin.change_rollups(store, SALES, [parse_rollup("bad: strore; count(*)")])

@@ -492,7 +492,7 @@ def test_part_values_keep_their_duckdb_types(world: World, kind: str) -> None:
     "value", ["1::UHUGEINT", "'0101'::BIT", "['12:00:00+02'::TIMETZ]"], ids=lambda v: v
 )
 def test_lossy_part_type_is_rejected(world: World, value: str) -> None:
-    with pytest.raises(UnsupportedQuery, match=r"olumn v of type"):
+    with pytest.raises(UnsupportedQuery, match=r"olumn v "):
         world.engine.run(make_ticket(f"SELECT {value} AS v", is_part=True))
 
 

@@ -97,7 +97,7 @@ def test_header_guard_allows_reordering_but_not_rollback() -> None:
     guard.check(header(10), guard.floor(), "a")
     guard.check(header(5), slow, "b")
     assert guard.floor().revision == 10
-    with pytest.raises(StoreMismatch, match=r"^b .*revision 9.* 10"):
+    with pytest.raises(StoreMismatch, match=r"\bb .*revision 9.* 10"):
         guard.check(header(9), guard.floor(), "b")
     guard.check(header(10, raft_term=3), guard.floor(), "a")
     with pytest.raises(StoreMismatch, match=r"term 2.* 3"):

@@ -88,7 +88,7 @@ def new_entry(
         plan=replace(plan, routes=(), fragments=(), reasons=()),
         schema=schema,
         messages=messages,
-        is_from_fallback=plan.fragments[0].kind is FragmentKind.OLAP,
+        is_from_fallback=any(one.kind is FragmentKind.OLAP for one in plan.fragments),
         rows=sum(batch.num_rows for batch in batches),
         size=ENTRY_BYTES
         + strings
