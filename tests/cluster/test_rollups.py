@@ -160,6 +160,8 @@ def test_bypass_reads_the_rows_even_if_a_cached_plan_reads_a_rollup(shop: Shop) 
             assert frame.compute().equals(expected)
             assert session.last_query is not None
             assert session.last_query.reuse == reuse
+    admin.change_rollups(shop.cluster.store, SALES, [], ["daily"])
+    shop.settle()
 
 
 def test_invalid_rollup_fails_publish_with_reason(shop: Shop) -> None:
