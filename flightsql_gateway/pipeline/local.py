@@ -14,34 +14,13 @@ from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.pipeline import explain
 from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.pipeline.constant_statements import constants, local_plan
+from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 
 _SPACE: Final = r"(?:\s|--[^\n]*(?:\n|$)|/\*.*?\*/)"
 _EXPLAIN: Final = re.compile(rf"{_SPACE}*EXPLAIN\b{_SPACE}*(ANALYZE\b)?", re.IGNORECASE | re.DOTALL)
-
-
-class LocalStream:
-    """A `record.BatchStream` over rows that are already in the gateway's memory."""
-
-    executor: Final = None
-    retries: Final = 0
-    measured: Final = None
-
-    def __init__(self, plan: QueryPlan, rows: pa.RecordBatch | pa.Table) -> None:
-        self.plan: Final = plan
-        self.schema: Final = rows.schema
-        self._batches = iter(rows.to_batches() if isinstance(rows, pa.Table) else [rows])
-
-    def read(self) -> pa.RecordBatch | None:
-        return next(self._batches, None)
-
-    def cancel(self) -> None:
-        """Do nothing, since no query is running."""
-
-    def close(self) -> None:
-        """Do nothing, since the stream holds no resources."""
 
 
 def evaluate_locally(

@@ -25,7 +25,8 @@ from flightsql_gateway.pipeline.execution.execute import Execution, Order
 from flightsql_gateway.pipeline.execution.tickets import TicketContext, ticket_of
 from flightsql_gateway.pipeline.fallback.governor import Fallback, combine_errors, plan_fallback
 from flightsql_gateway.pipeline.fallback.request import FallbackRequest, fallback_request
-from flightsql_gateway.pipeline.local import LocalStream, evaluate_locally
+from flightsql_gateway.pipeline.local import evaluate_locally
+from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, NamedQueries

@@ -494,8 +494,8 @@ def plan_source(
 ) -> SourceSnapshot:
     """Read the metadata of the requested snapshot from `source`.
 
-    If an earlier epoch found errors in the source's statistics, the connector is told not to rely
-    on them.
+    If an earlier epoch found errors in the source's statistics, the connector does not rely on
+    these statistics.
     """
     epochs = (view.serving_epoch(dataset.dataset_id), view.last_failure(dataset.dataset_id))
     if any(epoch and epoch.contradictions for epoch in epochs):

@@ -9,32 +9,18 @@ import pyarrow as pa
 
 from accel_dask.model.serving.measured import Measured
 from accel_dask.query_planner.plan import QueryPlan
+from flightsql_gateway.pipeline.local_stream import LocalStream
 from flightsql_gateway.pipeline.record import BatchStream
 from flightsql_gateway.pipeline.result_cache.entries import CachedResult
 
 
-class HitStream:
+class HitStream(LocalStream):
     """A `record.BatchStream` over a cached result."""
-
-    executor: Final = None
-    retries: Final = 0
-    measured: Final = None
 
     def __init__(self, plan: QueryPlan, entry: CachedResult) -> None:
         """Create the stream. `plan` is the current query's plan, which has the current epochs."""
-        self.plan: Final = plan
+        super().__init__(plan, entry.table)
         self.entry: Final = entry
-        self.schema: Final = entry.schema
-        self._batches = iter(entry.batches())
-
-    def read(self) -> pa.RecordBatch | None:
-        return next(self._batches, None)
-
-    def cancel(self) -> None:
-        """Do nothing, since no query is running."""
-
-    def close(self) -> None:
-        """Do nothing, since the stream holds no resources."""
 
 
 class ReadAheadStream:
