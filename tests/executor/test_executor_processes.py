@@ -671,10 +671,15 @@ def test_executor_inherits_no_secrets_or_descriptors(
 
 
 def test_launching_and_ending_leaves_nothing_in_the_host(site: Site, tmp_path: Path) -> None:
-    def open_files() -> int:
-        return len(list(Path("/proc/self/fd").iterdir()))
+    def open_files() -> set[tuple[str, str]]:
+        found = set()
+        for descriptor in list(Path("/proc/self/fd").iterdir()):
+            with contextlib.suppress(FileNotFoundError):  # such as the directory's own descriptor
+                found.add((descriptor.name, str(descriptor.readlink())))
+        return found
 
-    before, threads = open_files(), threading.active_count()
+    # Compare sets instead of counts, because earlier tests' files and threads can end at any time.
+    files, threads = open_files(), set(threading.enumerate())
     ended = threading.Semaphore(0)
     host = ExecutorHost(tmp_path / "run", on_exit=lambda *_: ended.release())
     host.start()
@@ -686,9 +691,10 @@ def test_launching_and_ending_leaves_nothing_in_the_host(site: Site, tmp_path: P
         host.launch(make_spec(site.shard_dir, ShardId("e" * 32)))
     assert host.running() == ()
     assert len(list((tmp_path / "run" / "processes").iterdir())) == 1, "the zygote's"
+    assert open_files() - files
     host.close()
-    wait_until(lambda: threading.active_count() == threads, 5)
-    assert open_files() == before
+    wait_until(lambda: set(threading.enumerate()) <= threads, 5)
+    wait_until(lambda: open_files() <= files, 5)
 
 
 def test_streams_ended_at_any_moment_never_harm_the_executor(site: Site) -> None:
