@@ -9,7 +9,7 @@ import random
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import pairwise
+from itertools import pairwise, product
 from typing import Final
 
 import duckdb
@@ -202,6 +202,49 @@ def test_parameters_as_limits(worlds: list[SpreadWorld], column: str) -> None:
             assert plan.datasets[0].rollup
             for limits in [start, end], [str(start), f"{end}+02:30"], [start.date(), None]:
                 _check(world, plan, [1, *limits])
+
+
+EXTREME_TIMES: Final = (
+    "-infinity",
+    "290308-01-05 (BC) 10:07:00",
+    "0044-03-15 (BC) 10:07:00",
+    "0001-01-01 00:00:01",
+    "9999-12-31 23:07:00",
+    "290000-06-15 10:07:00.001",
+    "294247-01-10 04:00:30",
+    "infinity",
+)
+
+
+@pytest.mark.parametrize(
+    ("column", "grain"), [("ts", "5 minutes"), ("ts", "year"), ("tz", "day"), ("d", "month")]
+)
+def test_limits_at_the_ends_of_the_calendar(column: str, grain: str) -> None:
+    """The start or the end of such a limit's bucket may be outside the range of the type."""
+    rows = f"""
+    SELECT ts, coalesce(make_timestamptz(epoch_us(ts)), CAST(t AS TIMESTAMPTZ)) AS tz,
+        CAST(ts AS DATE) AS d, 0 AS kind, 1 AS x
+    FROM unnest({list(EXTREME_TIMES)}) a(t), range(300) b(i), unnest([-1, 0, 1]) c(n),
+        LATERAL (SELECT CAST(t AS TIMESTAMP) + to_microseconds(n) AS ts)
+    """
+    limits = [f"'{at}'" for at in EXTREME_TIMES]
+    limits += ["TIMESTAMP '290309-12-22 (BC) 00:00:01'", "DATE '294247-01-10'"]
+    if column == "d":
+        limits += ["DATE '5881580-07-10'", "DATE '5877642-06-25 (BC)'"]
+    with duckdb.connect(config={"threads": "1"}) as plain:
+        without_rewrites(plain)
+        plain.execute(f"SET GLOBAL TimeZone = 'UTC'; CREATE TABLE events AS {rows}")
+        table, rollup = plain.sql("FROM events").to_arrow_table(), _dimension(grain, column)
+        rollups = {"events": (f"r: {rollup}; count(*)",)}
+        world = world_of(random.Random(1), plain, {"events": [table]}, set(), 1, set(), rollups)
+        with world.sharded:
+            world.sharded.execute("SET GLOBAL TimeZone = 'UTC'")
+            for limit, operator in product(limits, ["<=", ">="]):
+                plan = world.plan(
+                    f"SELECT count(*) AS n FROM events WHERE {column} {operator} {limit}"
+                )
+                assert plan.datasets[0].rollup, plan.rollups
+                _check(world, plan)
 
 
 @pytest.mark.parametrize(

@@ -71,3 +71,20 @@ def bucket_start(grain: str, column: str, kind: str) -> str:
     start = truncation(grain, f"make_timestamp(epoch_us({column}))")
     # An infinite time cannot be converted to a Unix time, so it forms its own bucket.
     return f"coalesce(make_timestamptz(epoch_us({start})), {column})"
+
+
+def bucket_bounds(grain: str, value: str, kind: str) -> tuple[str, str]:
+    """Return SQL for the start and the end of the bucket that contains `value`, of type `kind`.
+
+    Neither expression raises an error. If the start is out of range, it is NULL. Such a bucket has
+    no rows, because `bucket_start` would have failed for them. If only the end is out of range, it
+    is infinity.
+    """
+    is_zoned = kind == _ZONED
+    start = truncation(grain, f"make_timestamp(epoch_us({value}))" if is_zoned else value)
+    end = f"{start} + INTERVAL '{grain if grain[0].isdigit() else f'1 {grain}'}'"
+    start, end = (
+        f"TRY(make_timestamptz(epoch_us({at})))" if is_zoned else f"TRY(CAST({at} AS {kind}))"
+        for at in (start, end)
+    )
+    return start, f"coalesce({end}, CAST('infinity' AS {kind}))"

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from sqlglot import exp
 
-from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS, truncation
+from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS, bucket_bounds
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes
@@ -232,9 +232,7 @@ def _computed(period: Period, limit: Limit, spell: Spell) -> Edge:
     kind = period.route.columns[period.column].type
     if partner:  # BETWEEN converts its three operands to one type, and so does coalesce
         value = f"coalesce({value}, CAST(NULL AS {kind}), {partner[0]})"
-    start = truncation(period.grain, f"CAST(CAST({value} AS {kind}) AS TIMESTAMP)")
-    length = period.grain if period.grain[0].isdigit() else f"1 {period.grain}"
-    start, end = (f"CAST({at} AS {kind})" for at in (start, f"{start} + INTERVAL '{length}'"))
+    start, end = bucket_bounds(period.grain, f"CAST({value} AS {kind})", kind)
     return Edge(start, end, period.shards, is_literal=False)
 
 
