@@ -23,6 +23,7 @@ from accel_dask.model.datasets.dataset import Rollup
 from accel_dask.model.datasets.measures import expressions
 from accel_dask.model.datasets.measures.measure import (
     COUNT,
+    SKETCH,
     Measure,
     parse_aggregate,
     stored_measures,
@@ -106,8 +107,9 @@ class RollupTable:
         """
         values = zip((*self.key_sql, *self.value_sql), self.columns, strict=True)
         items = ", ".join(f"{sql} AS {quoted(column.name)}" for sql, column in values)
-        numbers = ", ".join(str(number + 1) for number in range(len(self.dimensions)))
-        groups = f"GROUP BY {numbers}" if numbers else "HAVING count(*) > 0"
+        keys = [str(number + 1) for number in range(len(self.dimensions))]
+        keys += filter(None, (measure.subgroup_sql for measure, _ in self.measures))
+        groups = f"GROUP BY {', '.join(keys)}" if keys else "HAVING count(*) > 0"
         return f"SELECT {items} FROM {source} {groups}"  # noqa: S608 - quoted names
 
 
@@ -236,6 +238,11 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
         dimensions.append((replace(dimension, column=column.name), column))
     stored = [_stored_measures(where, text, by_name) for text in rollup.measures]
     measures = {measure.column: measure for found in [(COUNT,), *stored] for measure in found}
+    if sum(measure.function == SKETCH for measure in measures.values()) > 1:
+        raise ConfigError(
+            f"{where}: A rollup can have only one {SKETCH} measure, because each one multiplies "
+            "its rows by up to 1,024. Declare a separate rollup for each counted column."
+        )
     names = Counter(folded(c.name) for c in [*(c for _, c in dimensions), *measures])
     if max(names.values()) > 1:
         raise SchemaUnsupported(

@@ -12,7 +12,7 @@ from sqlglot import exp
 
 from accel_dask.errors import AccelError
 from accel_dask.model.datasets.dataset import Rollup
-from accel_dask.model.datasets.measures.measure import COUNT, Measure
+from accel_dask.model.datasets.measures.measure import COUNT, SKETCH, Measure
 from accel_dask.model.datasets.measures.syntax import Expression
 from accel_dask.model.datasets.rollup import (
     Dimension,
@@ -110,6 +110,8 @@ class _AnyRollup(Fact):
     __slots__ = ()
 
     def stored(self, measure: Measure) -> Column | None:
+        if measure.function == SKETCH:  # Unlike other measures, it adds rows to a rollup.
+            return None
         node = measure.argument
         if node is not None and (not node.columns or any(map(_is_period, node.walk()))):
             return None

@@ -6,7 +6,7 @@ from __future__ import annotations
 import duckdb
 
 from accel_dask.errors import ValidationFailed
-from accel_dask.model.datasets.measures.measure import Measure
+from accel_dask.model.datasets.measures.measure import SKETCH, Measure
 from accel_dask.model.datasets.rollup import RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import ShardId
@@ -82,7 +82,8 @@ def check_rollup(connection: duckdb.DuckDBPyConnection, shard: ShardId, table: R
 
 
 def _value(measure: Measure) -> str:
-    return measure.group_sql
+    """Return the SQL that computes a measure's overall total from the shard's rows."""
+    return f"{SKETCH}({measure.argument_sql})" if measure.function == SKETCH else measure.group_sql
 
 
 def _reaggregate(measure: Measure, column: Column) -> str:

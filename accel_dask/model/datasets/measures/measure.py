@@ -26,15 +26,24 @@ from accel_dask.model.datasets.measures.syntax import (
 )
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import quoted
-from accel_dask.model.type_names import FLOATS
+from accel_dask.model.type_names import FLOATS, enum_labels
 
 MEAN: Final = "mean_of_variance"
 """The function of the mean that is stored with a variance. It cannot be declared on its own."""
+SKETCH: Final = "approx_count_distinct"
+"""The function of a measure that stores the values that determine a HyperLogLog sketch.
+
+DuckDB's sketch has 1,024 registers. The lowest ten bits of a value's hash select a register, and
+the register keeps the largest number of trailing zeros in the remaining bits. A rollup stores one
+row for each group and register, with a value that reaches this number. These values produce the
+same sketch as all values of the group, so a query applies `approx_count_distinct` to them.
+"""
+_REGISTER_BITS: Final = 10
 VARIANCES: Final = frozenset(
     ["stddev", "stddev_pop", "stddev_samp", "var_pop", "var_samp", "variance"]
 )
 _STORED: Final = {
-    **{function: (function,) for function in ("count", "sum", "min", "max")},
+    **{function: (function,) for function in ("count", "sum", "min", "max", SKETCH)},
     **dict.fromkeys(["avg", "mean"], ("sum", "count")),
     **dict.fromkeys(["count_if", "countif"], ("sum",)),
     **dict.fromkeys(VARIANCES, ("count", MEAN, "var_pop")),
@@ -76,11 +85,11 @@ class Measure:
 
     @property
     def type(self) -> str:
-        """The DuckDB type of the aggregate. It is defined only for stored measures."""
+        """The DuckDB type of the stored value. It is defined only for stored measures."""
         if self.argument is None or self.function == "count":
             return "BIGINT"
         kind = self.argument.type
-        if self.function in {"min", "max"}:
+        if self.function in {"min", "max", SKETCH}:
             return kind
         if self.function != "sum" or kind in FLOATS:
             return "DOUBLE"
@@ -102,9 +111,20 @@ class Measure:
         return sql_of(self.argument, lambda c: quoted(c.value)) if self.argument else "*"
 
     @property
+    def subgroup_sql(self) -> str:
+        """The SQL of the additional grouping key that the measure needs, or an empty string."""
+        is_sketch = self.function == SKETCH
+        return f"hash({self.argument_sql}) % {2**_REGISTER_BITS}" if is_sketch else ""
+
+    @property
     def group_sql(self) -> str:
         """The SQL that computes the measure from a group of the dataset's rows."""
         value = self.argument_sql
+        if self.function == SKETCH:
+            # The added bit limits the number of trailing zeros, and `xor(n, n - 1)` grows with it.
+            rest = f"CAST(hash({value}) >> {_REGISTER_BITS} AS BIGINT)"
+            bits = f"({rest} | {2 ** (64 - _REGISTER_BITS)})"
+            return f"arg_max({value}, xor({bits}, {bits} - 1))"
         if self.function != MEAN:
             return f"CAST({self.function}({value}) AS {self.type})"
         # Clamping to min and max makes the mean of equal values exact, so their variance is 0.
@@ -176,6 +196,12 @@ def _refusal(function: str, argument: Expression) -> str:
         return ""
     if function in {"min", "max"}:
         return "" if is_scalar(kind) else "min and max are not supported for that type"
+    if function == SKETCH:
+        # A cast changes the hash, even if it does not change the value.
+        if argument.operator != "COLUMN":
+            return "only the values of a plain column can be counted approximately"
+        is_hashed = is_scalar(kind) and kind not in FLOATS and not enum_labels(kind)
+        return "" if is_hashed else f"{SKETCH} is not supported for that type"
     if function in _OF_BOOLEANS:
         return "" if kind == "BOOLEAN" else "it is not a condition"
     if size is None and kind not in FLOATS and kind != "UHUGEINT":
