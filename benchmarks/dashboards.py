@@ -7,6 +7,8 @@
              same with ten times the rows
     viewers  the highest rate of viewers at which a whole dashboard's p99 is below 1 s, relative to
              a cluster with reuse off, and compared with RoAPI and ClickHouse (chdb)
+    ceiling  the most CPU time that any cache and any rollups could save on the load of `viewers`,
+             measured with DuckDB in this process
     publish  a whole dashboard's p99 in the 5 s after a publish of 1% more rows, relative to at rest
     unique   queries that never repeat, relative to a cluster with reuse off
 
@@ -34,7 +36,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -308,8 +310,8 @@ def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
                 start(source) as server,
                 closing(Pools(server.uris, server.dialect)) as pools,
             ):
-                # Only a cluster with automatic rollups learns from a longer warm-up.
-                seconds = options.learn_seconds if key == "on" else 3
+                # A gateway fills its plan caches during the warm-up, even with reuse off.
+                seconds = options.learn_seconds if isinstance(server, Accel) else 3
                 wrong = warm_up(server, pools, options.rate, seconds)
                 tried, also_wrong = search_rate(server, pools, options)
         except servers.NotInstalled as error:
@@ -329,6 +331,38 @@ def viewers(options: argparse.Namespace) -> Iterator[Measurement]:
     if options.plot:
         caption = f"{options.rows:,} rows, {os.cpu_count()} cores shared with the clients"
         plot_viewers({SERVERS[key][0]: rate for key, rate in best.items()}, caption, options.plot)
+
+
+def ceiling(options: argparse.Namespace) -> Iterator[Measurement]:
+    """Compare DuckDB's CPU time for scanning with its CPU time under ideal reuse.
+
+    Under ideal reuse, a repeated query costs nothing, however it is spelled. A query that a rollup
+    could serve costs as much as the same statement on one minute of rows. No server overhead and no
+    publish is counted, so no server can save more while DuckDB runs its queries.
+    """
+    pages = workload.realistic_load(options.rate, options.seconds or 60, "ceiling", time.time())
+    uses = Counter((page.tenant, query) for page in pages for query in page.queries)
+    scanned = on_rows = on_rollups = 0.0
+    with open_source(options.data, options.rows) as source:
+        source.plain.execute("SET threads = 1")
+
+        def cpu_seconds(query: Query) -> float:
+            started = time.process_time()
+            source.plain.execute(query.sql()).fetchall()
+            return time.process_time() - started
+
+        for (_, query), count in uses.items():
+            seconds, minute = cpu_seconds(query), Period(END - 60, END)
+            scanned += count * seconds
+            if query.needs_rows:
+                on_rows += seconds
+            else:
+                on_rollups += cpu_seconds(replace(query, period=minute))
+    total, ideal = uses.total(), on_rows + on_rollups
+    yield Measurement(f"share of {total} queries that repeat an earlier one", 1 - len(uses) / total)
+    label = f"CPU time of a query: {1000 * scanned / total:.1f} ms scanning"
+    yield Measurement(f"{label} / {1000 * ideal / total:.1f} ms with ideal reuse", scanned / ideal)
+    yield Measurement("the same, if reading a rollup cost nothing", scanned / on_rows)
 
 
 def publish(options: argparse.Namespace) -> Iterator[Measurement]:
@@ -405,7 +439,7 @@ def unique(options: argparse.Namespace) -> Iterator[Measurement]:
     yield Measurement("wrong or failed results", wrong, at_most=0)
 
 
-PARTS: Final = {part.__name__: part for part in (tile, periods, viewers, publish, unique)}
+PARTS: Final = {part.__name__: part for part in (tile, periods, viewers, ceiling, publish, unique)}
 
 
 def parse_options() -> argparse.Namespace:
@@ -428,7 +462,7 @@ def parse_options() -> argparse.Namespace:
     add("--servers", nargs="+", choices=SERVERS, default=list(SERVERS), help="viewers: servers")
     add("--steps", type=int, default=5, help="viewers: number of rates to try on each server")
     add("--plot", type=Path, metavar="FILE", help="viewers: write a chart")
-    add("--rate", type=float, default=2, help="viewers/s of `publish`; first rate of `viewers`")
+    add("--rate", type=float, default=2, help="viewers/s; `viewers` starts at this rate")
     add("--publishes", type=int, default=3, help="publish: number of publishes")
     add("--burst", type=int, default=200, help="publish: number of viewers in a burst")
     options = parser.parse_args()

@@ -136,6 +136,11 @@ class Query:
     min_cents: int = 0
     """A lower limit on the price, which only agents use."""
 
+    @property
+    def needs_rows(self) -> bool:
+        """Whether the query depends on a column with too many distinct values for a rollup."""
+        return bool(self.min_cents) or self.tile in {"distinct customers", "latest orders"}
+
     def sql(self, dialect: Dialect = POSTGRES, spelling: int = 0) -> str:
         """Return the statement. `spelling` selects an alias, a comment and an order of IN lists."""
         conditions = [self.period.condition(dialect)]
