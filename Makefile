@@ -13,7 +13,7 @@ export ACCEL_ETCD_ALLOW_FAULTY ?= 1
 HANGS = -o timeout_method=signal -o faulthandler_timeout=700 -o faulthandler_exit_on_timeout=true
 
 .DEFAULT_GOAL := help
-.PHONY: help demo examples test test-fast coverage parity check chaos catalogs tools bench docs reference prose format hooks lock upgrade setup clean
+.PHONY: help demo examples test test-fast test-slow coverage parity check chaos catalogs tools bench docs reference prose format hooks lock upgrade setup clean
 
 help: ## show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-10s %s\n", $$1, $$2}'
@@ -26,16 +26,20 @@ examples: ## run the notebooks in examples/ on the demo's data and save their ou
 	@scripts/setup.sh $(VENV) test
 	$(BIN)/python scripts/run_examples.py
 
-test: ## run all tests except fault injection and external tools (ARGS="-n 0" uses one process)
+test: ## run all tests except slow ones, fault injection and external tools (ARGS="-n 0" uses one process)
 	@scripts/setup.sh $(VENV) test
-	$(BIN)/python -m pytest -m "not (chaos or tools)" -n 2 $(HANGS) $(ARGS)
+	$(BIN)/python -m pytest -m "not (slow or chaos or tools)" -n 2 $(HANGS) $(ARGS)
 
 test-fast: ## run only the unit tests
 	@scripts/setup.sh $(VENV) test
 	$(BIN)/python -m pytest -q -m "not (cluster or chaos or tools or property or contract or conformance)" -n 2 $(ARGS)
 
+test-slow: ## run the slow cluster tests: TPC-H, the notebooks, the drill and others
+	@scripts/setup.sh $(VENV) test
+	$(BIN)/python -m pytest -m "slow and not chaos" $(ARGS)
+
 coverage: ## run the tests with line and branch coverage, and write a report to htmlcov/
-	@$(MAKE) --no-print-directory test ARGS='--cov --cov-report=term --cov-report=html --timeout 600 $(ARGS)'
+	@$(MAKE) --no-print-directory test ARGS='-m "not (chaos or tools)" --cov --cov-report=term --cov-report=html --timeout 600 $(ARGS)'
 
 parity: ## compare the client with pandas on many random inputs and update the parity page (about 15 minutes)
 	@scripts/setup.sh $(VENV) test

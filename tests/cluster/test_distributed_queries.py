@@ -52,7 +52,12 @@ WORLDS: Final = 4
 MAX_REFUSED: Final = 0.1
 """A fraction of the queries."""
 
-pytestmark = [pytest.mark.property, pytest.mark.cluster, pytest.mark.timeout(120 + QUERIES // 4)]
+pytestmark = [
+    pytest.mark.property,
+    pytest.mark.cluster,
+    pytest.mark.slow,
+    pytest.mark.timeout(120 + QUERIES // 4),
+]
 
 Run = Callable[[str], QueryResult]
 

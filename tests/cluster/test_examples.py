@@ -20,7 +20,7 @@ from accel_dask.client import connect
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.serving.executor import Executor
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(scope="module")

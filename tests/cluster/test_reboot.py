@@ -15,7 +15,7 @@ from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.member import Worker
 from accel_dask.scheduler_plugin.status.summary import summarize
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 TABLES = ("one", "two", "lost")
 

@@ -311,6 +311,7 @@ def test_changing_database_is_served_as_consistent_snapshot(
     wait_until(lambda: not (extracts / "bank.accounts").exists())
 
 
+@pytest.mark.slow
 def test_thirty_epochs_leak_no_resources(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> None:
     begun, grown = publish_many(cluster, lakehouse, "many", 30)
     assert grown.more_than(begun) == {}

@@ -19,7 +19,7 @@ from tpch_run import Outcome, TpchSite, run, run_on, show, tpch_cluster
 import accel_dask.client.pandas as apd
 from accel_dask.client import Session, connect
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 SCALE: Final = 0.1
 MIN_SUCCEEDED: Final = 18

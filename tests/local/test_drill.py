@@ -22,7 +22,7 @@ from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.metastore.records import read_view
 from accel_dask.model.ids import TenantId
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 ROWS = 100_000
 ATTACKS = (Attack.HEAVY, Attack.FLOOD, Attack.PYTHON, Attack.REFRESH)
 
