@@ -35,10 +35,14 @@ from accel_dask.query_planner.session import replace_session_values
 
 Pass = Callable[[QueryDraft, PlanContext], QueryDraft]
 
-PASSES: Final[tuple[Pass, ...]] = (
-    parse, resolve, check_repeatable, keep_enum_order, prune, replace_session_values,
-    use_rollups, work_around_engine_bugs, bound, route, split, optimize_date_trunc,
+_PRUNING: Final[tuple[Pass, ...]] = (
+    resolve, check_repeatable, keep_enum_order, prune, replace_session_values,
 )  # fmt: skip
+PASSES: Final[tuple[Pass, ...]] = (
+    parse, *_PRUNING, use_rollups, work_around_engine_bugs, bound, route, split,
+    optimize_date_trunc,
+)  # fmt: skip
+"""The passes in order. `cache.outlines` skips the later passes that only rewrite the SQL text."""
 
 
 def plan_query(sql: str, context: PlanContext) -> QueryPlan:
@@ -60,6 +64,17 @@ def drafted(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     if not context.seed:
         context = replace(context, seed=draft.sql)
     for step in PASSES[1:]:
+        draft = step(draft, context)
+    return draft
+
+
+def pruned(draft: QueryDraft, context: PlanContext) -> QueryDraft:
+    """Run the passes that precede the choice of rollups on a `draft` that has been parsed.
+
+    Raises:
+        QueryError, NotResident: See `plan_query`.
+    """
+    for step in _PRUNING:
         draft = step(draft, context)
     return draft
 

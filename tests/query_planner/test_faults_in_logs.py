@@ -10,6 +10,7 @@ from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import build_routing
 from accel_dask.query_planner.bind.binder import Bindings
 from accel_dask.query_planner.cache.form_plans import FormPlans, PlanInputs
+from accel_dask.query_planner.cache.outlines import FormOutlines
 from accel_dask.query_planner.cache.pruning import FormPruning
 from accel_dask.query_planner.plan import PlanContext
 from accel_dask.sql_text.cache import BoundedCache, CacheBudget
@@ -26,7 +27,11 @@ def test_plan_template_failure_is_logged_with_traceback_but_without_values(
 
     monkeypatch.setattr(FormPruning, "masks", fail)
     context = PlanContext(tenant=TenantId("acme"), routing=build_routing(ClusterView(0, {})))
-    plans = FormPlans(PlanInputs(context.routing, context.quota, ()), BoundedCache(CacheBudget(10)))
+    plans = FormPlans(
+        PlanInputs(context.routing, context.quota, ()),
+        BoundedCache(CacheBudget(10)),
+        FormOutlines(),
+    )
     monkeypatch.setattr(plans, "_pruning", FormPruning(Bindings(), {}, ()))
     assert plans.find(SQL, (), context) is None
     assert 'SELECT sum(n1) FROM "t 2" WHERE name = ?? AND n1 > ?' in caplog.text

@@ -204,11 +204,12 @@ def bind(
     If name resolution fails, the error is logged and empty bindings are returned.
     """
     cached = facts.of(CachedBindings)
-    if cached.bindings is not None and all(
-        columns is route.columns
-        for columns, (_, route) in zip(cached.bound_columns, tables, strict=True)
-    ):
+    # A new epoch has new column objects. They replace the old ones, which makes the next comparison
+    # a test of identity.
+    before, cached.bound_columns = cached.bound_columns, tuple(route.columns for _, route in tables)
+    if cached.bindings is not None and before == cached.bound_columns:
         return cached.bindings
+    cached.bindings = None
     try:
         bindings = bindings_of(tree, tables)
     except Exception as error:
@@ -218,7 +219,7 @@ def bind(
             exc_info=without_text(error),
         )
         bindings = Bindings()
-    cached.bindings, cached.bound_columns = bindings, tuple(route.columns for _, route in tables)
+    cached.bindings = bindings
     return bindings
 
 

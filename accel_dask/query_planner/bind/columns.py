@@ -80,7 +80,7 @@ class UsedColumns:
         # Literal values were ignored, so the result can be cached for the whole statement form.
         columns, key = scan.route.columns, (id(scan.reference.node), scan.route.table)
         known = self._parsed.facts.of(_CachedColumns).get(key)
-        if known is not None and known[0] is columns:
+        if known is not None and (known[0] is columns or known[0] == columns):
             return known[1]
         used = self._find_used(scan)
         self._parsed.facts.of(_CachedColumns)[key] = columns, used

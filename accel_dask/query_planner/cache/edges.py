@@ -56,24 +56,29 @@ class _CopiedLimit(NamedTuple):
         return constant_of(node)
 
 
+class _CopiedLimits(dict[int, _CopiedLimit]):
+    """The copies of the limits in one statement form, keyed by the ID of the original node."""
+
+    def add(self, node: exp.Expr, parsed: ParsedQuery) -> _CopiedLimit:
+        places = list(enumerate(parsed.places))
+        numbers = {id(place.node): number for number, place in places}
+        edits = [Edit(start=one.start, end=one.end, replacement=marker(n)) for n, one in places]
+        copy = self[id(node)] = _CopiedLimit(
+            node.copy(),
+            [numbers.get(id(literal)) for literal in node.find_all(exp.Literal)],
+            SqlTemplate.parse(limit_sql(SplicedText(parsed, edits), node)),
+        )
+        return copy
+
+
 class FormEdges:
     """Computes the edges for statements that have the same form and shards. Thread-safe."""
 
     def __init__(self, periods: Sequence[Period], parsed: ParsedQuery) -> None:
         """Copy the limits of `periods` from `parsed`. The caller must own that syntax tree."""
-        places = list(enumerate(parsed.places))
-        numbers = {id(place.node): number for number, place in places}
-        edits = [Edit(start=one.start, end=one.end, replacement=marker(n)) for n, one in places]
-        text = SplicedText(parsed, edits)
         nodes = {id(limit.node): limit.node for period in periods for limit in period.limits}
-        copies = {
-            key: _CopiedLimit(
-                node.copy(),
-                [numbers.get(id(literal)) for literal in node.find_all(exp.Literal)],
-                SqlTemplate.parse(limit_sql(text, node)),
-            )
-            for key, node in nodes.items()
-        }
+        known = parsed.facts.of(_CopiedLimits)
+        copies = {key: known.get(key) or known.add(node, parsed) for key, node in nodes.items()}
 
         def copied(limit: Limit) -> Limit:
             partner = limit.partner and copies[id(limit.partner)].node

@@ -8,6 +8,8 @@ differ only in the literals, and one plan can serve as a template for the other.
 If a rollup matches the statement, the literals also decide which time buckets are only partly
 selected. These buckets are called edges. The template's key then includes the layout of the edges,
 and the template has extra slots for their bounds.
+
+If no template applies, the statement is planned from an outline if possible; see `outlines`.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from accel_dask.model.routing import DatasetRoute, ExecutorRoute, RoutingTable
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.cache.edges import FormEdges, has_parameters, with_edge_bounds
+from accel_dask.query_planner.cache.outlines import FormOutlines, Outline
 from accel_dask.query_planner.cache.pruning import FormPruning, ShardMasks, Values
 from accel_dask.query_planner.distribute.split import split
 from accel_dask.query_planner.gate.places import with_values
@@ -165,8 +168,11 @@ TemplateCache = BoundedCache[_Key, _PlanTemplate | FormEdges | _Distributed]
 class FormPlans:
     """The plan templates of one statement form, valid until the routes or the quota change."""
 
-    def __init__(self, inputs: PlanInputs, templates: TemplateCache) -> None:
+    def __init__(
+        self, inputs: PlanInputs, templates: TemplateCache, outlines: FormOutlines
+    ) -> None:
         self.inputs: Final = inputs
+        self._outlines: Final = outlines
         self._templates: Final = templates
         self._id: Final = object()
         """The token that identifies this statement form in the keys of the template cache.
@@ -213,14 +219,19 @@ class FormPlans:
             return None
 
     def learn(
-        self, draft: QueryDraft, plan: QueryPlan, values: Values, context: PlanContext
+        self,
+        draft: QueryDraft,
+        plan: QueryPlan,
+        values: Values,
+        context: PlanContext,
+        outline: Outline | None,
     ) -> None:
-        """Store a template of `plan`, which was made from `draft`.
+        """Store a template of `plan`, which was made from `draft` and, if given, from `outline`.
 
         The caller must have exclusive use of the form's syntax tree.
         """
         try:
-            self._learn(draft, plan, values, context)
+            self._learn(draft, plan, values, context, outline)
         except Exception as error:  # A bug here must not fail the query, which has its plan.
             log.exception(
                 "Failed to create a plan template for the statement: %s",
@@ -229,16 +240,24 @@ class FormPlans:
             )
 
     def _learn(
-        self, draft: QueryDraft, plan: QueryPlan, values: Values, context: PlanContext
+        self,
+        draft: QueryDraft,
+        plan: QueryPlan,
+        values: Values,
+        context: PlanContext,
+        outline: Outline | None,
     ) -> None:
         original = draft.before_rollups or draft
         assert original.parsed is not None
+        if outline is None:
+            if original.is_rewritten or _place_values(draft) != list(values):
+                return
+            if original.parsed.places:
+                outline = self._outlines.learn(draft, values, context)
         if not self._is_analyzed:
             self._is_analyzed, self._pruning = True, _form_pruning(original, plan)
         masks = self._pruning.masks(values, has_tree=True) if self._pruning else None
-        if masks is None or original.is_rewritten or sum(map(len, _physical_sql(plan))) > _MAX_SQL:
-            return
-        if draft is not original and _place_values(draft) != list(values):
+        if masks is None or sum(map(len, _physical_sql(plan))) > _MAX_SQL:
             return
         key: _Key = (self._id, masks, None, None)
         if draft.periods:
@@ -257,7 +276,7 @@ class FormPlans:
             if self._templates.get(key) is None:
                 self._templates.put(key, entry)
                 return
-        if template := _template(draft, plan, values, context):
+        if template := _template(draft, plan, values, context, outline):
             self._templates.put(key, template, 3 * estimated_bytes(plan))
 
 
@@ -295,7 +314,11 @@ def _physical_sql(plan: QueryPlan) -> Iterator[str]:
 
 
 def _template(
-    draft: QueryDraft, plan: QueryPlan, values: Values, context: PlanContext
+    draft: QueryDraft,
+    plan: QueryPlan,
+    values: Values,
+    context: PlanContext,
+    outline: Outline | None,
 ) -> _PlanTemplate | None:
     """Build a template from `plan` by replacing its literals with slots.
 
@@ -303,7 +326,7 @@ def _template(
     """
     # A distributed plan merges identical inputs, so literals with equal values must share a marker.
     slots = range(len(values)) if draft.spread is None else map(values.index, values)
-    marked = _split_with([marker(slot) for slot in slots], draft, context, values)
+    marked = _split_with([marker(slot) for slot in slots], draft, context, values, outline)
     (fragment,) = marked.fragments
     candidates = plan.fragments[0].candidates
     template = _PlanTemplate(
@@ -323,7 +346,11 @@ def _template(
 
 
 def _split_with(
-    markers: list[str], draft: QueryDraft, context: PlanContext, values: Values
+    markers: list[str],
+    draft: QueryDraft,
+    context: PlanContext,
+    values: Values,
+    outline: Outline | None,
 ) -> QueryDraft:
     """Generate the executors' SQL for `draft` again, with `markers` in place of its literals.
 
@@ -332,6 +359,9 @@ def _split_with(
     """
     assert draft.parsed is not None
     count = len(draft.parsed.places)  # the remaining values are the bounds of edges
+    if outline is not None:
+        scans = tuple(with_edge_bounds(scan, markers[count:]) for scan in draft.scans)
+        return outline.split(replace(draft, scans=scans, reasons=()), markers[:count], context)
     try:
         parsed = with_values(draft.parsed, markers[:count])
         scans = tuple(

@@ -12,6 +12,7 @@ from accel_dask.query_planner.cache.form_plans import (
     PlanInputs,
     TemplateCache,
 )
+from accel_dask.query_planner.cache.outlines import FormOutlines
 from accel_dask.query_planner.cache.pruning import Values
 from accel_dask.query_planner.gate.copies import copy_parsed
 from accel_dask.query_planner.gate.places import values_of, with_values
@@ -34,7 +35,12 @@ class KnownForm:
         self._tree_token: Final = [True]
         """A lock: the list is empty while the tree is in use. `pop` and `append` are atomic."""
         self._templates: Final = templates
-        self._plans: FormPlans | None = None
+        self._outlines: Final = FormOutlines()
+        self._plans: tuple[FormPlans, ...] = ()
+        """The templates for the two most recent sets of routes, newest first.
+
+        Clients still read the old epoch while a gateway warms its caches for the new one.
+        """
 
     def find(self, form: Form, context: PlanContext) -> CachedPlan | None:
         """Build the plan for the statement `form` from a cached template.
@@ -77,8 +83,10 @@ class KnownForm:
             return with_values(copy_parsed(self.parsed), values_of(self.parsed, form))
 
     def _current_plans(self, context: PlanContext) -> FormPlans | None:
-        plans = self._plans
-        return plans if plans is not None and plans.inputs.are_current(context) else None
+        for plans in self._plans:
+            if plans.inputs.are_current(context):
+                return plans
+        return None
 
     @contextmanager
     def _tree(self) -> Iterator[bool]:
@@ -96,12 +104,15 @@ class KnownForm:
     def _run_passes(
         self, sql: str, values: Values, plans: FormPlans | None, context: PlanContext
     ) -> CachedPlan:
-        draft = drafted(QueryDraft(sql=sql, parsed=with_values(self.parsed, values)), context)
+        parsed = QueryDraft(sql=sql, parsed=with_values(self.parsed, values))
+        outlined = self._outlines.drafted(parsed, values, context)
+        draft, outline = outlined or (drafted(parsed, context), None)
         plan = plan_of(draft, context)
-        is_first = self._plans is None
+        is_first = not self._plans
         if plans is None:
             inputs = PlanInputs(context.routing, context.quota, plan.routes)
-            plans = self._plans = FormPlans(inputs, self._templates)
+            plans = FormPlans(inputs, self._templates, self._outlines)
+            self._plans = plans, *self._plans[:1]
         if not is_first:  # Many forms occur only once, and are not worth a template.
-            plans.learn(draft, plan, values, context)
+            plans.learn(draft, plan, values, context, outline)
         return CachedPlan(plan, plans.inputs)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from contextlib import nullcontext
+from copy import copy
 from dataclasses import replace
 from typing import Final
 
@@ -38,14 +39,10 @@ class PlanCache:
     concurrent planning. A cache hit does not enter it.
     """
 
-    def __init__(
-        self, budget: CacheBudget = DEFAULT_BUDGET, templates: TemplateCache | None = None
-    ) -> None:
+    def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
         self._budget: Final = budget
-        self._plans: Final = BoundedCache[Hashable, CachedPlan](budget.split(4))
-        self._templates: Final[TemplateCache] = (
-            BoundedCache(budget.split(8)) if templates is None else templates
-        )
+        self._plans = BoundedCache[Hashable, CachedPlan](budget.split(4))
+        self._templates: Final[TemplateCache] = BoundedCache(budget.split(8))
         self._fixed: Final = BoundedCache[Hashable, tuple[int, ...]](budget.split(8))
         """For each statement form, the positions of its fixed literals.
 
@@ -58,17 +55,18 @@ class PlanCache:
         return len(self._plans)
 
     def draft(self) -> PlanCache:
-        """Return an empty cache in which to prepare plans for a future routing table.
+        """Return a cache in which to prepare plans for a future routing table.
 
-        Pass the filled cache to `adopt`.
+        It shares the statement forms of this cache, but not the plans. Pass it to `adopt` when the
+        routing table has changed.
         """
-        return PlanCache(self._budget, self._templates)
+        draft = copy(self)
+        draft._plans = BoundedCache(self._budget.split(4))  # noqa: SLF001 - the copy is under construction
+        return draft
 
     def adopt(self, draft: PlanCache) -> None:
-        """Take over the plans and statement forms of a cache created with `PlanCache.draft`."""
+        """Take over the plans of a cache created with `PlanCache.draft`."""
         self._plans.update(draft._plans)
-        self._fixed.update(draft._fixed)
-        self._forms.update(draft._forms)
 
     def plan(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> QueryPlan:
         """Return the plan that `plan_query` would make, from the cache if possible.

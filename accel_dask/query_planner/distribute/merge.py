@@ -45,7 +45,13 @@ from accel_dask.query_planner.distribute.items import (
 )
 from accel_dask.query_planner.distribute.ties import FirstRows, directions, first_rows, more_places
 from accel_dask.query_planner.gate.implicit_names import UNNAMED_FIELD, is_unnamed_field
-from accel_dask.query_planner.physical import SplicedText, scan_relation, shard_ids, table_edit
+from accel_dask.query_planner.physical import (
+    SplicedText,
+    relation_of,
+    scan_relation,
+    shard_ids,
+    table_edit,
+)
 from accel_dask.query_planner.plan import Edit
 
 _ORDER_BY_ALL: Final = re.compile(r"ORDER\s+BY\s+(?:ALL|\*)", re.IGNORECASE)
@@ -165,7 +171,8 @@ def part_sql(
         select_ = "SELECT DISTINCT" if merge.is_distinct else "SELECT"
         clauses = [f"{select_} {selected}", spliced.cut(*_from_span(select, spliced))]
         if merge.first is not None:
-            condition = merge.first.condition(spliced, shards)
+            relation = relation_of(merge.first.scan.route, shards, merge.first.columns())
+            condition = merge.first.condition(spliced, relation)
             given = merge.first.where
             own = f"({spliced.cut(*span_of(given, spliced))}) AND " if given is not None else ""
             clauses.append(f"WHERE {own}{condition}")

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.query_planner.bind.columns import UsedColumns
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.distribute.spread import spread_fragment
-from accel_dask.query_planner.distribute.ties import first_rows_edits, tie_edits
+from accel_dask.query_planner.distribute.ties import Relation, first_rows_edits, tie_edits
 from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
 from accel_dask.query_planner.physical import (
     SplicedText,
@@ -19,7 +22,7 @@ from accel_dask.query_planner.physical import (
     table_edit,
     tokens_of,
 )
-from accel_dask.query_planner.plan import Fragment, PlanContext, QueryDraft
+from accel_dask.query_planner.plan import Fragment, PlanContext, QueryDraft, Scan
 from accel_dask.query_planner.series import guard_edits
 
 
@@ -34,14 +37,28 @@ def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """
     if draft.spread is not None:
         return spread_fragment(draft, context)
+    return with_fragment(draft, statement_sql(draft, context, scan_sql))
+
+
+def scan_sql(scan: Scan, columns: Callable[[], Sequence[Column]]) -> str:
+    """Return the FROM item that reads all shards of `scan`. This function is a `Relation`."""
+    named = columns() if len(scan.shards) > 1 or scan.edges else None
+    return restore_parameters(scan_relation(scan, shard_ids(scan), named))
+
+
+def statement_sql(draft: QueryDraft, context: PlanContext, relation: Relation) -> str:
+    """Return the SQL for an executor that has all shards.
+
+    The plan cache reuses this SQL for other shards and epochs. Only `relation` may therefore look
+    at the shards and edges of a scan.
+    """
     assert draft.parsed is not None
     names = Names(draft)
     columns = UsedColumns(names)
-    edits = []
-    for scan in draft.scans:
-        named = columns.of(scan) if len(scan.shards) > 1 or scan.edges else None
-        relation = restore_parameters(scan_relation(scan, shard_ids(scan), named))
-        edits.append(table_edit(scan.reference, relation))
+    edits = [
+        table_edit(scan.reference, relation(scan, partial(columns.of, scan)))
+        for scan in draft.scans
+    ]
     text = SplicedText(draft.parsed, [*draft.parsed.edits, *edits])
     prefixes = [*names.own_prefixes(text, context.tenant)]
     text.edits.extend(prefixes)
@@ -51,10 +68,15 @@ def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     ties = [*tie_edits(draft.parsed.tree, text, names)]
     text.edits.extend([*guards, *name_preserving_edits(draft.parsed, [*prefixes, *guards, *ties])])
     if ties:
-        text.edits.extend([*ties, *first_rows_edits(draft.parsed.tree, text, names)])
+        text.edits.extend([*ties, *first_rows_edits(draft.parsed.tree, text, names, relation)])
+    return text.all()
+
+
+def with_fragment(draft: QueryDraft, sql: str) -> QueryDraft:
+    """Return `draft` with one fragment, in which one of its candidate executors runs `sql`."""
     fragment = Fragment(
         kind=kind_at(draft.candidates),
-        sql=text.all(),
+        sql=sql,
         tokens=tokens_of((scan.route, shard_ids(scan)) for scan in draft.scans),
         candidates=draft.candidates,
     )

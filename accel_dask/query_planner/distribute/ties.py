@@ -9,13 +9,12 @@ first filters its rows by the first sort key.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from sqlglot import exp
 
 from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.ids import ShardId
 from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.bind.nodes import count_of
 from accel_dask.query_planner.bind.result_columns import is_by_all, ordered_by
@@ -23,13 +22,19 @@ from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.bind.sources import Output
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
 from accel_dask.query_planner.gate.functions import UNREPEATABLE
-from accel_dask.query_planner.physical import SplicedText, relation_of, shard_ids
+from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit, Scan
 
 _WORDS: Final = re.compile(r"[^\W\d][\w$]*")
 _OTHER_QUERIES: Final = re.compile("summarize|pivot|values")
 _DIRECTION_WORDS: Final = frozenset(["asc", "desc", "nulls", "first", "last"])
 _NOT_ROWS: Final = ("distinct", "group", "having", "joins", "qualify", "sample", "windows")
+
+Relation = Callable[[Scan, Callable[[], Sequence[Column]]], str]
+"""A function that returns the SQL of a FROM item for a scan.
+
+Its second argument returns the columns that the item must have. Finding them can be expensive.
+"""
 
 
 class FirstRows(NamedTuple):
@@ -45,19 +50,22 @@ class FirstRows(NamedTuple):
     rows: int
     where: exp.Expr | None
 
-    def condition(self, text: SplicedText, shards: Sequence[ShardId]) -> str:
-        """Return a WHERE condition that discards the rows beyond the LIMIT.
-
-        A row is kept if its sort value is NULL, or is among the first `self.rows` sort values in
-        `shards`.
-        """
+    def columns(self) -> list[Column]:
+        """Return the columns of the table that `condition` reads."""
         where = self.where
         names = {self.key}
         if where is not None:
             found = where.find_all(exp.Column)
             names |= {folded(part.name) for column in found for part in column.parts}
-        columns = [column for column in self.scan.route.columns if folded(column.name) in names]
-        relation = relation_of(self.scan.route, shards, columns)
+        return [column for column in self.scan.route.columns if folded(column.name) in names]
+
+    def condition(self, text: SplicedText, relation: str) -> str:
+        """Return a WHERE condition that discards the rows beyond the LIMIT.
+
+        A row is kept if its sort value is NULL, or is among the first `self.rows` sort values in
+        the FROM item `relation`.
+        """
+        where = self.where
         name = quoted(self.scan.reference.node.alias_or_name)
         span = text.span(where) if where is not None else None
         filtered = f" WHERE {text.cut(*span)}" if span else ""
@@ -94,7 +102,9 @@ def _queries(tree: exp.Expr, text: str) -> Iterator[exp.Expr]:
         yield from tree.find_all(exp.Select, exp.SetOperation)
 
 
-def first_rows_edits(tree: exp.Expr, text: SplicedText, names: Names) -> Iterator[Edit]:
+def first_rows_edits(
+    tree: exp.Expr, text: SplicedText, names: Names, relation: Relation
+) -> Iterator[Edit]:
     """Yield edits that add `FirstRows.condition` to the WHERE clause of the outermost query.
 
     The condition discards most rows cheaply before they are sorted by all tie-breaking keys.
@@ -102,7 +112,7 @@ def first_rows_edits(tree: exp.Expr, text: SplicedText, names: Names) -> Iterato
     first = first_rows(tree, text, names) if isinstance(tree, exp.Select) else None
     if first is None:
         return
-    condition = first.condition(text, shard_ids(first.scan))
+    condition = first.condition(text, relation(first.scan, first.columns))
     if first.where is None:
         span = text.span(tree.args["from_"])
         if span is not None:

@@ -1,17 +1,20 @@
 """Reuses the result of matching a SELECT against rollups for statements of the same form.
 
-A statement with a new time range may read different shards, for which no plan template exists yet.
-Matching rollups is the most expensive part of planning such a statement, and its outcome does not
-depend on the literals in the statement's conditions.
+Matching rollups is the most expensive part of planning a statement whose form is known. Its outcome
+depends on the tables' columns, but not on the literals in the statement's conditions. It therefore
+remains valid after a publish, and a new rollup needs only its own match.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from typing import Final
 
 from sqlglot import exp
 
 from accel_dask.model.datasets.rollup import RollupTable
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId
 from accel_dask.query_planner.bind.scopes import Names
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit, QueryDraft, Scan
@@ -24,10 +27,11 @@ class KnownMatch:
     def __init__(self, match: RollupMatch, draft: QueryDraft) -> None:
         self.times: Final = match.times
         self._match = match
-        self._routes = [scan.route for scan in draft.scans]
-        self._offsets = _offsets(draft)
-        self._results: dict[str, tuple[Edit, ...] | str] = {}
-        """For each rollup's name, the edits that make the SELECT read it, or why it cannot."""
+        self._tables = _tables(draft)
+        self._first_offsets = self._offsets = _offsets(draft)
+        """The ends of the literals in the statement that was matched, and in the current one."""
+        self._results: dict[str, tuple[RollupTable, tuple[Edit, ...] | str]] = {}
+        """For each rollup, the edits that make the SELECT read it, or why it cannot."""
 
     def edits(self, rollup: RollupTable) -> tuple[Edit, ...]:
         """Return the edits that make the SELECT read `rollup`.
@@ -35,21 +39,38 @@ class KnownMatch:
         Raises:
             NoMatch: If the result could differ.
         """
-        if rollup.name not in self._results:
-            try:
-                self._results[rollup.name] = tuple(self._match.edits(rollup))
-            except NoMatch as reason:
-                self._results[rollup.name] = str(reason)
-        result = self._results[rollup.name]
+        known, result = self._results.get(rollup.name, (None, ""))
+        if known is not rollup:
+            if known != rollup:
+                try:
+                    result = tuple(self._match.edits(rollup))
+                except NoMatch as reason:
+                    result = str(reason)
+            self._results[rollup.name] = rollup, result
         if isinstance(result, str):
             raise NoMatch(result)
-        return result
+        if self._offsets == self._first_offsets:
+            return result
+        return tuple(
+            Edit(start=self._moved(e.start), end=self._moved(e.end), replacement=e.replacement)
+            for e in result
+        )
 
     def adopt(self, scan: Scan, draft: QueryDraft) -> bool:
         """Switch to another statement of the same form, and return whether that is possible."""
-        routes = zip(self._routes, draft.scans, strict=True)
-        is_same = self._offsets == _offsets(draft) and all(old is new.route for old, new in routes)
-        return is_same and self.times.adopt(scan)
+        tables = _tables(draft)
+        if tables != self._tables or not self.times.adopt(scan):
+            return False
+        self._tables, self._offsets = tables, _offsets(draft)
+        if len(self._results) > len(scan.route.rollups):
+            names = {rollup.name for rollup in scan.route.rollups}
+            self._results = {name: one for name, one in self._results.items() if name in names}
+        return True
+
+    def _moved(self, offset: int) -> int:
+        """Convert an offset in the statement that was matched to one in the current statement."""
+        last = bisect_right(self._first_offsets, offset) - 1
+        return offset if last < 0 else offset + self._offsets[last] - self._first_offsets[last]
 
 
 class _CachedMatches(dict[int, KnownMatch]):
@@ -68,7 +89,11 @@ def known_match(select: exp.Select, scan: Scan, text: SplicedText, draft: QueryD
     return cached[key]
 
 
+def _tables(draft: QueryDraft) -> list[tuple[DatasetId, tuple[Column, ...]]]:
+    return [(scan.route.dataset_id, scan.route.columns) for scan in draft.scans]
+
+
 def _offsets(draft: QueryDraft) -> list[int]:
-    """Return the end offsets of the statement's literals. Cached edits depend on these offsets."""
+    """Return the end offsets of the statement's literals."""
     assert draft.parsed is not None
     return [place.end for place in draft.parsed.places]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from typing import Final
@@ -62,6 +62,25 @@ class _Chosen:
     """The estimated number of rows in `edges`."""
 
 
+class _RowSql(Mapping[str, str]):
+    """The value of `Edges.measures` for a rollup. A query needs the SQL of only a few measures."""
+
+    def __init__(self, table: RollupTable) -> None:
+        self._measures = {column.name: measure for measure, column in table.measures}
+
+    def __getitem__(self, name: str) -> str:
+        return self._measures[name].row_sql
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._measures
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._measures)
+
+    def __len__(self) -> int:
+        return len(self._measures)
+
+
 class _Periods:
     """Finds the time buckets that a statement selects only in part (its edges).
 
@@ -111,9 +130,7 @@ class _Periods:
             return None, 0
         if rows >= (rows_of(scan) or math.inf):
             raise NoMatch("the time buckets that the period cuts contain all of the rows")
-        names = [column.name for _, column in table.measures]
-        measures = dict(zip(names, table.row_sql, strict=True))
-        return Edges(route=scan.route, buckets=tuple(buckets), measures=measures), rows
+        return Edges(route=scan.route, buckets=tuple(buckets), measures=_RowSql(table)), rows
 
     def _cut(self, match: KnownMatch, scan: Scan, name: str, grain: str) -> tuple[Period, Cut, int]:
         """Return (period, cut, number) for the time column `name` of `scan`.
@@ -136,8 +153,20 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     A rollup has one file per shard. It is used only if the files for all required shards are in
     memory. The shards themselves need not be in memory.
     """
-    if not context.use_rollups or not any(scan.route.rollups for scan in draft.scans):
+    draft, edits = choose_rollups(draft, context)
+    if draft.before_rollups is None:
         return draft
+    try:
+        return rewritten(draft, edits, context)
+    except QueryError as error:
+        note = f"none: the rewritten query was rejected: {error}"
+        return replace(draft.before_rollups, periods=draft.periods, rollups=(note,))
+
+
+def choose_rollups(draft: QueryDraft, context: PlanContext) -> tuple[QueryDraft, list[Edit]]:
+    """Return `draft` with scans that read the best rollups, and the edits that its text needs."""
+    if not context.use_rollups or not any(scan.route.rollups for scan in draft.scans):
+        return draft, []
     assert draft.parsed is not None
     text = SplicedText(draft.parsed, numbered_marks(draft.parsed))
     periods = _Periods(draft.parsed)
@@ -153,24 +182,21 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
             rewritten_selects.add(id(select))
         else:
             notes.append(f"none for {scan.route.dataset_id}: {why_not}")
-    draft = replace(draft, periods=periods.examined)
-    if chosen:
-        orders = order_edits(text.parsed.tree, text, Names(draft), frozenset(rewritten_selects))
-        edits = [*(edit for rollup in chosen for edit in rollup.edits), *orders]
-        try:
-            changed = rewritten(draft, edits, context)
-        except QueryError as error:
-            return replace(draft, rollups=(f"none: the rewritten query was rejected: {error}",))
-        by_scan = {id(rollup.scan): rollup for rollup in chosen}
-        both = zip(draft.scans, changed.scans, strict=True)
-        read = tuple(_reading(new, by_scan.get(id(old))) for old, new in both)
-        draft = replace(changed, scans=read, before_rollups=draft)
-        descriptions = [_describe(rollup) for rollup in chosen]
-        notes = [*descriptions, *notes]
-        draft = replace(
-            draft, reasons=(*draft.reasons, *(f"rollup {rollup}" for rollup in descriptions))
-        )
-    return replace(draft, rollups=tuple(dict.fromkeys(notes)))
+    descriptions = [_describe(rollup) for rollup in chosen]
+    described = tuple(dict.fromkeys([*descriptions, *notes]))
+    if not chosen:
+        return replace(draft, periods=periods.examined, rollups=described), []
+    orders = order_edits(text.parsed.tree, text, Names(draft), frozenset(rewritten_selects))
+    by_scan = {id(rollup.scan): rollup for rollup in chosen}
+    changed = replace(
+        draft,
+        scans=tuple(_reading(scan, by_scan.get(id(scan))) for scan in draft.scans),
+        before_rollups=draft,
+        periods=periods.examined,
+        rollups=described,
+        reasons=(*draft.reasons, *(f"rollup {rollup}" for rollup in descriptions)),
+    )
+    return changed, [*(edit for rollup in chosen for edit in rollup.edits), *orders]
 
 
 def _reading(scan: Scan, rollup: _Chosen | None) -> Scan:
@@ -241,7 +267,7 @@ def _smallest(
         try:
             if route is None:
                 raise NoMatch("the rollup is missing from a shard or is not smaller than the table")
-            if not is_resident(replace(scan, route=route), context):
+            if context.avoid and not is_resident(replace(scan, route=route), context):
                 raise NoMatch("not all of its shards are in memory")
             edits = match.edits(table)
             edges, edge_rows = periods.edges(match, scan, table)

@@ -19,12 +19,14 @@ def is_resident(scan: Scan, context: PlanContext) -> bool:
     For a scan of a rollup, these are the rollup's files. Their base shards may be cold. Executors
     in `context.avoid` do not count.
     """
-    return _is_attached(scan, context.avoid)
+    return _is_attached(scan.route, scan.shards, context.avoid)
 
 
-def _is_attached(scan: Scan, avoid: frozenset[str]) -> bool:
-    missing = set(scan.attachments)
-    for executor in scan.route.executors:
+def _is_attached(route: DatasetRoute, indexes: tuple[int, ...], avoid: frozenset[str]) -> bool:
+    name, epoch, shards = route.dataset_id.name, route.epoch, route.shards
+    # A plain tuple equals the `Attachment` with the same fields, and is much cheaper to create.
+    missing = {(name, epoch, shards[index].shard_id) for index in indexes}
+    for executor in route.executors:
         if not executor.is_cold and executor.address not in avoid:
             missing = missing - executor.attachments
     return not missing
@@ -44,7 +46,7 @@ def rollup_route(scan: Scan, table: RollupTable, number: int) -> DatasetRoute | 
         route = base.rollup_routes[number] = _route(base, table, number)
     counts = [route.shards[index].rows for index in scan.shards]
     known = [base.shards[index].rows for index in scan.shards]
-    if None in counts or not _is_attached(replace(scan, route=route), frozenset()):
+    if None in counts or not _is_attached(route, scan.shards, frozenset()):
         return None
     is_smaller = None in known or sum(filter(None, counts)) < sum(filter(None, known))
     return route if is_smaller else None

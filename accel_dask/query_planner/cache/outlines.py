@@ -1,0 +1,143 @@
+"""Outlines: the executor's SQL for a statement form, with slots for its literals and its tables.
+
+Half of the planner's passes decide what to read: the shards, the rollups and the executors. The
+other half rewrite the statement's text, and depend only on the columns and on the chosen rollups.
+An outline stores the result of the second half. It therefore remains valid for other shards, other
+edges, other executors and later epochs. The first half runs for each statement as usual.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from accel_dask.model.datasets.dataset import Rollup
+from accel_dask.model.datasets.rollup import rollup_name
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.serving.ticket import DATA_TABLE
+from accel_dask.model.tenant import Quota
+from accel_dask.query_planner.cache.pruning import Values
+from accel_dask.query_planner.distribute.split import scan_sql, statement_sql, with_fragment
+from accel_dask.query_planner.duckdb_workarounds import work_around_engine_bugs
+from accel_dask.query_planner.gate.places import with_values
+from accel_dask.query_planner.month_starts import optimize_date_trunc
+from accel_dask.query_planner.pipeline import pruned
+from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, Scan
+from accel_dask.query_planner.query_limits import bound
+from accel_dask.query_planner.rollup.rollups import choose_rollups
+from accel_dask.query_planner.route import route
+from accel_dask.sql_text.templates import SqlTemplate, marker
+
+_MAX_OUTLINES: Final = 6
+"""The number of outlines for one statement form. Each rollup that the form reads needs its own."""
+
+_Inputs = tuple[Quota, list[tuple[DatasetId, tuple[Column, ...], Rollup | None]]]
+"""Everything on which an outline depends, apart from the statement form.
+
+This is the quota and, for each table, the dataset, its columns and the rollup that is read.
+"""
+
+
+class Outline(NamedTuple):
+    """The SQL that a single executor runs for the statements of one form."""
+
+    inputs: _Inputs
+    parsed: ParsedQuery
+    """The statement after the rollup rewrite. Its literals are those of an earlier statement."""
+    sql: SqlTemplate
+    """The first slots are for the literals, and the remaining slots are for `tables`."""
+    tables: tuple[tuple[int, Callable[[], Sequence[Column]]], ...]
+    """For each FROM item, the index of its scan and a function that returns its columns."""
+    reasons: tuple[str, ...]
+    """The notes of the passes that the outline replaces."""
+
+    def split(self, draft: QueryDraft, values: Values, context: PlanContext) -> QueryDraft:
+        """Return `draft` with the fragment that reads its scans and has the literals `values`."""
+        tables = [scan_sql(draft.scans[index], columns) for index, columns in self.tables]
+        return optimize_date_trunc(with_fragment(draft, self.sql.fill([*values, *tables])), context)
+
+
+class FormOutlines:
+    """The outlines of one statement form. Callers must have exclusive use of its syntax tree."""
+
+    def __init__(self) -> None:
+        self._outlines: list[Outline] = []
+
+    def drafted(
+        self, draft: QueryDraft, values: Values, context: PlanContext
+    ) -> tuple[QueryDraft, Outline] | None:
+        """Finish the parsed `draft` with an outline, or return None if no outline applies.
+
+        `values` are the statement's literals. This raises the same errors as `plan_query`.
+        """
+        if not self._outlines:
+            return None
+        if not context.seed:
+            context = replace(context, seed=draft.sql)
+        draft = pruned(draft, context)
+        if draft.is_rewritten:
+            return None
+        draft, _ = choose_rollups(draft, context)
+        inputs = _inputs(draft, context)
+        outline = next((one for one in self._outlines if one.inputs == inputs), None)
+        if outline is None:
+            return None
+        scans = draft.scans
+        if draft.before_rollups is not None:
+            scans = _with_references(scans, outline.parsed)
+        draft = replace(
+            draft, parsed=outline.parsed, scans=scans, reasons=(*draft.reasons, *outline.reasons)
+        )
+        draft = route(bound(draft, context), context)
+        return None if draft.spread else (outline.split(draft, values, context), outline)
+
+    def learn(self, draft: QueryDraft, values: Values, context: PlanContext) -> Outline | None:
+        """Store and return the outline of the finished `draft`, whose literals are `values`.
+
+        Return None if the SQL depends on more than an outline's inputs.
+        """
+        assert draft.parsed is not None
+        # The SQL for a series contains a limit, which depends on the number of rows in the shards.
+        if draft.spread or draft.parsed.series:
+            return None
+        tables: list[tuple[int, Callable[[], Sequence[Column]]]] = []
+
+        def slot(scan: Scan, columns: Callable[[], Sequence[Column]]) -> str:
+            used = columns()
+            tables.append(([one is scan for one in scans].index(True), lambda: used))
+            return marker(len(values) + len(tables) - 1)
+
+        try:
+            marked = with_values(draft.parsed, [marker(n) for n in range(len(values))])
+            scans = _with_references(draft.scans, marked)
+            sql = statement_sql(replace(draft, parsed=marked, scans=scans), context, slot)
+        finally:
+            with_values(draft.parsed, values)
+        reasons = work_around_engine_bugs(replace(draft, reasons=()), context).reasons
+        inputs = _inputs(draft, context)
+        outline = Outline(inputs, draft.parsed, SqlTemplate.parse(sql), tuple(tables), reasons)
+        if outline.split(draft, values, context).fragments != draft.fragments:
+            return None
+        self._outlines = [outline, *self._outlines][:_MAX_OUTLINES]
+        return outline
+
+
+def _inputs(draft: QueryDraft, context: PlanContext) -> _Inputs:
+    scans = zip((draft.before_rollups or draft).scans, draft.scans, strict=True)
+    return context.quota, [
+        (base.route.dataset_id, base.route.columns, _rollup_of(scan)) for base, scan in scans
+    ]
+
+
+def _rollup_of(scan: Scan) -> Rollup | None:
+    if scan.route.table == DATA_TABLE:
+        return None
+    name = rollup_name(scan.route.table)
+    return next(rollup for rollup in scan.route.rollups if rollup.name == name)
+
+
+def _with_references(scans: Sequence[Scan], parsed: ParsedQuery) -> tuple[Scan, ...]:
+    both = zip(scans, parsed.tables, strict=True)
+    return tuple(replace(scan, reference=reference) for scan, reference in both)
