@@ -157,6 +157,7 @@ _TILES: Final = (
 _PORTABLE: Final = _TILES[:2]
 """The tiles that mean the same in all three dialects."""
 NO_SHARD: Final = "SELECT * FROM sales WHERE ts < '1999-01-01'"
+"""A query for which pruning rules out every shard, but whose result changes with the columns."""
 
 
 def favorites(rng: random.Random) -> list[Tile]:

@@ -31,10 +31,11 @@ class DataVersion(NamedTuple):
     """
 
     content: Hashable
-    """The columns of each dataset, and the IDs of the shards that remain after pruning.
+    """For each dataset, the IDs of the shards that remain after pruning.
 
-    A shard's ID is a hash of its content. This description therefore survives a refresh that
-    changes only other shards.
+    A shard's ID is a hash of its files and columns. This description therefore survives a refresh
+    that changes only other shards. It always covers the columns, because pruning leaves at least
+    one shard.
     """
     epochs: Hashable
     """For each dataset, the epoch in which its current rows were published.
@@ -67,10 +68,7 @@ def version_of(plan: QueryPlan, engine: str = "") -> DataVersion:
     if fragment.kind is FragmentKind.OLAP:
         snapshots = (engine, fragment.sql, epochs)
         return DataVersion(snapshots, snapshots)
-    columns = {route.dataset_id: route.columns for route in plan.routes}
-    content = tuple(
-        (used.dataset_id, columns[used.dataset_id], used.content) for used in plan.datasets
-    )
+    content = tuple((used.dataset_id, used.content) for used in plan.datasets)
     # Disabling a rollup changes the version. This hides the results that come from that rollup,
     # including those that are still being computed.
     disabled = tuple(route.disabled_rollups for route in plan.routes)
