@@ -45,6 +45,7 @@ from flightsql_gateway.protocols.tcp.listener import Listener
 ACME = TenantId("acme")
 QUOTA = Quota(logins_per_second=1000, concurrency=1, queue_length=1)
 TOTAL = "SELECT sum(x) FROM t"
+_SHARD_ID = gateway_world._shard_id
 
 
 def rows(*values: int) -> pa.Table:
@@ -69,7 +70,6 @@ class Site:
         )
         self.pipeline = self.world.app.pipeline
         self._patch = patch
-        self._shard_id = gateway_world._shard_id
         self._epoch = 0
         self.world.tenant("acme", QUOTA)
         self.world.tenant("other", QUOTA)
@@ -80,7 +80,7 @@ class Site:
         self._patch.setattr(
             gateway_world,
             "_shard_id",
-            lambda _, name, __, index: self._shard_id("", str(datasets[name][index]), 0, 0),
+            lambda _, name, __, index: _SHARD_ID("", str(datasets[name][index]), 0, 0),
         )
         epochs = {name: (self._epoch, shards) for name, shards in datasets.items()}
         executor = self.world.serve(tenant, epochs, generation=self._epoch)
@@ -191,7 +191,7 @@ def test_change_of_a_table_in_a_subquery_is_seen(site: Site, sql: str) -> None:
     assert site.run(sql)[0] == site.run(sql, options=Options(use_cache=False))[0] != before
 
 
-def test_change_of_columns_is_seen_even_if_no_shard_is_read(site: Site) -> None:
+def test_change_of_columns_is_seen_even_if_pruning_rules_out_every_shard(site: Site) -> None:
     sql = "SELECT typeof(max(x)) FROM t WHERE x > 99"
     site.publish(t=[rows(1)])
     assert site.outcome(sql) == (["BIGINT"], "scan")
@@ -367,6 +367,20 @@ class TestShortcuts:
         receipts = site.world.app._receipts.last(ACME, 100)
         assert sum(one.repeats for one in receipts if one.reuse == "hit") == 15
         assert {one.sql for one in receipts} == {TOTAL}
+
+    def test_repeats_pause_the_bulk_work_of_other_tenants(
+        self, site: Site, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        site.publish(t=[rows(1, 2)])
+        turns, other = site.pipeline.turns, TenantId("other")
+        with connect(site.world) as connection:
+            self.repeated(connection, TOTAL)
+            later = time.monotonic() + 3600
+            monkeypatch.setattr(turns, "_clock", lambda: later)
+            monkeypatch.delattr(type(site.pipeline), "translate")
+            assert not turns.others_are_active(other)
+            self.repeated(connection, TOTAL)
+            assert turns.others_are_active(other)
 
     def test_publish_settings_and_revocation_take_effect_at_once(self, site: Site) -> None:
         sql = "SELECT to_char(to_timestamp(max(x)), 'HH24:MI') FROM t"

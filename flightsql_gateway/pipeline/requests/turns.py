@@ -86,10 +86,14 @@ class Turns:
 
         `length` is the statement's length in characters.
         """
+        self.mark_active(tenant)
+        return Turn(self, tenant, is_cancelled, length >= LARGE_STATEMENT)
+
+    def mark_active(self, tenant: TenantId) -> None:
+        """Record that `tenant` has sent a statement, so that other tenants' bulk work pauses."""
         if self._latest[0] != tenant:
             self._previous = self._latest
         self._latest = tenant, self._clock()
-        return Turn(self, tenant, is_cancelled, length >= LARGE_STATEMENT)
 
     def try_acquire(self, tenant: TenantId, *, is_large: bool) -> threading.RLock | None:
         """Acquire and return the tenant's lock. Return None if that fails after a brief wait."""

@@ -23,6 +23,7 @@ class Shortcuts:
 
     def __init__(self, session: Session, protocol: str) -> None:
         self._results = session.pipeline.results
+        self._turns = session.pipeline.turns
         self._principal = session.principal
         self._protocol = protocol
         self._state: object = None
@@ -49,6 +50,7 @@ class Shortcuts:
             self._streak = 0
             return None
         self._streak += 1
+        self._turns.mark_active(self._principal.tenant)
         shortcut.record_hit(time.monotonic() - started)
         return shortcut.response
 
