@@ -16,7 +16,7 @@ from random_measures import ExpressionWriter
 
 from accel_dask.client.session import Session
 from accel_dask.errors import AccelError
-from accel_dask.model.datasets.rollup import parse_rollup, rollup_table
+from accel_dask.model.datasets.rollup import parse_rollup, rollup_key, rollup_table
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.principal import Principal
@@ -125,6 +125,14 @@ select sum(price * (1 - discount)::int) from sales
 select sum(weight * rate) from sales join stores using (store)
 select sum(discount) from sales where web
 select approx_count_distinct(qty) from sales
+select sum(price::decimal(12, 1)), avg(price::decimal(12, 1)) from sales
+select arg_min_null(store, qty) is not null as known from sales
+select median(qty) from sales
+select approx_quantile(qty, 0.5) between 0 and 8 as near from sales
+select mode(store // 4) from sales
+select histogram(store) from sales
+select sum(distinct qty) from sales
+select len(list(store)) as n from sales
 select sum(qty + 1) from (select 1 as qty) q, (select store from sales) s
 """
 
@@ -138,6 +146,19 @@ def test_rollup_gives_same_result(worlds: list[SpreadWorld], sql: str) -> None:
 @pytest.mark.parametrize("sql", SCANNED.strip().splitlines())
 def test_other_measure_reads_the_rows(worlds: list[SpreadWorld], sql: str) -> None:
     assert not check(worlds[0], sql)
+
+
+def test_rollup_files_of_other_decimal_scales_are_not_shared() -> None:
+    rollup, dataset = parse_rollup("r: ; avg(price)"), DatasetId(ACME, "sales")
+    columns = ([Column(name="price", type=f"DECIMAL(9,{scale})")] for scale in (2, 4))
+    assert len({rollup_key(rollup_table(dataset, rollup, one)) for one in columns}) == 2
+
+
+def test_sums_keep_more_digits_than_a_double(plain: duckdb.DuckDBPyConnection) -> None:
+    total = "sum(qty::BIGINT * 1000000000000000000 + store)"
+    world = world_with(plain, [f"r: web; {total}"], hosts=3)
+    with world.sharded:
+        assert check(world, f"select {total} as total from sales")
 
 
 def test_variance_is_numerically_stable(worlds: list[SpreadWorld]) -> None:

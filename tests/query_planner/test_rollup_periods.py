@@ -281,6 +281,22 @@ def test_moving_period_of_a_session_outside_utc(worlds: list[SpreadWorld]) -> No
     _check(world, plan)
 
 
+@pytest.mark.parametrize("zone", ["UTC", "Europe/Berlin", "Australia/Lord_Howe"])
+@pytest.mark.parametrize(
+    "frame", ["ROWS 2 PRECEDING", "RANGE BETWEEN INTERVAL 2 DAY PRECEDING AND CURRENT ROW"]
+)
+def test_rolling_window_over_local_days(worlds: list[SpreadWorld], zone: str, frame: str) -> None:
+    day = f"date_trunc('day', tz AT TIME ZONE '{zone}')"
+    sql = (
+        f"SELECT {day} AS day, sum(sum(x)) OVER (ORDER BY {day} {frame}) AS rolling FROM events "
+        "WHERE tz >= '2025-03-28 10:07' AND tz < '2025-04-06 20:11' GROUP BY 1"
+    )
+    for world in worlds:
+        plan = world.plan(sql)
+        assert plan.datasets[0].rollup, plan.rollups
+        _check(world, plan)
+
+
 def test_period_without_a_whole_bucket_reads_the_rows(worlds: list[SpreadWorld]) -> None:
     sql = "SELECT count(*) FROM events WHERE ts >= '2025-03-29 10:07' AND ts < '2025-03-29 11:30'"
     assert not worlds[0].plan(sql).datasets[0].rollup
