@@ -14,6 +14,7 @@ from accel_dask.model.serving.activity import QuerySample
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.observability.needs import NeedCounter
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.observability.savings import RollupSavings
 from flightsql_gateway.tenant_state import TenantStates
 
 log = logging.getLogger(__name__)
@@ -36,6 +37,7 @@ class Observations:
     ) -> None:
         self.heat: Final = HeatCounter()
         self.needs: Final = NeedCounter(tenants)
+        self.savings: Final = RollupSavings(tenants)
         self._observers = observers
         self._pending: deque[tuple[Principal, Callable[[], Receipt]]] = deque()
         self._flushing = threading.Lock()

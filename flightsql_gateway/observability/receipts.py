@@ -160,6 +160,11 @@ class Receipt:
     """Why the result did not come from the result cache or a rollup."""
     saved_cpu_ms: float = 0.0
     """For a cache hit, the CPU time that computing the result originally took."""
+    rollup_saved_cpu_ms: float = 0.0
+    """For a query that read a rollup, an estimate of the additional CPU time that a scan takes.
+
+    It is 0 if no comparable scan was measured. Only the full receipt is certain to include it.
+    """
     repeats: int = 1
     """The number of queries that this receipt represents. Repeated cache hits share a receipt."""
     request: str = ""

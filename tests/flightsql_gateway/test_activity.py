@@ -162,12 +162,12 @@ def test_reuse_is_summed_over_gateways_and_expires() -> None:
     recent.add(replace(receipt("acme", 1, "ROW_LIMIT"), reuse="scan"))
     recent.add(receipt("acme", 1))  # It read no dataset.
     now = 200
-    recent.add(replace(receipt("acme", 1), reuse="rollup"))
+    recent.add(replace(receipt("acme", 1), reuse="rollup", rollup_saved_cpu_ms=1500.0))
     record = decode(encode(replace(RECORD, reuse=recent.current())), Gateway)
     acme, quiet = reuse_rows([record, record])
     assert acme == ReuseRow(
         tenant="acme", hits=16, rollups=2, scans=0, saved_cpu_seconds=4.0, cache_entries=4,
-        cache_bytes=200, cache_budget_bytes=2000,
+        cache_bytes=200, cache_budget_bytes=2000, rollup_saved_cpu_seconds=3.0,
     )  # fmt: skip
     assert (quiet.tenant, quiet.scans) == ("quiet", 2)
     now = 360

@@ -85,6 +85,8 @@ class TenantReuse:
     scans: int
     saved_cpu_seconds: float
     """The original CPU time of each cached result, summed over all cache hits."""
+    rollup_saved_cpu_seconds: float = 0.0
+    """An estimate of the CPU time that queries saved by reading rollups instead of rows."""
     cache_entries: int
     cache_bytes: int
     cache_budget_bytes: int
