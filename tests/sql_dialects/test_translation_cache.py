@@ -27,7 +27,7 @@ from accel_dask.sql_dialects.mysql.column_types import sql_type
 from accel_dask.sql_dialects.mysql.parse import marks
 from accel_dask.sql_dialects.mysql.parse import parse as parse_mysql
 from accel_dask.sql_dialects.mysql.translator import MySqlTranslator
-from accel_dask.sql_dialects.postgres import types
+from accel_dask.sql_dialects.postgres import templates, types
 from accel_dask.sql_dialects.postgres.settings import initial_settings
 from accel_dask.sql_dialects.postgres.syntax.statements import parse
 from accel_dask.sql_dialects.postgres.syntax.tree import QueryText
@@ -183,6 +183,31 @@ def test_mysql_corpus_as_conditions() -> None:
         for sql in statements or [case] * ("WHERE" in case):
             for share in 0, 0.3, 0.6:
                 assert_same_in_mysql(translator, mutated(rng, MYSQL, sql, share), mysql_context())
+
+
+@pytest.mark.parametrize("zone", ["UTC", "Europe/London", "Asia/Kolkata"])
+@pytest.mark.parametrize("condition", ["tz >= '{}'", "ts < '{}'", "tz BETWEEN '{}' AND '{}'"])
+def test_postgres_timestamps(zone: str, condition: str) -> None:
+    rng, translator = random.Random(6), PostgresTranslator()
+    parts = (
+        ["2025-07-01", "2024-02-29", "2025-10-26", "1000-01-01", "2025-02-29", "0001-01-01"],
+        ["T01:30:00", " 00:00:00", " 23:59:59", "T24:00:00", " 10:00:60", " 10:60:00"],
+        ["", "", ".5", ".000", ".999999", ".9999995"],
+        ["Z", "", "+00", "-03:30", "+14", "+15", "+01:60", " UTC"],
+    )
+    for number in range(150):
+        values = ("".join(rng.choice(part[: 2 + number // 10]) for part in parts) for _ in "ab")
+        sql = f"SELECT i FROM u WHERE {condition.format(*values)}"
+        context = postgres_context(timezone=rng.choice([zone, zone, "UTC"]))
+        assert_same_in_postgres(translator, sql, context)
+
+
+def test_new_timestamps_are_not_translated(monkeypatch: pytest.MonkeyPatch) -> None:
+    translator = PostgresTranslator()
+    sql = "SELECT i FROM u WHERE tz >= '{0}T10:00:00Z' AND ts < '{0} 10:00:00'"
+    translator.translate(sql.format("2025-01-01"), postgres_context())
+    monkeypatch.delattr(templates, "Expressions")
+    assert_same_in_postgres(translator, sql.format("2026-07-01"), postgres_context())
 
 
 def test_postgres_parameters() -> None:

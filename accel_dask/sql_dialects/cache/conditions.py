@@ -107,7 +107,7 @@ class Term(Protocol[_C_contra]):
         """Return the values that one literal or parameter can have without needing translation.
 
         `slot` is the index of the literal or parameter. The predicate must compare that literal or
-        parameter directly with an integer or string column. Otherwise, return None.
+        parameter directly with an integer, string or timestamp column. Otherwise, return None.
         """
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import datetime as dt
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, is_dataclass, replace
 from typing import Any, Final, NamedTuple
@@ -35,7 +37,7 @@ from accel_dask.sql_dialects.postgres.translate.queries import Translation, tran
 from accel_dask.sql_dialects.postgres.translate.scope import Relation, Scope
 from accel_dask.sql_dialects.postgres.translate.values import Value
 from accel_dask.sql_dialects.postgres.types import PgType
-from accel_dask.sql_text.forms import Form
+from accel_dask.sql_text.forms import Form, LiteralType
 
 NOT_INPUTS: Final = frozenset(
     ["parameters", "datasets", "reads_catalog", "new_alias", "spend", "check"]
@@ -51,6 +53,38 @@ _INTEGER_PARAMETERS: Final = {
     types.INT8: integers(18),
 }
 _STRING_TYPES: Final = (types.TEXT, types.VARCHAR)
+
+
+def _timestamps(offset: str, suffixes: tuple[str, str]) -> Verbatim:
+    """Return a `Verbatim` that accepts timestamps in ISO format, and renders them in UTC.
+
+    `offset` is a regular expression for the text after the time. `suffixes` are two examples of it.
+    """
+    pattern = re.compile(
+        rf"[1-8]\d{{3}}-\d\d-\d\d[ T](?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d{{1,6}})?{offset}", re.ASCII
+    )
+
+    def render(value: object) -> str | None:
+        if not isinstance(value, str) or not pattern.fullmatch(value):
+            return None
+        try:
+            at = dt.datetime.fromisoformat(value)
+        except ValueError:
+            return None
+        return f"'{at.replace(tzinfo=None) - (at.utcoffset() or dt.timedelta())}'"
+
+    return Verbatim(
+        render,
+        lambda slot: f"2345-06-07 08:09:10.{slot + 1:06}{suffixes[0]}",
+        (f"1000-01-01 00:00:00{suffixes[0]}", f"8999-12-31T23:59:59.999{suffixes[1]}"),
+    )
+
+
+_TIMESTAMP_LITERALS: Final = {
+    types.TIMESTAMP: _timestamps("", ("", "")),
+    # Without an offset, the value would depend on the session's time zone.
+    types.TIMESTAMPTZ: _timestamps(r"(?:Z|[+-](?:0\d|1[0-4])(?::[0-5]\d)?)", ("Z", "-14:30")),
+}
 
 
 class Metadata(NamedTuple):
@@ -268,6 +302,8 @@ class _Term:
                 return None
         is_integer, is_string = column in types.INTEGERS, column in _STRING_TYPES
         if slot < len(self.slots.types):
+            if column in _TIMESTAMP_LITERALS and self.slots.types[slot] == LiteralType.STRING:
+                return _TIMESTAMP_LITERALS[column]
             classes = INTEGER_LITERALS if is_integer else STRING_LITERALS if is_string else {}
             return classes.get(self.slots.types[slot])
         kind = self.kinds[slot - len(self.slots.types)]
