@@ -33,6 +33,10 @@ class Need:
     dimensions: frozenset[Dimension]
     measures: frozenset[str]
     """The measures in the form in which a rollup stores them: an average is a sum and a count."""
+    periods: frozenset[str] = frozenset()
+    """The time columns that the SELECT compares with the start or the end of a period. The buckets
+    that contain these limits are read from the dataset's rows, so smaller buckets can be faster.
+    """
 
 
 def content_of(dataset: DatasetId, rollup: Rollup, columns: Sequence[Column]) -> Need:
@@ -86,6 +90,8 @@ class NeedCount:
     """The number of counted queries that read the dataset's rows instead of a rollup."""
     scan_cpu_ms: float
     """The total CPU time of the scans."""
+    assumed: float = 0.0
+    """The estimated number of further queries with this need, which were not analyzed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,6 +113,10 @@ class Demand:
     """The number of queries. In a ledger, this count decays exponentially."""
     scan_ms: float
     """The average cost of one query that reads the rows, or 0 if no such query was seen."""
+    assumed: float = 0.0
+    """See `NeedCount.assumed`. This count decays like `queries`."""
+    since_ns: int = 0
+    """The time at which the need was first reported."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,7 +1,8 @@
 """Finds out which rollups would have helped the queries that this gateway has executed.
 
 The master uses the reports to choose automatic rollups. A finished query only appends itself to a
-queue. The registration thread analyzes a sample of the queue within a fixed share of CPU time.
+queue. The registration thread analyzes a sample of the queue, and extrapolates the counts. The CPU
+time for the analysis is a small fraction of the CPU time of the queries themselves.
 """
 
 from __future__ import annotations
@@ -28,15 +29,21 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 log = logging.getLogger(__name__)
 
-CPU_SHARE: Final = 0.02
-"""The fraction of time that the analysis may use, for all tenants together."""
-BURST_SECONDS: Final = 0.3
+CPU_SHARE: Final = 0.04
+"""The maximum fraction of time that the analysis may use, for all tenants together."""
+IDLE_SHARE: Final = 0.002
+"""The fraction of time that the analysis may use regardless of the queries."""
+QUERY_SHARE: Final = 0.005
+"""The analysis may also use this fraction of the CPU time of the recorded queries."""
+PROMISING_SHARE: Final = 0.08
+"""This replaces `QUERY_SHARE` for the scans of a tenant whose other queries read rollups."""
+BURST_SECONDS: Final = 0.2
 """The maximum unused CPU budget that the analysis can accumulate while the gateway is idle."""
 _SLICE_SECONDS: Final = 0.1
 """The CPU time of one round. It bounds the delay of the gateway's next registration."""
 MAX_REPORTED: Final = 512
 """The maximum number of needs in one round of reports."""
-_MAX_QUEUED: Final = 128
+_MAX_QUEUED: Final = 64
 _MAX_NEED_BYTES: Final = 1000
 """The maximum length of a need's SQL. It keeps reports and ledgers within one etcd transaction."""
 _STALE_SECONDS: Final = 600.0
@@ -61,6 +68,8 @@ class _Queue:
 
     runs: deque[_Run] = field(default_factory=lambda: deque(maxlen=_MAX_QUEUED))
     count: int = 0
+    unpaid_ms: float = 0.0
+    """The CPU time of the queries that have not yet added to the budget for the analysis."""
 
     def take(self) -> tuple[list[_Run], float]:
         """Empty the queue, and return the sampled queries and the weight of each sample."""
@@ -81,6 +90,23 @@ class _TenantQueries:
     needs: BoundedCache[Hashable, tuple[FoundNeed, ...]] = field(
         default_factory=lambda: BoundedCache(_CACHE)
     )
+
+    def take_earned_seconds(self) -> float:
+        """Return the CPU time for the analysis that queries have earned since the last call."""
+        share = PROMISING_SHARE if self.others.unpaid_ms else QUERY_SHARE
+        earned_ms = share * self.scans.unpaid_ms + QUERY_SHARE * self.others.unpaid_ms
+        self.scans.unpaid_ms = self.others.unpaid_ms = 0.0
+        return earned_ms / 1000
+
+
+@dataclass(slots=True)
+class _Sample:
+    """The statements from one queue whose needs were not cached, grouped by `need_key`."""
+
+    weight: float
+    """The number of executed queries that each query in the sample stands for."""
+    waiting: list[tuple[Hashable, list[_Run]]] = field(default_factory=list)
+    analyzed: list[tuple[tuple[FoundNeed, ...], list[_Run]]] = field(default_factory=list)
 
 
 class NeedCounter:
@@ -107,6 +133,7 @@ class NeedCounter:
             queue = queries.others if rollups else queries.scans
             queue.runs.append(_Run(plan.sql, cpu_ms, rollups))
             queue.count += 1
+            queue.unpaid_ms += cpu_ms
 
     def report(
         self,
@@ -135,11 +162,15 @@ class NeedCounter:
 
     def _analyze(self, now: float, routing: Callable[[], RoutingTable]) -> None:
         """Count the needs of the queued queries. Tenants take turns until the time is used up."""
-        self._credit = min(BURST_SECONDS, self._credit + (now - self._credited_at) * CPU_SHARE)
+        elapsed = now - self._credited_at
+        earned = sum(queries.take_earned_seconds() for _, queries in self._tenants.items())
+        earned = min(elapsed * CPU_SHARE, elapsed * IDLE_SHARE + earned)
+        self._credit = min(BURST_SECONDS, self._credit + earned)
         self._credited_at, started = now, self._cpu_time()
         until = started + min(self._credit, _SLICE_SECONDS)
+        samples: list[_Sample] = []
         steps = deque(
-            self._steps(tenant, queries, routing())
+            self._steps(tenant, queries, routing(), samples)
             for tenant, queries in self._tenants.items()
             if queries.scans.runs or queries.others.runs
         )
@@ -149,49 +180,72 @@ class NeedCounter:
                 steps.rotate(-1)
             else:
                 steps.popleft()
+        for sample in samples:
+            self._extrapolate(sample)
         self._credit -= self._cpu_time() - started
 
     def _steps(
-        self, tenant: TenantId, queries: _TenantQueries, routing: RoutingTable
+        self,
+        tenant: TenantId,
+        queries: _TenantQueries,
+        routing: RoutingTable,
+        samples: list[_Sample],
     ) -> Iterator[bool]:
-        """Count the needs of one tenant's queries, and yield True after each expensive step."""
+        """Find the needs of one tenant's queries, and yield True after each expensive step.
+
+        Queries whose needs are cached are counted at once. The others are added to `samples`.
+        """
         columns = [(route.dataset_id, route.columns) for route in routing.datasets_of(tenant)]
         if columns != queries.columns:
             queries.columns, queries.needs = columns, BoundedCache(_CACHE)
-        unknown: list[tuple[Hashable, list[_Run], float]] = []
-        for queue in (queries.scans, queries.others):
-            runs, weight = queue.take()
-            groups: dict[Hashable, list[_Run]] = {}
-            for run in runs:
-                groups.setdefault(need_key(run.sql), []).append(run)
-                for dataset, names in run.rollups:
-                    if read := [n for n in names.split(", ") if n.startswith(AUTOMATIC_PREFIX)]:
-                        self._read.setdefault(dataset, set()).update(read)
-            for key, group in groups.items():
-                if (needs := queries.needs.get(key)) is None:
-                    unknown.append((key, group, weight))
-                else:
-                    self._count(needs, group, weight)
-            yield True
-        random.shuffle(unknown)  # If time runs out, the analyzed queries are a fair sample.
         context = PlanContext(tenant=tenant, routing=routing, quota=routing.quota_of(tenant))
-        for key, group, weight in unknown:
-            needs = _reportable_needs(group[-1].sql, context)
-            queries.needs.put(key, needs, len(group[-1].sql) + _MAX_NEED_BYTES * len(needs))
-            self._count(needs, group, weight)
-            yield True
+        own = [self._sample(queue, queries) for queue in (queries.scans, queries.others)]
+        samples += own
+        yield True
+        while unfinished := [sample for sample in own if sample.waiting]:
+            for sample in unfinished:
+                key, group = sample.waiting.pop()
+                needs = _reportable_needs(group[-1].sql, context)
+                queries.needs.put(key, needs, len(group[-1].sql) + _MAX_NEED_BYTES * len(needs))
+                sample.analyzed.append((needs, group))
+                yield True
+
+    def _sample(self, queue: _Queue, queries: _TenantQueries) -> _Sample:
+        """Empty `queue`, count the queries whose needs are cached, and return the others."""
+        runs, weight = queue.take()
+        groups: dict[Hashable, list[_Run]] = {}
+        for run in runs:
+            groups.setdefault(need_key(run.sql), []).append(run)
+            for dataset, names in run.rollups:
+                if read := [n for n in names.split(", ") if n.startswith(AUTOMATIC_PREFIX)]:
+                    self._read.setdefault(dataset, set()).update(read)
+        sample = _Sample(weight)
+        for key, group in groups.items():
+            if (needs := queries.needs.get(key)) is None:
+                sample.waiting.append((key, group))
+            else:
+                self._count(needs, group, weight)
+        # Each group's chance to be analyzed next is proportional to its CPU time.
+        sample.waiting.sort(key=lambda one: -random.expovariate(_cpu_ms(one[1])))
+        return sample
+
+    def _extrapolate(self, sample: _Sample) -> None:
+        """Count the analyzed queries. They share the CPU time of those that were left out."""
+        left_out_ms = sum(_cpu_ms(group) for _, group in sample.waiting)
+        for needs, group in sample.analyzed:
+            factor = 1 + left_out_ms / len(sample.analyzed) / _cpu_ms(group)
+            self._count(needs, group, sample.weight * factor)
 
     def _count(self, needs: tuple[FoundNeed, ...], runs: list[_Run], weight: float) -> None:
-        # A statement that occurs once in the sample may never repeat, so it counts only once.
-        weight = weight if len(runs) > 1 else 1.0
         for dataset, need, share in needs:
             scans = [run.cpu_ms for run in runs if all(dataset != one for one, _ in run.rollups)]
             known = self._counts.get((dataset, need)) or NeedCount(need, 0.0, 0.0, 0.0)
             self._counts[dataset, need] = NeedCount(
                 need,
-                known.queries + weight * len(runs),
-                known.scans + weight * len(scans),
-                known.scan_cpu_ms + weight * share * sum(scans),
+                known.queries + len(runs),
+                known.scans + len(scans),
+                known.scan_cpu_ms + share * sum(scans),
+                known.assumed + (weight - 1) * len(runs),
             )
 
     def _reports(self) -> list[NeedsReport]:
@@ -223,6 +277,11 @@ def need_key(sql: str) -> Hashable:
         if not is_ignored:
             kept.append(literal)
     return form.key, tuple(kept)
+
+
+def _cpu_ms(runs: list[_Run]) -> float:
+    """Return the total CPU time of `runs`, counting at least 1 ms for each of them."""
+    return sum(max(1.0, run.cpu_ms) for run in runs)
 
 
 def _reportable_needs(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import count
 
+import pytest
+
 from accel_dask.errors import CommitConflict
 from accel_dask.model.datasets.epoch import ShardSummary
 from accel_dask.model.datasets.snapshot import Column
@@ -84,6 +86,32 @@ def test_analysis_stays_within_its_share_and_tenants_take_turns() -> None:
             analyzed[report.dataset_id] += sum(found.queries for found in report.counts)
     assert 0 < analyzed[ACME] * step_seconds <= BURST_SECONDS + 20 * CPU_SHARE
     assert analyzed[RIVAL] >= 9
+
+
+def analyzed_after(seconds: int, rollup: str) -> list[NeedCount]:
+    """Return the last counts of a load with 50 new statements every two seconds."""
+    ticks = count()
+    counter = NeedCounter(cpu_time=lambda: next(ticks) * 0.001)
+    counts: list[NeedCount] = []
+    for second in range(0, seconds, 2):
+        for n in range(50):
+            counter.ran(plan(f"SELECT count(*) AS n{second}_{n} FROM sales GROUP BY store"), 20)
+        if rollup:
+            counter.ran(plan("SELECT price FROM sales", rollup=rollup), 1)
+        counts = [one for report in reported(counter, second) for one in report.counts]
+    return counts
+
+
+def test_queries_that_are_not_analyzed_are_extrapolated() -> None:
+    (found,) = analyzed_after(20, "")
+    assert found.queries < 15
+    assert found.queries + found.assumed == pytest.approx(50)
+    assert found.scan_cpu_ms == 20 * found.scans
+
+
+def test_scans_get_more_analysis_if_other_queries_read_rollups() -> None:
+    (found,) = analyzed_after(20, "auto_1")
+    assert found.queries == 50
 
 
 def test_nothing_is_analyzed_while_the_master_does_not_collect() -> None:

@@ -468,11 +468,23 @@ def test_bucket_depends_on_the_range_of_the_data(
     assert wider.plan(sql).datasets[0].rollup == ("r0" if "St_Johns" in key else "")
 
 
+def test_short_period_reads_the_rollup_with_the_smaller_edges(
+    plain: duckdb.DuckDBPyConnection,
+) -> None:
+    world = _world(plain, 1, _dimension("5 minutes", "ts"), _dimension("hour", "ts"))
+    sql = "SELECT sum(x) AS s FROM events WHERE ts >= '2025-03-28 10:31' AND ts < '2025-03-{}'"
+    with world.sharded:
+        plans = [world.plan(sql.format(end)) for end in ("28 12:31", "29 12:31")]
+        assert [plan.datasets[0].rollup for plan in plans] == ["r0", "r1"]
+        for plan in plans:
+            _check(world, plan)
+
+
 @pytest.mark.parametrize(
     ("key", "where", "rows", "dimension"),
     [
         ("kind", "ts BETWEEN ? AND ?", 100, "date_trunc('day', ts)"),
-        ("kind", "tz >= '2025-01-01'", 10**6, "date_trunc('hour', tz)"),
+        ("kind", "tz >= '2025-01-01'", 10**6, "date_trunc('day', tz)"),
         ("year(ts)", "ts < '2025-01-01'", 100, "date_trunc('day', ts)"),
         ("hour(tz AT TIME ZONE 'Asia/Kolkata')", "tz > ?", 100, "INTERVAL '15 minutes', tz)"),
         ("kind", "d > '2025-01-01'", 100, ": d, kind"),
@@ -488,3 +500,4 @@ def test_period_requires_a_bucket(
     sql = f"SELECT {key} AS k, sum(x) AS s FROM events WHERE {where} GROUP BY 1"
     (found,) = needs_of(sql, world.context)
     assert dimension in ": " + ", ".join(sorted(map(str, found.need.dimensions)))
+    assert found.need.periods == {one.column for one in found.need.dimensions if one.grain}

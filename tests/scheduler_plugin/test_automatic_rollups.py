@@ -18,6 +18,7 @@ from accel_dask.model.rollup_needs import Need, NeedCount, NeedsReport, RollupLe
 from accel_dask.model.serving.rollups import MissingCause
 from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.advisor import policy
+from accel_dask.scheduler_plugin.advisor.demands import MAX_DEMANDS
 from accel_dask.scheduler_plugin.advisor.design import covers
 from accel_dask.scheduler_plugin.advisor.explain import explain_rollups
 from accel_dask.scheduler_plugin.advisor.sizes import ShardProfile, Sizes
@@ -39,7 +40,8 @@ def need(dimensions: str, measures: str = "count(*)") -> Need:
 
 
 def sizes(rows: int = ROWS, columns: tuple[Column, ...] = COLUMNS) -> Sizes:
-    return Sizes(columns, rows, 1, [ShardProfile(rows, DISTINCT, {"ts": 365 * 86_400})])
+    spans = {"ts": 365.0 * 86_400}
+    return Sizes(columns, rows, 1, [ShardProfile(rows, DISTINCT, spans)], spans=spans)
 
 
 TILES = (
@@ -148,18 +150,81 @@ def test_small_datasets_and_cheap_or_rare_queries_get_no_rollups() -> None:
     small, cheap, rare = Site(rows=50_000), Site(), Site()
     small.run(TILES, steps=50)
     cheap.run(TILES, steps=200, cpu_ms=1.5)
-    rare.run(TILES[:1], cpu_ms=10_000)
+    rare.run(TILES[:1], cpu_ms=10)
     assert small.builds == cheap.builds == rare.builds == []
 
 
 def test_one_view_of_a_dashboard_causes_no_build() -> None:
     site = Site()
     counts = tuple(NeedCount(tile, 1, 1, 5000) for tile in TILES)
+    assert not decided(site, *counts)
+    assert not decided(site, after_seconds=60)
+    assert decided(site, *counts)
+
+
+def decided(site: Site, *counts: NeedCount, after_seconds: int = 0) -> tuple[Rollup, ...]:
+    """Return the rollups that `site` has after one more report."""
+    site.now_ns += after_seconds * SECOND
     report = NeedsReport(dataset_id=SALES.dataset_id, counts=counts)
-    once = policy.decide(policy.with_reports(site.ledger, [report], site.facts, 0), site.facts)
-    often = policy.decide(policy.with_reports(once, [report] * 3, site.facts, 0), site.facts)
-    assert not once.chosen
-    assert often.chosen
+    ledger = policy.with_reports(site.ledger, [report], site.facts, site.now_ns)
+    site.ledger = policy.decide(ledger, site.facts)
+    return site.rollups
+
+
+def test_slow_dashboard_gets_all_rollups_when_its_first_tile_repeats() -> None:
+    site = Site(rows=60_000_000)
+    assert not decided(site, *(NeedCount(tile, 1, 1, 500) for tile in TILES))
+    assert not decided(site, NeedCount(TILES[0], 1, 1, 500))
+    assert site.ledger.note == policy.WATCHING
+    contents = list(map(site.facts.content, decided(site, after_seconds=10)))
+    assert site.ledger.builds == len(site.ledger.decisions) == len(contents)
+    assert all(any(one and covers(one, tile) for one in contents) for tile in TILES)
+
+
+def test_large_savings_pay_for_a_rollup_that_saves_little() -> None:
+    slow, fast = NeedCount(TILES[5], 5, 5, 5 * 2000), NeedCount(TILES[7], 5, 5, 5 * 10)
+    alone, together = Site(rows=60_000_000), Site(rows=60_000_000)
+    decided(alone, fast)
+    decided(together, fast, slow)
+    assert not decided(alone, after_seconds=10)
+    assert len(decided(together, after_seconds=10)) == 2
+    together.run(steps=3, seconds=60)
+    assert len(together.rollups) == 2
+
+
+@pytest.mark.parametrize(("seconds", "is_created"), [(60, True), (HOUR, False)])
+def test_same_queries_justify_a_rollup_only_at_a_high_rate(seconds: int, is_created: bool) -> None:
+    site = Site()
+    decided(site, NeedCount(TILES[0], 1, 1, 100))
+    found = decided(site, NeedCount(TILES[0], 4, 4, 400), after_seconds=seconds)
+    assert bool(found) is is_created
+
+
+def test_assumed_queries_justify_a_rollup_but_not_an_expression() -> None:
+    plain, expression = need("store", "sum(price)"), need("store", "sum(price * 3)")
+    counts = (NeedCount(one, 1, 1, 40, assumed=100) for one in (plain, expression))
+    site = Site()
+    decided(site, *counts)
+    assert [one.measures for one in decided(site, after_seconds=10)] == [("count(*)", "sum(price)")]
+
+
+@pytest.mark.parametrize(
+    ("rows", "column", "has_period", "grain"),
+    [
+        (60_000_000, "channel", True, "hour"),
+        (60_000_000, "channel", False, "day"),
+        (60_000_000, "product", True, "day"),
+        (1_000_000, "store", True, "day"),
+    ],
+)
+def test_buckets_balance_the_edges_against_the_size(
+    rows: int, column: str, has_period: bool, grain: str
+) -> None:
+    wanted = replace(need(f"{DAY}, {column}"), periods=frozenset(["ts"] if has_period else []))
+    site = Site(rows)
+    decided(site, NeedCount(wanted, 100, 100, 100 * 50))
+    (rollup,) = decided(site, after_seconds=10)
+    assert rollup.dimensions == (f"date_trunc('{grain}', ts)", column)
 
 
 def test_ten_thousand_shapes_cause_bounded_building() -> None:
@@ -173,7 +238,7 @@ def test_ten_thousand_shapes_cause_bounded_building() -> None:
         }
         seen |= batch
         site.run(batch, seconds=30)
-        assert len(site.ledger.demands) <= policy.MAX_DEMANDS
+        assert len(site.ledger.demands) <= MAX_DEMANDS
         assert len(site.rollups) <= MAX_ROLLUPS
         assert sum(one.bytes for one in site.ledger.chosen) <= site.facts.budget_bytes
     limit = policy.MAX_BUILDS + site.now_ns // policy.BUILD_INTERVAL_NS

@@ -11,6 +11,7 @@ from __future__ import annotations
 import datetime as dt
 import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -127,15 +128,6 @@ class TimeUses:
         limits = self._column_limits[name]
         return Period(self._scan.route, self._index(name), self._scan.shards, grain, limits)
 
-    def rows_per_day(self, name: str) -> int:
-        """Estimate the dataset's rows per day, by the time column `name`. Return 0 if unknown."""
-        shards = self._scan.route.shards
-        times = time_range(self._scan.route, self._index(name), range(len(shards)))
-        if times is None:
-            return 0
-        days = (times[1] - times[0]) // DAY_MICROSECONDS + 1
-        return sum(shard.rows or 0 for shard in shards) // days
-
     def _limits_of(self, column: exp.Column) -> tuple[Limit, ...] | None:
         if id(column) not in self._limits:
             self._limits[id(column)] = _limits_of(column, self._text)
@@ -198,6 +190,28 @@ def rows_in(period: Period, edge: Edge) -> int:
         covered = span[1] - span[0] if span else _ASSUMED_SPAN
         rows += (period.route.shards[index].rows or 0) * length // max(covered, length)
     return rows if edge.is_literal else rows // len(edge.shards)
+
+
+def selected_share(period: Period) -> float:
+    """Estimate the fraction of the rows in the period's shards that lie within the period."""
+    starts: list[int] = []
+    ends: list[int] = []
+    for limit in period.limits:
+        if limit.is_lower is not None:
+            with suppress(ValueError, OverflowError):
+                at = _first_beyond(period, limit, constant_of)
+                (starts if limit.is_lower else ends).append(at)
+    selected, total = 0.0, 0
+    for index in period.shards:
+        rows = period.route.shards[index].rows or 0
+        total += rows
+        if span := time_range(period.route, period.column, [index]):
+            first, end = span[0], span[1] + 1
+            overlap = min([end, *ends]) - max([first, *starts])
+            selected += rows * max(0, overlap) / (end - first)
+        else:
+            selected += rows
+    return selected / total if total else 1.0
 
 
 def _first_beyond(period: Period, limit: Limit, evaluate: Evaluate) -> int:

@@ -37,7 +37,7 @@ from accel_dask.query_planner.plan import (
 from accel_dask.query_planner.rewrite import rewritten
 from accel_dask.query_planner.rollup.known_matches import KnownMatch, known_match
 from accel_dask.query_planner.rollup.match import NoMatch
-from accel_dask.query_planner.rollup.periods import Cut, cut_of, limit_sql, rows_in
+from accel_dask.query_planner.rollup.periods import Cut, cut_of, limit_sql, rows_in, selected_share
 from accel_dask.query_planner.rollup.stored import is_resident, rollup_route
 from accel_dask.query_planner.verdict import rows_of
 from accel_dask.sql_text.literals import without_literals
@@ -90,6 +90,7 @@ class _Periods:
     def __init__(self, parsed: ParsedQuery) -> None:
         self._spell = partial(limit_sql, SplicedText(parsed, parameter_edits(parsed)))
         self._known: dict[tuple[int, str, str], tuple[Period, Cut, int]] = {}
+        self._shares: dict[tuple[int, str], float] = {}
         self._edge_count = 0
 
     @property
@@ -132,6 +133,21 @@ class _Periods:
             raise NoMatch("the time buckets that the period cuts contain all of the rows")
         return Edges(route=scan.route, buckets=tuple(buckets), measures=_RowSql(table)), rows
 
+    def rows_read(self, rollup: _Chosen) -> float:
+        """Estimate the rows that a query reads from `rollup` and from the edges of its period.
+
+        A rollup is sorted by its dimensions. If the first one is a time bucket, DuckDB skips the
+        rows outside the period.
+        """
+        share = 1.0
+        for dimension, column in rollup.table.dimensions[:1]:
+            if dimension.grain:
+                key = id(rollup.scan), column.name
+                if key not in self._shares:
+                    self._shares[key] = selected_share(self._known[*key, dimension.grain][0])
+                share = self._shares[key]
+        return rollup.rows * share + rollup.edge_rows
+
     def _cut(self, match: KnownMatch, scan: Scan, name: str, grain: str) -> tuple[Period, Cut, int]:
         """Return (period, cut, number) for the time column `name` of `scan`.
 
@@ -148,7 +164,7 @@ class _Periods:
 
 
 def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Replace each table with the smallest rollup that leaves the query's result unchanged.
+    """Replace each table with the cheapest rollup that leaves the query's result unchanged.
 
     A rollup has one file per shard. It is used only if the files for all required shards are in
     memory. The shards themselves need not be in memory.
@@ -232,7 +248,7 @@ def _best(
     *,
     context: PlanContext,
 ) -> tuple[_Chosen | None, str]:
-    """Return a pair: the smallest rollup that `select` can read, and why others were rejected.
+    """Return a pair: the cheapest rollup that `select` can read, and why others were rejected.
 
     The first element is None if no rollup can be used.
     """
@@ -275,7 +291,7 @@ def _smallest(
             why_not.append(f"{declared.name}: {reason}")
             continue
         rollups.append(_Chosen(scan, table, rows, edits, route, edges, edge_rows))
-    best = min(rollups, key=lambda rollup: rollup.rows + rollup.edge_rows, default=None)
+    best = min(rollups, key=periods.rows_read) if len(rollups) > 1 else next(iter(rollups), None)
     return best, "; ".join(why_not)
 
 

@@ -5,7 +5,7 @@ Automatic rollups and `accel-dask suggest` are both based on these needs.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from sqlglot import exp
@@ -35,12 +35,6 @@ from accel_dask.query_planner.prune.prune import prune
 from accel_dask.query_planner.rollup.aggregates import AggregateRewrite
 from accel_dask.query_planner.rollup.match import Fact, NoMatch, RollupMatch
 from accel_dask.query_planner.session import replace_session_values
-
-_MAX_EDGE_ROWS = 50_000
-"""The maximum number of rows per day for daily buckets on a filtered time column.
-
-Above this limit, hourly buckets are suggested.
-"""
 
 
 class FoundNeed(NamedTuple):
@@ -74,7 +68,8 @@ def needs_of(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
         if select is None:
             continue
         try:
-            dimensions, measures = _Requirements(select, scan, text, names).required()
+            requirements = _Requirements(select, scan, text, names)
+            dimensions, measures = requirements.required()
             rollup = Rollup(
                 name="needed",
                 dimensions=tuple(map(str, dimensions)),
@@ -84,7 +79,8 @@ def needs_of(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
             need = content_of(dataset, rollup, scan.route.columns)
         except (NoMatch, AccelError, RecursionError):
             continue
-        found.append(FoundNeed(dataset, need, own_rows / sum(rows)))
+        periods = frozenset(one.column for one in dimensions if one.grain) & requirements.periods
+        found.append(FoundNeed(dataset, replace(need, periods=periods), own_rows / sum(rows)))
     return tuple(found)
 
 
@@ -134,6 +130,8 @@ class _Requirements(RollupMatch):
         super().__init__(select, scan, text, names)
         self._uses: dict[str, _Uses] = {}
         self._measures: set[Measure] = set()
+        self.periods: set[str] = set()
+        """The time columns that `required` has found to be compared with a limit of a period."""
 
     def required(self) -> tuple[frozenset[Dimension], frozenset[Measure]]:
         """Return the required dimensions and measures.
@@ -163,9 +161,9 @@ class _Requirements(RollupMatch):
         grains = {g for g in grains_of(fact.columns[own].type) if self.times.allows(column, g)}
         if grains and self.times.is_compared(column):
             # Any grain gives the right result. However, a time range reads up to two partly
-            # selected buckets from the dataset's rows, so the buckets should be small.
-            is_dense = self.times.rows_per_day(own) > _MAX_EDGE_ROWS
-            grains = {grain for grain in grains if serves(grain, "hour" if is_dense else "day")}
+            # selected buckets from the dataset's rows, so the buckets must be small.
+            grains = {grain for grain in grains if serves(grain, "day")}
+            self.periods.add(fact.columns[own].name)
         self._record_use(own, {"", *grains})
 
     def _record_use(self, name: str, grains: set[str]) -> None:

@@ -112,7 +112,8 @@ class Advisor:
                     tracked.reports = [*tracked.reports, report][-_MAX_REPORTS:]
         for name, tracked in self._tracked.items():
             is_building = not all(one.is_built for one in tracked.ledger.chosen)
-            if is_building or now - tracked.evaluated_at >= _IDLE_SECONDS:
+            is_waiting = is_building or tracked.ledger.note == policy.WATCHING
+            if is_waiting or now - tracked.evaluated_at >= _IDLE_SECONDS:
                 self._due[name] = None
 
     def _evaluate_due(self, round_: Round) -> None:

@@ -1,28 +1,33 @@
 """Merges the needs of many queries into the one rollup that is most worth adding.
 
 Both the master and `accel-dask suggest` call `propose` repeatedly. The cost of a query is assumed
-to be a constant plus a part that is proportional to the rows that it reads.
+to be a constant plus a part that is proportional to the rows that it reads. A query on a period
+reads the rollup's rows for that period, and the dataset's rows in the two buckets at its edges.
 
 The functions in this module have no side effects.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from accel_dask.model.datasets.rollup import MAX_PARTS, Dimension
+from accel_dask.model.datasets.time_grains import UNIFORM_GRAINS
 from accel_dask.model.rollup_needs import Demand, Need, merged, serves, serves_all
 from accel_dask.scheduler_plugin.advisor.sizes import Sizes, is_time
 
 CONSTANT_MS: Final = 1.0
-"""The part of a query's cost that no rollup can save. A query needs no further rollup once the rest
-of its cost is below this value.
+"""The part of a query's cost that no rollup can save. A query gets no rollup if the rest of its
+cost is below this value.
 """
+_MIN_SAVED_MS: Final = 0.3
+"""A new rollup helps a query only if it saves at least this much time."""
+_EDGE_MS_PER_ROW: Final = 1e-5
+"""The assumed cost of each row in a time bucket that a period covers only in part."""
 _MIN_SPEEDUP: Final = 2
-"""A new rollup helps a query only if it reduces the rows read by at least this factor."""
+"""A new rollup helps a query only if it reduces the row-dependent cost by this factor."""
 _SEEDS: Final = 6
 _MAX_GROUPS: Final = 128
 
@@ -46,6 +51,8 @@ class Limits:
     """The cost, in bytes, of using up one of the few rollups that a dataset may have. It is added
     to the size of each candidate, so that one wide rollup is preferred to many tiny ones.
     """
+    spare_bytes: float = 0.0
+    """The size up to which a rollup also gets measures that no query needs from it yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,15 +72,25 @@ class Proposal:
 
 
 class _Open(NamedTuple):
-    """A group of queries (`Demand`), with the fraction of the dataset's rows that they read now."""
+    """Queries that need the same dimensions, with the total row-dependent part of their cost."""
 
-    demand: Demand
-    fraction: float
+    need: Need
+    queries: float
     full_ms: float
-    """The total row-dependent cost of these queries if they read no rollup."""
+    """The cost if the queries read no rollup."""
+    now_ms: float
+    """The cost with the best available rollup."""
 
-    def saved_ms(self, fraction: float) -> float:
-        return _saved(self.full_ms, self.fraction, fraction)
+    def cost_ms(self, fraction: float, edge_ms: float) -> float:
+        """Return the cost with a rollup of the size `fraction`, whose edges cost `edge_ms`."""
+        return min(self.full_ms, self.full_ms * fraction + self.queries * edge_ms)
+
+    def saved_ms(self, fraction: float, edge_ms: float) -> float:
+        """Return the time that such a rollup would save, or 0 if the gain is too small."""
+        after = self.full_ms * fraction + self.queries * edge_ms
+        saved = self.now_ms - after
+        is_enough = after * _MIN_SPEEDUP <= self.now_ms and saved >= self.queries * _MIN_SAVED_MS
+        return saved if is_enough else 0.0
 
 
 def covers(content: Need, need: Need) -> bool:
@@ -81,21 +98,25 @@ def covers(content: Need, need: Need) -> bool:
     return need.measures <= content.measures and serves_all(content.dimensions, need.dimensions)
 
 
-def contributions(demands: Iterable[Demand], rollups: Sequence[Available]) -> list[float]:
+def contributions(
+    demands: Iterable[Demand], rollups: Sequence[Available], sizes: Sizes
+) -> list[float]:
     """Return the CPU time that each rollup saves for `demands`, given the other rollups."""
     saved = [0.0] * len(rollups)
-    for demand in demands:
-        usable = sorted(
-            (rollup.fraction, number)
-            for number, rollup in enumerate(rollups)
-            if covers(rollup.content, demand.need)
-        )
-        if usable:
-            otherwise = usable[1][0] if len(usable) > 1 else 1.0
-            saved[usable[0][1]] += (
-                demand.queries * _variable_ms(demand) * (otherwise - usable[0][0])
-            )
+    for one in map(_unserved, demands):
+        if usable := _usable(one, rollups, sizes):
+            otherwise = usable[1][0] if len(usable) > 1 else one.full_ms
+            saved[usable[0][1]] += otherwise - usable[0][0]
     return saved
+
+
+def total_saved_ms(demands: Iterable[Demand], rollups: Sequence[Available], sizes: Sizes) -> float:
+    """Return the CPU time that `rollups` together save for `demands`."""
+    return sum(
+        one.full_ms - usable[0][0]
+        for one in map(_unserved, demands)
+        if (usable := _usable(one, rollups, sizes))
+    )
 
 
 def propose(
@@ -111,18 +132,15 @@ def propose(
     """
     pending = []
     for demand in demands:
-        usable = (rollup.fraction for rollup in rollups if covers(rollup.content, demand.need))
-        fraction = min(usable, default=1.0)
-        one = _Open(demand, fraction, demand.queries * _variable_ms(demand))
-        smallest = sizes.fraction(demand.need.dimensions)
-        is_slow = _variable_ms(demand) * fraction >= CONSTANT_MS
-        if is_slow and smallest <= limits.fraction and one.saved_ms(smallest):
-            pending.append(one)
-    pending.sort(key=lambda one: -one.full_ms * one.fraction)
-    proposals = (
-        _filled(dimensions, pending, demands, sizes)
-        for dimensions in dict.fromkeys(_dimension_sets(pending, sizes, limits))
-    )
+        one = _unserved(demand)
+        if usable := _usable(one, rollups, sizes):
+            one = one._replace(now_ms=usable[0][0])
+        is_slow = demand.scan_ms >= 2 * CONSTANT_MS and one.saved_ms(0.0, 0.0)
+        if is_slow and sizes.fraction(demand.need.dimensions) <= limits.fraction:
+            pending.append((one, demand))
+    pending.sort(key=lambda pair: -pair[0].now_ms)
+    candidates = dict.fromkeys(_dimension_sets([one for one, _ in pending], sizes, limits))
+    proposals = (_filled(dimensions, pending, demands, sizes, limits) for dimensions in candidates)
     return max(
         (one for one in proposals if one.helped and one.bytes <= limits.bytes and is_allowed(one)),
         key=lambda one: one.saved_ms / (one.bytes + limits.slot_bytes),
@@ -139,12 +157,39 @@ def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
     return tuple(map(str, sorted(dimensions, key=lambda d: (d.column not in times, d.column))))
 
 
-def _variable_ms(demand: Demand) -> float:
-    return max(0.0, demand.scan_ms - CONSTANT_MS)
+def _unserved(demand: Demand) -> _Open:
+    full_ms = demand.queries * max(0.0, demand.scan_ms - CONSTANT_MS)
+    return _Open(demand.need, demand.queries, full_ms, full_ms)
 
 
-def _saved(full_ms: float, before: float, after: float) -> float:
-    return full_ms * (before - after) if after * _MIN_SPEEDUP <= before else 0.0
+def _usable(one: _Open, rollups: Sequence[Available], sizes: Sizes) -> list[tuple[float, int]]:
+    """Return the cost and the index of each rollup that the queries can read, cheapest first."""
+    return sorted(
+        (one.cost_ms(fraction, _edge_ms(content.dimensions, one.need.periods, sizes)), number)
+        for number, (content, fraction) in enumerate(rollups)
+        if covers(content, one.need)
+    )
+
+
+def _edge_ms(dimensions: frozenset[Dimension], periods: frozenset[str], sizes: Sizes) -> float:
+    """Return the cost of the edges of one query that has periods on the columns `periods`."""
+    rows = sum(sizes.bucket_rows(one) for one in dimensions if one.column in periods)
+    return 2 * rows * _EDGE_MS_PER_ROW
+
+
+def _groups(pending: Iterable[_Open]) -> list[_Open]:
+    """Add up the queries that differ only in their measures, and return the costliest groups."""
+    groups: dict[object, _Open] = {}
+    for one in pending:
+        key = one.need.dimensions, one.need.periods, one.now_ms == one.full_ms
+        known = groups.get(key) or _Open(one.need, 0.0, 0.0, 0.0)
+        groups[key] = _Open(
+            one.need,
+            known.queries + one.queries,
+            known.full_ms + one.full_ms,
+            known.now_ms + one.now_ms,
+        )
+    return sorted(groups.values(), key=lambda group: -group.now_ms)[:_MAX_GROUPS]
 
 
 def _dimension_sets(
@@ -154,16 +199,20 @@ def _dimension_sets(
 
     A candidate starts with the dimensions of one of the most expensive needs. Adding the dimensions
     of another need makes the rollup larger. They are added if the queries with that need gain more
-    time than the candidate's other queries lose.
+    time than the candidate's other queries lose. The same rule decides whether time buckets become
+    smaller than any query requires, which makes the edges cheaper.
     """
-    costs: dict[tuple[frozenset[Dimension], float], float] = defaultdict(float)
-    for one in pending:
-        costs[one.demand.need.dimensions, one.fraction] += one.full_ms
-    groups = sorted(costs, key=lambda group: -costs[group] * group[1])[:_MAX_GROUPS]
-    wanted = list(dict.fromkeys(dimensions for dimensions, _ in groups))
+    groups = _groups(pending)
+    wanted = list(dict.fromkeys(group.need.dimensions for group in groups))
+    periods = {group.need.periods for group in groups}
+    finer = [
+        frozenset({Dimension(column, grain)})
+        for column in sorted(frozenset[str]().union(*periods))
+        for grain in reversed(UNIFORM_GRAINS[:-1])
+    ]
     # Sets of dimensions are compared as bit masks, because this is the innermost loop.
     bits = {dimension: 1 << n for n, dimension in enumerate(frozenset().union(*wanted))}
-    masks = [(sum(bits[d] for d in group[0]), costs[group], group[1]) for group in groups]
+    masks = [(sum(bits[d] for d in group.need.dimensions), group) for group in groups]
     dates = {column.name for column in sizes.columns if column.type == "DATE"}
     served: dict[Dimension, int] = {}
     savings: dict[frozenset[Dimension], float] = {}
@@ -176,15 +225,18 @@ def _dimension_sets(
             for own in dimensions - served.keys():
                 served[own] = sum(bit for other, bit in bits.items() if serves(own, other))
             lacking = ~sum(served[own] for own in dimensions)
+            edge_ms = {columns: _edge_ms(dimensions, columns, sizes) for columns in periods}
             savings[dimensions] = sum(
-                _saved(ms, before, fraction) for mask, ms, before in masks if not mask & lacking
+                group.saved_ms(fraction, edge_ms[group.need.periods])
+                for mask, group in masks
+                if not mask & lacking
             )
         return savings[dimensions]
 
     for seed in wanted[:_SEEDS]:
         grown = seed
         yield grown
-        for other in wanted:
+        for other in (*finer, *wanted, *finer):
             if saved_by(wider := merged(grown, other, dates)) > saved_by(grown):
                 grown = wider
                 yield grown
@@ -192,36 +244,38 @@ def _dimension_sets(
 
 def _filled(
     dimensions: frozenset[Dimension],
-    pending: Sequence[_Open],
+    pending: Sequence[tuple[_Open, Demand]],
     demands: Sequence[Demand],
     sizes: Sizes,
+    limits: Limits,
 ) -> Proposal:
     """Return a rollup with `dimensions` and as many of the useful measures as fit."""
     fraction = sizes.fraction(dimensions)
     room = MAX_PARTS - len(dimensions)
     measures: frozenset[str] = frozenset()
-    helped = []
-    for one in pending:
-        need = one.demand.need
-        fits = len(measures | need.measures) <= room
-        if fits and one.saved_ms(fraction) and serves_all(dimensions, need.dimensions):
-            measures |= need.measures
-            helped.append(one)
-    # Include the measures of needs that are already met by a rollup of about the same size. That
-    # rollup then becomes redundant and is dropped.
-    for demand in demands:
+    helped, saved_ms = [], 0.0
+    for one, demand in pending:
         need = demand.need
-        if (
-            not need.measures <= measures
-            and len(measures | need.measures) <= room
-            and sizes.fraction(need.dimensions) * _MIN_SPEEDUP >= fraction
-            and serves_all(dimensions, need.dimensions)
-        ):
-            measures |= need.measures
+        if serves_all(dimensions, need.dimensions) and len(measures | need.measures) <= room:
+            saved = one.saved_ms(fraction, _edge_ms(dimensions, need.periods, sizes))
+            if saved:
+                measures |= need.measures
+                helped.append(demand)
+                saved_ms += saved
+    # Include the measures of needs that are already met by a rollup of about the same size. That
+    # rollup then becomes redundant and is dropped. While there is memory to spare, also include
+    # the measures of needs with fewer dimensions, because users add filters to existing queries.
+    for demand in demands:
+        need, wider = demand.need, measures | demand.need.measures
+        if measures < wider and len(wider) <= room and serves_all(dimensions, need.dimensions):
+            size = sizes.bytes(fraction, len(dimensions), len(wider))
+            is_similar = sizes.fraction(need.dimensions) * _MIN_SPEEDUP >= fraction
+            if is_similar or size <= min(limits.spare_bytes, limits.bytes):
+                measures = wider
     return Proposal(
         content=Need(dimensions, measures),
         fraction=fraction,
         bytes=sizes.bytes(fraction, len(dimensions), len(measures)),
-        saved_ms=sum(one.saved_ms(fraction) for one in helped),
-        helped=tuple(one.demand for one in helped),
+        saved_ms=saved_ms,
+        helped=tuple(helped),
     )

@@ -1,8 +1,10 @@
 """Decides which automatic rollups a dataset has, and explains each decision.
 
-A rollup is created once it would have saved more CPU time than building it costs. It is dropped
-only when its recent savings fall far below that cost, so that a steady load causes no changes. The
-number of builds is limited regardless of the load.
+A rollup is created once it is expected to save more CPU time within an hour than building it costs.
+The surplus of a dataset's other rollups can pay for the build, because a small rollup that halves
+the latency of fast queries saves little CPU time. A rollup is dropped only when the savings fall
+far below the cost, so that a steady load causes no changes. The number of builds is limited
+regardless of the load.
 
 The functions in this module have no side effects.
 """
@@ -24,7 +26,6 @@ from accel_dask.model.rollup_needs import (
     MIN_ROWS,
     Chosen,
     Decision,
-    Demand,
     Need,
     NeedsReport,
     Rejection,
@@ -32,6 +33,7 @@ from accel_dask.model.rollup_needs import (
     content_of,
 )
 from accel_dask.model.serving.rollups import MissingCause
+from accel_dask.scheduler_plugin.advisor.demands import expected, priced, with_counts
 from accel_dask.scheduler_plugin.advisor.design import (
     Available,
     Limits,
@@ -40,45 +42,42 @@ from accel_dask.scheduler_plugin.advisor.design import (
     covers,
     in_order,
     propose,
+    total_saved_ms,
 )
 from accel_dask.scheduler_plugin.advisor.sizes import Sizes
 from accel_dask.scheduler_plugin.placement.budget import mib
 
 _SECOND: Final = 1_000_000_000
-HALF_LIFE_NS: Final = 3600 * _SECOND
 MAX_BUILDS: Final = 12
 """The number of rollups that can be created for one dataset in quick succession."""
 BUILD_INTERVAL_NS: Final = 600 * _SECOND
 """The time after which one more rollup can be created, once `MAX_BUILDS` is reached."""
-MAX_DEMANDS: Final = 512
-_RECENT_DEMANDS: Final = 128
-"""The number of most recent needs that a full ledger keeps, regardless of their cost."""
-_MIN_DEMAND: Final = 0.05
-"""The decayed query count below which a need is forgotten."""
-_MAX_ESTIMATED_FRACTION: Final = 0.2
+_MAX_ESTIMATED_FRACTION: Final = 0.3
 _MAX_BUILT_FRACTION: Final = 0.35
 _BUILD_MS_PER_ROW: Final = 1e-4
-_MIN_BUILD_MS: Final = 200.0
-"""The fixed cost of changing a dataset's rollups, excluding the time to aggregate the rows."""
-_SCAN_MS_PER_ROW: Final = 3e-6
-"""The assumed cost of a scan if none has been reported."""
-_MIN_QUERIES: Final = 8
+_MIN_BUILD_MS: Final = 1000.0
+"""The fixed cost of changing a dataset's rollups, which starts loaders and replaces executors."""
+_MIN_GAIN_MS: Final = 100.0
+"""The time that a rollup must save even if it is built together with others that pay for it."""
 _MIN_MEASURE_QUERIES: Final = 2.5
-"""A measure is stored only if more queries than this use it. This excludes measures whose constants
-differ from query to query.
+"""A measure over an expression is stored only if more queries than this use it. This excludes
+measures whose constants differ from query to query.
 """
 _KEEP_RATIO: Final = 1 / 8
 """A rollup is dropped when its recent savings fall below this fraction of its build cost."""
+_UNUSED_MS: Final = 1.0
+"""If a dataset's rollups together save enough, one is dropped only if it saves less than this."""
 _REPLACE_RATIO: Final = 2
 _MIN_AGE_NS: Final = 60 * _SECOND
 _BUILD_TIMEOUT_NS: Final = 1800 * _SECOND
 _MAX_MISSED: Final = 100
 _REJECTION_NS: Final = 6 * 3600 * _SECOND
-_MAX_NEW: Final = 3
-"""The maximum number of rollups that one decision creates. The next decision can then use their
-measured sizes.
-"""
+_MAX_STEPS: Final = 8
+"""The maximum number of rollups that one decision designs."""
 _MAX_DECISIONS: Final = 20
+WATCHING: Final = "the first queries are still being observed"
+"""The note of a ledger whose decision is postponed by a few seconds."""
+_MAX_WATCH_MS: Final = 30_000
 
 _content_of = lru_cache(maxsize=1024)(content_of)
 
@@ -117,22 +116,7 @@ def with_reports(
 ) -> RollupLedger:
     """Return `ledger` with its counts decayed to `now_ns` and the gateways' reports added."""
     elapsed = max(0, now_ns - ledger.at_ns)
-    decay = 0.5 ** (elapsed / HALF_LIFE_NS)
-    demands = {
-        demand.need: Demand(demand.need, demand.queries * decay, demand.scan_ms)
-        for demand in ledger.demands
-        if demand.queries * decay >= _MIN_DEMAND
-    }
     counts = [count for report in reports for count in report.counts]
-    for count in counts:
-        known = demands.pop(count.need, None) or Demand(count.need, 0.0, 0.0)
-        scan_ms = known.scan_ms
-        # If a rollup serves most of these queries, ignore the cost of the remaining scans. They are
-        # untypical, for example because they cover short periods.
-        if count.scans and (count.scans >= count.queries or not scan_ms):
-            weight = known.queries if scan_ms else 0.0
-            scan_ms = (scan_ms * weight + count.scan_cpu_ms) / (weight + count.scans)
-        demands[count.need] = Demand(count.need, known.queries + count.queries, scan_ms)
     read = frozenset[str]().union(*(report.read for report in reports))
     chosen = []
     for one in ledger.chosen:
@@ -143,7 +127,7 @@ def with_reports(
     return replace(
         ledger,
         at_ns=now_ns,
-        demands=_trimmed(list(demands.values()), facts),
+        demands=with_counts(ledger, counts, facts.sizes.rows, now_ns),
         builds=max(0.0, ledger.builds - elapsed / BUILD_INTERVAL_NS),
         chosen=tuple(chosen),
         rejections=tuple(one for one in ledger.rejections if one.until_ns > now_ns),
@@ -163,32 +147,13 @@ def decide(ledger: RollupLedger, facts: Facts) -> RollupLedger:
     return replace(choice.ledger, chosen=chosen, note=note)
 
 
-def _trimmed(demands: list[Demand], facts: Facts) -> tuple[Demand, ...]:
-    if len(demands) <= MAX_DEMANDS:
-        return tuple(demands)
-    older = _priced(demands, facts)[:-_RECENT_DEMANDS]
-    older.sort(key=lambda demand: -demand.queries * demand.scan_ms)
-    dropped = {demand.need for demand in older[MAX_DEMANDS - _RECENT_DEMANDS :]}
-    return tuple(demand for demand in demands if demand.need not in dropped)
-
-
-def _priced(demands: Sequence[Demand], facts: Facts) -> list[Demand]:
-    """Return `demands` with each unknown scan cost replaced by an average.
-
-    The cost is unknown if all queries with that need have read a rollup.
-    """
-    known = [demand.scan_ms for demand in demands if demand.scan_ms]
-    usual = sum(known) / len(known) if known else facts.sizes.rows * _SCAN_MS_PER_ROW
-    return [demand if demand.scan_ms else replace(demand, scan_ms=usual) for demand in demands]
-
-
 class _Choice:
     """The steps of one decision. Each step replaces `ledger`."""
 
     def __init__(self, ledger: RollupLedger, facts: Facts) -> None:
         self._facts = facts
         self._now_ns = ledger.at_ns
-        self._demands = _priced(ledger.demands, facts)
+        self._demands = priced(ledger.demands, facts.sizes.rows)
         self.ledger = replace(ledger, chosen=tuple(map(self._measured, ledger.chosen)))
         self._built = [one for one in facts.dataset.all_rollups if one.name in facts.built]
         actual = [(rollup, facts.built[rollup.name][0]) for rollup in self._built]
@@ -204,6 +169,11 @@ class _Choice:
             if (content := facts.content(rollup))
         ]
         self._slots = MAX_ROLLUPS - len(facts.dataset.rollups)
+        self._expected = [expected(one, self._now_ns) for one in self._demands]
+        self._new: list[Rollup] = []
+        self._plain_arguments = {"*", *(column.name for column in facts.sizes.columns)}
+        self._worth: dict[str, float] = {}
+        """For each rollup's name, the greater of its recent and its expected savings."""
 
     def drop_unusable(self) -> None:
         """Drop the rollups that are not allowed, are invalid or have been unsuccessful."""
@@ -240,7 +210,7 @@ class _Choice:
         while self._appraise():
             chosen = self.ledger.chosen
             used, budget = sum(one.bytes for one in chosen), self._facts.budget_bytes
-            weakest = min(self._settled(), key=lambda one: one.saved_ms, default=None)
+            weakest = min(self._settled(), key=self._worth_of, default=None)
             if len(chosen) > self._slots:
                 self._drop(min(chosen, key=lambda one: one.saved_ms), "declared rollups need room")
             elif used > budget * _REPLACE_RATIO and not self._facts.is_changing:
@@ -248,7 +218,7 @@ class _Choice:
                 because = f"automatic rollups use {mib(used)}, but their share is {mib(budget)}"
                 rejection = Rejection(rollup=worst.rollup, until_ns=self._now_ns + _REJECTION_NS)
                 self._drop(worst, because, rejection)
-            elif weakest and weakest.saved_ms < self._facts.build_ms * _KEEP_RATIO:
+            elif weakest and self._worth_of(weakest) < self._min_kept_ms():
                 self._drop(weakest, f"it recently saved only {_seconds(weakest.saved_ms)} of CPU")
             else:
                 return
@@ -259,11 +229,34 @@ class _Choice:
             return "automatic rollups are turned off"
         if self._sizes.rows < MIN_ROWS:
             return f"the dataset has fewer than {MIN_ROWS:,} rows"
+        if not self.ledger.chosen and self._proposal(()):
+            # Wait about as long as a build takes, so that one build covers a whole dashboard.
+            watched_ms = (self._now_ns - min(one.since_ns for one in self._demands)) / 1e6
+            if watched_ms < min(self._facts.build_ms, _MAX_WATCH_MS):
+                return WATCHING
+            # Once some needs repeat, the others probably belong to the same dashboards. Waiting for
+            # them to repeat as well would take long if scans are slow.
+            self._expected = [expected(d, self._now_ns, trusts_first=True) for d in self._demands]
         if all(one.is_built for one in self.ledger.chosen):
-            for _ in range(_MAX_NEW):
+            for _ in range(_MAX_STEPS):
                 if why_not := self._create_one():
                     return why_not
+                self._withdraw_redundant()
         return "rollups are being built"
+
+    def _withdraw_redundant(self) -> None:
+        """Undo the creation of a rollup if later rollups of this decision have taken its place."""
+        for rollup in self._new[:-1]:
+            if self._worth[rollup.name] < _MIN_GAIN_MS:
+                self._new.remove(rollup)
+                ledger, made = self.ledger, (self._now_ns, rollup.name)
+                self.ledger = replace(
+                    ledger,
+                    chosen=tuple(one for one in ledger.chosen if one.rollup != rollup),
+                    builds=ledger.builds - 1,
+                    decisions=tuple(d for d in ledger.decisions if (d.at_ns, d.rollup) != made),
+                )
+                self._appraise()
 
     def _create_one(self) -> str:
         if self.ledger.builds + 1 > MAX_BUILDS:
@@ -273,9 +266,9 @@ class _Choice:
         is_full = len(chosen) >= self._slots
         is_tight = 2 * sum(one.bytes for one in chosen) > self._facts.budget_bytes
         if proposal is None and (is_full or is_tight) and (settled := self._settled()):
-            replaced = min(settled, key=lambda one: one.saved_ms)
+            replaced = min(settled, key=self._worth_of)
             others = [one for one in chosen if one is not replaced]
-            proposal = self._proposal(others, _REPLACE_RATIO * replaced.saved_ms)
+            proposal = self._proposal(others, _REPLACE_RATIO * self._worth_of(replaced))
         if proposal is None:
             return (
                 f"the dataset has the maximum of {MAX_ROLLUPS} rollups"
@@ -294,14 +287,15 @@ class _Choice:
             since_ns=self._now_ns,
             fraction=proposal.fraction,
             bytes=proposal.bytes,
-            saved_ms=proposal.saved_ms,
         )
         self.ledger = replace(
             self.ledger, chosen=(*self.ledger.chosen, new), builds=self.ledger.builds + 1
         )
+        self._new.append(rollup)
+        self._appraise()
         self._record(
             rollup,
-            f"created: it would have saved {_seconds(proposal.saved_ms)} of CPU in "
+            f"created: it is expected to save {_seconds(proposal.saved_ms)} of CPU in "
             f"{proposal.queries:,.0f} queries, with an estimated "
             f"{round(proposal.fraction * self._sizes.rows):,} rows and {mib(proposal.bytes)}",
         )
@@ -310,35 +304,46 @@ class _Choice:
     def _proposal(self, kept: Sequence[Chosen], more_ms: float = 0.0) -> Proposal | None:
         """Return the best rollup to add to `kept`, or None if no rollup is worth adding.
 
-        The rollup must save at least its build cost plus `more_ms`.
+        The rollup must save `more_ms` in addition to the part of its build cost that the surplus of
+        `kept` does not cover.
         """
         if len(kept) >= self._slots:
             return None
         rejections, budget = self.ledger.rejections, self._facts.budget_bytes
-        allowed = {measure for measure, uses in self._uses().items() if uses > _MIN_MEASURE_QUERIES}
+        allowed = {
+            measure
+            for measure, uses in self._uses().items()
+            if uses > _MIN_MEASURE_QUERIES or self._is_plain(measure)
+        }
         allowed.difference_update(*(one.suspects for one in rejections))
         taken = {one.rollup for one in rejections} | {one.rollup for one in self.ledger.chosen}
-        # The first query with each need does not count, because it may never be repeated.
-        repeated = [
-            replace(demand, queries=demand.queries - 1)
-            for demand in self._demands
-            if demand.queries > 1 and demand.need.measures <= allowed
-        ]
+        build_ms = self._facts.build_ms
+        surplus_ms = max(0.0, self._total_saved_ms(kept) - len(kept) * build_ms)
+        min_ms = max(_MIN_GAIN_MS if self._new else _MIN_BUILD_MS, build_ms - surplus_ms) + more_ms
         return propose(
-            repeated,
+            [one for one in self._expected if one.need.measures <= allowed],
             [*self._declared, *self._available(kept)],
             self._sizes,
             Limits(
                 fraction=_MAX_ESTIMATED_FRACTION,
                 bytes=budget - sum(one.bytes for one in kept),
                 slot_bytes=budget / MAX_ROLLUPS,
+                spare_bytes=budget / 3,
             ),
-            lambda one: (
-                one.saved_ms >= self._facts.build_ms + more_ms
-                and one.queries >= _MIN_QUERIES
-                and self._rollup(one.content) not in taken
-            ),
+            lambda one: one.saved_ms >= min_ms and self._rollup(one.content) not in taken,
         )
+
+    def _min_kept_ms(self) -> float:
+        """Return the savings below which a rollup is dropped."""
+        chosen, min_ms = self.ledger.chosen, self._facts.build_ms * _KEEP_RATIO
+        is_paid = self._total_saved_ms(chosen) >= len(chosen) * min_ms
+        return _UNUSED_MS if is_paid else min_ms
+
+    def _total_saved_ms(self, chosen: Sequence[Chosen]) -> float:
+        """Return the CPU time that `chosen` is expected to save, given the declared rollups."""
+        both = [*self._declared, *self._available(chosen)]
+        saved_ms = total_saved_ms(self._expected, both, self._sizes)
+        return saved_ms - total_saved_ms(self._expected, self._declared, self._sizes)
 
     def _rollup(self, content: Need) -> Rollup:
         parts = in_order(content.dimensions, self._sizes), tuple(sorted(content.measures))
@@ -355,6 +360,7 @@ class _Choice:
             and self._facts.content(self._rollup(demand.need)) is None
         } or {demand.need for demand in proposal.helped}
         self._demands = [demand for demand in self._demands if demand.need not in invalid]
+        self._expected = [demand for demand in self._expected if demand.need not in invalid]
         valid = tuple(demand for demand in self.ledger.demands if demand.need not in invalid)
         self.ledger = replace(self.ledger, demands=valid)
 
@@ -371,12 +377,19 @@ class _Choice:
     def _appraise(self) -> bool:
         """Update the savings of each rollup, and return whether there are any rollups."""
         chosen = self.ledger.chosen
-        saved = contributions(self._demands, [*self._declared, *self._available(chosen)])
-        both = zip(chosen, saved[len(self._declared) :], strict=True)
-        self.ledger = replace(
-            self.ledger, chosen=tuple(replace(one, saved_ms=ms) for one, ms in both)
-        )
+        rollups, first = [*self._declared, *self._available(chosen)], len(self._declared)
+        recent = (replace(one, queries=one.queries + one.assumed) for one in self._demands)
+        saved = contributions(recent, rollups, self._sizes)[first:]
+        future = contributions(self._expected, rollups, self._sizes)[first:]
+        chosen = tuple(replace(one, saved_ms=ms) for one, ms in zip(chosen, saved, strict=True))
+        self._worth = {
+            one.rollup.name: max(one.saved_ms, ms) for one, ms in zip(chosen, future, strict=True)
+        }
+        self.ledger = replace(self.ledger, chosen=chosen)
         return bool(chosen)
+
+    def _worth_of(self, one: Chosen) -> float:
+        return self._worth[one.rollup.name]
 
     def _settled(self) -> list[Chosen]:
         """Return the rollups that can be judged by their savings.
@@ -396,6 +409,10 @@ class _Choice:
             uses.update(dict.fromkeys(demand.need.measures, demand.queries))
         return uses
 
+    def _is_plain(self, measure: str) -> bool:
+        """Return whether `measure` aggregates a column, as opposed to an expression."""
+        return measure.partition("(")[2][:-1].strip('"') in self._plain_arguments
+
     def _suspects(self, rollup: Rollup) -> frozenset[str]:
         """Return the measures to leave out after the build of `rollup` has failed.
 
@@ -404,12 +421,7 @@ class _Choice:
         the failing expression is then excluded.
         """
         proven = {measure for other in self._built for measure in other.measures}
-        plain = {"*", *(column.name for column in self._sizes.columns)}
-        unproven = [
-            measure
-            for measure in rollup.measures
-            if measure not in proven and measure.partition("(")[2][:-1].strip('"') not in plain
-        ]
+        unproven = [one for one in rollup.measures if one not in proven and not self._is_plain(one)]
         unproven.sort(key=self._uses().__getitem__)
         return frozenset(unproven[: (len(unproven) + 1) // 2])
 

@@ -14,7 +14,7 @@ from typing import Final
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.datasets.rollup import Dimension
-from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.datasets.snapshot import Column, ColumnStats
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS
 from accel_dask.model.rollup_needs import serves_all
 from accel_dask.model.serving.replica import Replica
@@ -59,29 +59,43 @@ class Sizes:
         shards: int,
         profiles: Sequence[ShardProfile],
         measured: Iterable[tuple[frozenset[Dimension], float]] = (),
+        *,
+        spans: Mapping[str, float] | None = None,
     ) -> None:
         """Create an estimator.
 
         Args:
             profiles: The statistics of a sample of the dataset's shards.
             measured: The dimensions of built rollups, each with its actual `fraction`.
+            spans: For each time column, the seconds between its earliest and its latest value in
+                the whole dataset.
         """
         self.columns: Final = tuple(columns)
         self.rows: Final = rows
         self.shards: Final = shards
         self.profiles: Final = tuple(profile for profile in profiles if profile.rows)
+        self.spans: Final = spans or {}
         self._measured = sorted(measured, key=lambda one: -len(one[0]))
         self._fractions: dict[frozenset[Dimension], float] = {}
 
     def knowing(self, measured: Iterable[tuple[frozenset[Dimension], float]]) -> Sizes:
         """Return an estimator for the same dataset that uses the given measurements."""
-        return Sizes(self.columns, self.rows, self.shards, self.profiles, measured)
+        return Sizes(
+            self.columns, self.rows, self.shards, self.profiles, measured, spans=self.spans
+        )
 
     def fraction(self, dimensions: frozenset[Dimension]) -> float:
         """Return the rows of a rollup with `dimensions`, divided by the dataset's rows."""
         if dimensions not in self._fractions:
             self._fractions[dimensions] = self._corrected(dimensions) if self.profiles else 1.0
         return self._fractions[dimensions]
+
+    def bucket_rows(self, dimension: Dimension) -> float:
+        """Estimate the dataset's rows in one bucket of a time dimension. Return 0 if unknown."""
+        seconds = self.spans.get(dimension.column)
+        if not dimension.grain or not seconds:
+            return 0.0
+        return self.rows * min(1.0, GRAIN_SECONDS[dimension.grain] / seconds)
 
     def bytes(self, fraction: float, dimensions: int, measures: int) -> int:
         """Estimate the size of one copy of a rollup from its row fraction and column counts."""
@@ -114,6 +128,7 @@ def sizes_of(view: ClusterView, epoch: Epoch) -> Sizes:
         sum(shard.rows or 0 for shard in epoch.shards),
         len(epoch.shards),
         [_profile(replica, epoch.columns) for replica in sample],
+        spans=_spans((stats for shard in epoch.shards for stats in shard.stats), epoch.columns),
     )
 
 
@@ -126,16 +141,23 @@ def _profile(replica: Replica, columns: Sequence[Column]) -> ShardProfile:
     counts = dict(zip((c.name for c in columns), replica.distinct_values, strict=False))
     counts |= {column.name: 2 for column in columns if column.type == "BOOLEAN"}
     distinct = {name: count for name, count in counts.items() if count}
-    times, seconds = {column.name for column in columns if is_time(column)}, {}
     for stats in replica.stats:
         if stats.null_count == replica.rows:
             distinct[stats.name] = 1
         elif stats.null_count and stats.name in distinct:
             distinct[stats.name] += 1
+    return ShardProfile(replica.rows, distinct, _spans(replica.stats, columns))
+
+
+def _spans(statistics: Iterable[ColumnStats], columns: Sequence[Column]) -> dict[str, float]:
+    """Return the seconds between the lowest and the highest bound of each time column."""
+    times = {column.name for column in columns if is_time(column)}
+    bounds: dict[str, list[datetime]] = {}
+    for stats in statistics:
         if stats.name in times and stats.lower and stats.upper:
             try:
-                span = datetime.fromisoformat(stats.upper) - datetime.fromisoformat(stats.lower)
+                both = [datetime.fromisoformat(bound) for bound in (stats.lower, stats.upper)]
             except ValueError:
                 continue  # A bound is infinite or outside the years 1 to 9999.
-            seconds[stats.name] = span.total_seconds()
-    return ShardProfile(replica.rows, distinct, seconds)
+            bounds.setdefault(stats.name, []).extend(one.replace(tzinfo=None) for one in both)
+    return {name: (max(own) - min(own)).total_seconds() for name, own in bounds.items()}

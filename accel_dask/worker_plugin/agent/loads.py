@@ -156,8 +156,8 @@ class HostLoads:
         """Run a loader to build the files in `order.rollups`, and record the outcome of each.
 
         Args:
-            is_awaited: Whether an epoch waits for the files. Otherwise the loader runs at
-                background priority.
+            is_awaited: Whether an epoch waits for the files. Otherwise the loader's urgency does
+                not grow over time.
 
         Raises:
             AccelError: If the loader as a whole failed.
@@ -184,12 +184,15 @@ class HostLoads:
         if order.max_file_bytes <= 0:
             raise QuotaExceeded(no_room_for_rollup(order))
         ids = [wanted.shard_id for wanted in order.rollups]
+        # A rollup saves more CPU time than its build takes, so a busy host must not postpone it for
+        # long. Rollups of cold shards can wait, because they require reading the source.
+        unawaited = 0.0 if order.is_resident else None
         result = self._run(
             loader_result,
             order,
             ids[0],
             lambda: not self._view().wanted_shards.get(self._worker, frozenset()).isdisjoint(ids),
-            lambda seconds: min(1.0, seconds / _URGENT_SECONDS) if is_awaited else None,
+            lambda seconds: min(1.0, seconds / _URGENT_SECONDS) if is_awaited else unawaited,
         )
         for shard_id, outcome in zip(ids, result.rollups, strict=True):
             if outcome.ok is not None:
