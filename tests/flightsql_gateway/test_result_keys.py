@@ -181,6 +181,17 @@ def test_recreated_dataset_has_no_old_results_even_under_the_same_epoch_number(s
     assert site.outcome(TOTAL) == ([6], "scan")
 
 
+def test_new_epoch_of_the_same_snapshot_has_its_own_results(site: Site) -> None:
+    """One snapshot has other rows in a dataset after the dataset's row filter has changed."""
+    site.publish(t=[rows(1, 2)])
+    site.run(TOTAL)
+    site.publish(t=[rows(1)])
+    snapshot = site.epoch("t", 1).snapshot_id
+    put_record(site.world.store, replace(site.epoch("t", 2), snapshot_id=snapshot))
+    site.world.wait_applied()
+    assert site.outcome(TOTAL) == ([1], "scan")
+
+
 def test_tenant_with_equal_files_and_names_gets_no_hit(events: Site) -> None:
     sql = "SELECT min(x) FROM t"
     events.run(sql)

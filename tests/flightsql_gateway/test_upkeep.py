@@ -115,9 +115,11 @@ class Site:
         self.may_finish.set()
         wait_until(lambda: not self.pipeline.warmer._running)
 
-    def run(self, sql: str, tenant: str = "acme", **fields: Any) -> tuple[Any, Receipt]:
+    def run(
+        self, sql: str, tenant: str = "acme", other: GatewayApp | None = None, **fields: Any
+    ) -> tuple[Any, Receipt]:
         query = Query(sql=sql, principal=Principal(tenant, TenantId(tenant)), **fields)
-        with self.pipeline.run(query, lambda: False) as result:
+        with (other or self).pipeline.run(query, lambda: False) as result:
             table = pa.Table.from_batches(list(result.batches()), result.schema)
         assert result.summary is not None
         return table.column(0)[0].as_py(), result.summary
@@ -397,12 +399,15 @@ def test_wrong_rollup_is_disabled_everywhere_with_its_results(site: Site, sample
     with closing(GatewayApp(GatewaySettings(port=0), site.world.store)) as other:
         other.start(10)
         wait_until(lambda: site.pipeline.admission.share(ACME, Quota()) > 1)
+        other.pipeline.results.is_enabled = True  # type: ignore[misc]
+        assert [site.run(total, other=other)[1].reuse for _ in range(2)] == ["rollup", "hit"]
         (verifier._sample_rollup if sample == "rollup" else verifier._sample_result)(ACME)
         assert site.metric("verifications", kind="rollup", outcome=MISMATCH) == 1
         results = [site.run(sql) for sql in (total, first)]
         assert [(value, receipt.reuse) for value, receipt in results] == [(7, "scan"), (3, "scan")]
         site.world.app._report_now()
         wait_until(lambda: other.routing.current().datasets[key].disabled_rollups == {"by_k"})
+        assert site.run(total, other=other)[0] == 7
     assert any("by_k" in found.problem for found in problems(read_view(site.world.store), 0))
 
     delete_record(site.world.store, rollups_path(key, EpochNumber(1)))
