@@ -23,6 +23,7 @@ from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.logs import redact_logs
 from accel_dask.system.speedups import Speedup, is_on
 from flightsql_gateway.app import DRAIN_SECONDS, GatewayApp
+from flightsql_gateway.pipeline.requests.interpreter import collect_fully_less_often
 from flightsql_gateway.protocols.flight_sql import thread_state
 
 log = logging.getLogger("flightsql_gateway")
@@ -110,6 +111,7 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     app = GatewayApp(replace(settings.gateway, **overrides), store, settings.web)
     try:
         app.start()
+        collect_fully_less_often()
         if is_on(Speedup.FROZEN_OBJECTS):
             # Objects created during startup are permanent. A full garbage collection that scans
             # them takes as long as several queries.

@@ -1,4 +1,4 @@
-"""Tunes the Python interpreter to reduce the delay that long compilations cause other threads."""
+"""Tunes the Python interpreter to reduce the delay that compilations cause other threads."""
 
 from __future__ import annotations
 
@@ -16,6 +16,19 @@ FULL_COLLECTION_INTERVAL: Final = 64
 MAX_PAUSE_SECONDS: Final = 1.0
 """The total time for which one compilation may be paused."""
 _CALLS_PER_CHECK: Final = 64
+_YOUNG_COLLECTIONS: Final = 50
+"""The minimum number of collections of the middle generation between two full collections."""
+
+
+def collect_fully_less_often() -> None:
+    """Start a full garbage collection only after about 400,000 new objects, instead of 90,000.
+
+    A full collection stops all threads while it scans every cached syntax tree, and each new
+    statement form adds about a thousand objects. In exchange, the trees that the caches have
+    evicted are freed later.
+    """
+    youngest, middle, _ = gc.get_threshold()
+    gc.set_threshold(youngest, middle, _YOUNG_COLLECTIONS)
 
 
 @contextmanager
