@@ -82,7 +82,8 @@ def read_moment(text: str) -> dt.datetime:
     if found is None:
         raise ValueError("expected the format 2026-01-31 12:00:00+00")
     year, month, day, hours, minutes = (int(part or 0) for part in found.groups()[:5])
-    seconds = Fraction(found[6] or 0)
+    written = found[6] or "0"
+    seconds = int(written) if written.isdecimal() else Fraction(written)  # Fraction is slow.
     if minutes > 59 or seconds > 60 or (hours, minutes, seconds) > (24, 0, 0):
         raise ValueError("the time of day is invalid")
     east = dt.timedelta(

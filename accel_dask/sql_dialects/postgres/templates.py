@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import datetime as dt
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, is_dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 from accel_dask.errors import InvariantViolated
@@ -52,6 +52,7 @@ _INTEGER_PARAMETERS: Final = {
     types.INT4: integers(9),
     types.INT8: integers(18),
 }
+_LEAVES: Final = (Constant, Name)
 _STRING_TYPES: Final = (types.TEXT, types.VARCHAR)
 
 
@@ -144,14 +145,21 @@ def _new_context(
 def _children(node: Any) -> Sequence[Any]:
     if isinstance(node, tuple):
         return node
-    names: Sequence[str] = getattr(node, "__match_args__", ())
-    return [getattr(node, name) for name in names]
+    return [getattr(node, name) for name in node.__match_args__]
 
 
-def _walk(node: Any) -> Iterator[Any]:
-    yield node
-    for child in _children(node):
-        yield from _walk(child)
+def _walk(root: Any) -> list[Any]:
+    """Return the nodes of a syntax tree in depth-first order."""
+    nodes, pending = [], [root]
+    while pending:
+        node = pending.pop()
+        if isinstance(node, tuple):
+            pending += node[::-1]
+        elif hasattr(node, "__match_args__"):
+            nodes.append(node)
+            if not isinstance(node, _LEAVES):
+                pending += _children(node)[::-1]
+    return nodes
 
 
 def _rewritten(node: Any, rule: Callable[[Any], Any]) -> Any:
@@ -159,7 +167,7 @@ def _rewritten(node: Any, rule: Callable[[Any], Any]) -> Any:
 
     A node for which `rule` returns None is not replaced.
     """
-    if not isinstance(node, tuple) and not is_dataclass(node):
+    if not isinstance(node, tuple) and not hasattr(node, "__match_args__"):
         return node
     if (new := rule(node)) is not None:
         return new

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-import string
 from collections.abc import Callable, Iterator
 from enum import Enum
 from typing import Final, NamedTuple, TypeVar
 
 from accel_dask.errors import InvalidQuery
+from accel_dask.model.names import folded
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 
 T = TypeVar("T")
@@ -57,7 +57,8 @@ _ESCAPE: Final = re.compile(
     re.DOTALL | re.ASCII,
 )
 _CONTROLS: Final = dict(zip("bfnrt", "\b\f\n\r\t", strict=True))
-_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+_NO_KEYS: Final = (Kind.STRING, Kind.QUOTED)
+_KINDS: Final = {kind.value: kind for kind in Kind}
 _END: Final = Token(Kind.END, "")
 
 
@@ -98,7 +99,7 @@ def _token(group: str, text: str) -> Token:
         case "quoted":
             return Token(Kind.QUOTED, text.replace('""', '"'))
         case _:
-            return Token(Kind(group), text.translate(_LOWER))
+            return Token(_KINDS[group], folded(text))
 
 
 def _comment_end(sql: str, at: int) -> int:
@@ -128,6 +129,7 @@ class Tokens:
         located = list(_tokenize(sql))
         self._tokens = [token for _, token in located]
         self._offsets = [*(offset for offset, _ in located), len(sql)]
+        self._keys = ["" if kind in _NO_KEYS else text for kind, text in self._tokens]
         self.at = 0
 
     @property
@@ -146,8 +148,8 @@ class Tokens:
 
         `ahead` is the number of tokens to skip. The result is "" for a string or a quoted name.
         """
-        kind, text = self.peek(ahead)
-        return "" if kind is Kind.STRING or kind is Kind.QUOTED else text
+        at = self.at + ahead
+        return self._keys[at] if at < len(self._keys) else ""
 
     def next(self, *kinds: Kind) -> str:
         """Consume the next token and return its text.
@@ -166,11 +168,12 @@ class Tokens:
         The phrases are tried in order. A phrase can have several words, such as `group by`. Return
         "" if no phrase matches.
         """
-        first = self.key()
+        at, keys = self.at, self._keys
+        first = keys[at] if at < len(keys) else ""
         for phrase in phrases:
             if phrase.startswith(first):
                 words = phrase.split()
-                if all(self.key(ahead) == word for ahead, word in enumerate(words)):
+                if keys[at : at + len(words)] == words:
                     self.at += len(words)
                     return phrase
         return ""

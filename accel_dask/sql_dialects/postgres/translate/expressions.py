@@ -266,7 +266,9 @@ class Expressions:
             case operator, operands if operator in _TESTS and not self._is_grouped:
                 values = self._values(operands)
                 if all(value.type.scale <= _DOUBLE_PLACES for value in values):
-                    values = [replace(one, sql=one.as_double or one.sql) for one in values]
+                    values = [
+                        replace(one, sql=one.as_double) if one.as_double else one for one in values
+                    ]
                 return operate(self._context, operator, values)
             case operator, operands:
                 return operate(self._context, operator, self._values(operands))

@@ -249,8 +249,10 @@ def _canonical_datetime(text: str, kind: PgType, zone: str) -> str:
         return str(moment.date())
     if kind == types.TIMESTAMP:
         return str(moment.replace(tzinfo=None))
+    if moment.tzinfo:
+        return str(moment.astimezone(dt.UTC))
     # For a local time that is ambiguous or skipped, PostgreSQL chooses the later instant.
-    place = moment.tzinfo or zoneinfo.ZoneInfo(zone)
+    place = zoneinfo.ZoneInfo(zone)
     return str(max(moment.replace(tzinfo=place, fold=fold).astimezone(dt.UTC) for fold in (0, 1)))
 
 
