@@ -78,10 +78,10 @@ def _replaceable_columns(parsed: ParsedQuery) -> frozenset[str]:
 def _find_replaceable(parsed: ParsedQuery) -> Iterator[str]:
     compared = {
         folded(column.name)
-        for where in parsed.tree.find_all(exp.Where, exp.Having, exp.Join)
+        for where in parsed.find_all(exp.Where, exp.Having, exp.Join)
         for column in where.find_all(exp.Column)
     }
-    calls = [call for call in parsed.tree.find_all(*_CALLS) if _unit(call) in _DAY_OF]
+    calls = [call for call in parsed.find_all(*_CALLS) if _unit(call) in _DAY_OF]
     if len(calls) == sum(1 for match in _CALL.finditer(parsed.text) if match["unit"]) and all(
         isinstance(call.this, exp.Column) and _is_replaceable(call, compared) for call in calls
     ):

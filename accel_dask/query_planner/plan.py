@@ -281,6 +281,11 @@ class ParsedQuery:
     """The parameter markers in order of appearance."""
     tree: exp.Expr
     """The syntax tree, which passes must not modify."""
+    nodes: tuple[exp.Expr, ...] = field(repr=False, compare=False)
+    """The nodes of `tree` in breadth-first order, so that passes need not traverse the tree.
+
+    The elements of an IN list are not updated when new literals are substituted for them.
+    """
     token_spans: tuple[tuple[int, int], ...]
     """The start and end offsets of each parser token in `text`."""
     token_starts: tuple[int, ...]
@@ -306,6 +311,10 @@ class ParsedQuery:
     def parameters(self) -> int:
         """The number of parameter values that must be bound."""
         return max((mark.number + 1 for mark in self.marks), default=0)
+
+    def find_all(self, *kinds: type[_T]) -> list[_T]:
+        """Return the `nodes` that are instances of one of `kinds`."""
+        return [node for node in self.nodes if isinstance(node, kinds)]
 
 
 class Limit(NamedTuple):

@@ -52,8 +52,8 @@ def why_not_repeatable(parsed: ParsedQuery, columns: Iterable[Column]) -> str:
     found = parsed.facts.of(_Findings)
     if found.reason is None:
         words = _words(parsed.text)
-        found.converts_zones = "timezone" in words or bool(parsed.tree.find(exp.AtTimeZone))
-        found.reason = _call_reason(words) or _construct_reason(parsed.tree, words, found)
+        found.converts_zones = "timezone" in words or bool(parsed.find_all(exp.AtTimeZone))
+        found.reason = _call_reason(words) or _construct_reason(parsed, words, found)
     if not found.reason and found.converts_zones and any(map(_has_time_of_day, columns)):
         return _TODAYS_OFFSET
     return found.reason
@@ -93,12 +93,12 @@ def _has_two_arguments(words: list[str]) -> bool:
     return False
 
 
-def _construct_reason(tree: exp.Expr, words: list[str], found: _Findings) -> str:
-    if tree.find(exp.TableSample):
+def _construct_reason(parsed: ParsedQuery, words: list[str], found: _Findings) -> str:
+    if parsed.find_all(exp.TableSample):
         return "it reads a random sample"
     if found.converts_zones and (
         "make_time" in words
-        or any(kind.this in _TIMES_OF_DAY for kind in tree.find_all(exp.DataType))
+        or any(kind.this in _TIMES_OF_DAY for kind in parsed.find_all(exp.DataType))
     ):
         return _TODAYS_OFFSET
     return ""

@@ -55,7 +55,7 @@ def verdict_of(
     size = sum(scan.route.shards[i].source_bytes for scan in scans for i in scan.shards)
     cached = parsed.facts.of(_CachedAnalysis)
     if not cached.shape:
-        cached.shape = _shape(frozenset(type(node) for node in tree.walk()))
+        cached.shape = _shape(frozenset(map(type, parsed.nodes)))
     shape = cached.shape
     try:
         result_rows = _Rows(rows, parsed.facts).of(tree, 0)

@@ -62,13 +62,27 @@ def own_select(table: exp.Expr) -> exp.Select | None:
     return None
 
 
+def own_children(node: exp.Expr) -> list[exp.Expr]:
+    """Return the children of `node`, excluding subqueries."""
+    children = []
+    for value in node.args.values():
+        if isinstance(value, exp.Expr):
+            if not isinstance(value, exp.Query):
+                children.append(value)
+        elif isinstance(value, list):
+            children += [
+                one for one in value if isinstance(one, exp.Expr) and not isinstance(one, exp.Query)
+            ]
+    return children
+
+
 def own_nodes(node: exp.Expr) -> Iterator[exp.Expr]:
     """Yield `node` and its descendants, excluding subqueries."""
     pending = [node]
     while pending:
         found = pending.pop()
         yield found
-        pending += [child for child in found.iter_expressions() if not isinstance(child, exp.Query)]
+        pending += own_children(found)
 
 
 def is_joined_list(node: exp.Expr) -> bool:
@@ -104,6 +118,11 @@ def passes_collation(node: exp.Expr) -> bool:
     while isinstance(around, exp.Paren):
         around = around.parent
     return not isinstance(around, exp.Predicate)
+
+
+def may_be_opaque(nodes: Iterable[exp.Expr]) -> bool:
+    """Return False if `opaque_part` finds nothing in any SELECT of the tree that has `nodes`."""
+    return not _OPAQUE.keys().isdisjoint(map(type, nodes))
 
 
 def opaque_part(select: exp.Select) -> str:

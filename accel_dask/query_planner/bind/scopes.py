@@ -110,6 +110,8 @@ class SelectScope:
             for node in self._nodes
         )
         self._all = Joined(tuple(map(Member, self.sources)))
+        self._resolved: dict[int, tuple[exp.Column, Key | None]] = {}
+        """The results of `resolve` by node ID. Storing the node prevents the reuse of its ID."""
         self.scans = {
             source.name: names.scans[id(node)]
             for source, node in zip(self.sources, self._nodes, strict=True)
@@ -183,6 +185,11 @@ class SelectScope:
         """Return the source column that `column` refers to, or None if that is uncertain."""
         if not isinstance(column, exp.Column):
             return None
+        if id(column) not in self._resolved:
+            self._resolved[id(column)] = column, self._resolve(column)
+        return self._resolved[id(column)][1]
+
+    def _resolve(self, column: exp.Column) -> Key | None:
         key = self._all.key_of(column)
         if key is not None:
             return key[0].name, key[1]

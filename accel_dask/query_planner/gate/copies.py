@@ -33,6 +33,7 @@ def copy_parsed(parsed: ParsedQuery) -> ParsedQuery:
     return replace(
         parsed,
         tree=copied(parsed.tree),
+        nodes=tuple(copies.values()),
         tables=tuple(replace(table, node=copied(table.node)) for table in parsed.tables),
         series=tuple(map(copied, parsed.series)),
         places=tuple(replace(place, node=copied(place.node)) for place in parsed.places),

@@ -15,6 +15,11 @@ from sqlglot.tokenizer_core import TokenType
 from accel_dask.errors import UnsupportedQuery
 from accel_dask.query_planner.gate.clauses import check_pivot_width
 from accel_dask.query_planner.gate.functions import SIZED
+from accel_dask.query_planner.gate.lookahead import (
+    ENDS_OF_EXPRESSION,
+    ENDS_OF_OPERAND,
+    LookaheadParser,
+)
 from accel_dask.query_planner.physical import FIRST_TOKEN, OPERAND_SPAN, SPAN
 
 IS_PLUS: Final = "is_plus"
@@ -29,7 +34,7 @@ so it must also insert FROM before the subquery.
 _Node = TypeVar("_Node", bound=exp.Expr | None)
 
 
-class Parser(DuckDBParser):
+class Parser(LookaheadParser):
     """A parser that records the first and last token of every expression and clause."""
 
     UNARY_PARSERS: ClassVar = {
@@ -64,13 +69,19 @@ class Parser(DuckDBParser):
         return self._with_span(self._index, super()._parse_expression())
 
     def _parse_disjunction(self) -> exp.Expr | None:
-        return self._with_span(self._index, super()._parse_disjunction())
+        first = self._index
+        if (node := self._sole_operand(ENDS_OF_EXPRESSION)) is None:
+            return self._with_span(first, super()._parse_disjunction())
+        meta = node.meta
+        meta[SPAN] = meta[OPERAND_SPAN] = (first, self._index - 1)
+        return node
 
     def _parse_equality(self, parse_is: bool = True) -> exp.Expr | None:
         return self._with_span(self._index, super()._parse_equality(parse_is))
 
     def _parse_bitwise(self) -> exp.Expr | None:
-        first, node = self._index, super()._parse_bitwise()
+        first = self._index
+        node = self._sole_operand(ENDS_OF_OPERAND) or super()._parse_bitwise()
         if node is not None:
             node.meta[OPERAND_SPAN] = (first, self._index - 1)
         return node

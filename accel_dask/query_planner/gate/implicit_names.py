@@ -70,7 +70,7 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
         if edit.start == edit.end and edit.replacement.startswith(" AS ")
     }
     marks = {(mark.start, mark.end) for mark in parsed.marks}
-    for owner in parsed.tree.find_all(exp.Select, exp.Pivot) if edits else ():
+    for owner in parsed.find_all(exp.Select, exp.Pivot) if edits else ():
         for item in filter(_is_named_by_text, owner.expressions):
             span = text.span(item)
             if span is None or span[1] in given:

@@ -26,6 +26,7 @@ from accel_dask.query_planner.gate.functions import (
     SYSTEM_PREFIXES,
     TYPES_WITH_ARGUMENTS,
 )
+from accel_dask.query_planner.gate.plain_tokens import plain_tokens
 from accel_dask.query_planner.gate.words import mark_names
 
 MAX_TEXT_BYTES: Final = 64 * 1024
@@ -50,16 +51,8 @@ class Lexeme(NamedTuple):
     """The offset in the user's SQL text."""
     end: int
     kind: LexemeKind
-
-    @property
-    def word(self) -> str:
-        """The lowercase name of a word or quoted identifier, or '' for any other lexeme."""
-        if self.kind is LexemeKind.WORD:
-            text = self.text  # this property is on a hot path
-            return text.lower() if text.isascii() else folded(text)
-        if self.kind is LexemeKind.QUOTED:
-            return folded(self.text[1:-1].replace('""', '"'))
-        return ""
+    word: str = ""
+    """The lowercase name of a word or quoted identifier, or '' for any other lexeme."""
 
 
 _SPELLINGS: Final = (
@@ -75,6 +68,9 @@ _SPELLINGS: Final = (
         ),
     ),
 )
+_SPELLING: Final = re.compile("|".join(f"({spelling.pattern})" for _, spelling in _SPELLINGS))
+"""Matches any of `_SPELLINGS`. The number of the group that matches identifies the spelling."""
+_WORD, _NUMBER, _QUOTED, _TEXT, _SYMBOL = _KINDS = [kind for kind, _ in _SPELLINGS]
 _OPERATOR_CHARACTERS: Final = frozenset("+-*/<>=~@#%^&|?!")
 _SHARD_DATABASE: Final = re.compile(r"s_[0-9a-f]{32}")
 _JOINED: Final = frozenset(["<<", ">>", "!~", "!~*", "!~~", "!~~*"])
@@ -96,6 +92,9 @@ For example, `sample` is a keyword in `USING SAMPLE (10)`. Elsewhere, `sample(10
 call.
 """
 _OPENING: Final = {"(": ")", "[": "]", "{": "}"}
+_UNARY: Final = frozenset(["not", "-", "+", "~"])
+_NESTING: Final = frozenset([*"()[]{}", "case", "end", *_UNARY])
+"""The lexemes that count toward the limits on nesting."""
 
 
 def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
@@ -121,7 +120,7 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
             "expression."
         )
     try:
-        tokens = _DIALECT.tokenize(sql)
+        tokens = plain_tokens(sql) or _DIALECT.tokenize(sql)
     except TokenError as error:
         raise InvalidQuery(f"The SQL text cannot be tokenized: {_first_line(error)}") from error
     lexemes: list[Lexeme] = []
@@ -129,9 +128,10 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
     for token in tokens:
         first_lexemes.append(len(lexemes))
         pieces = _lexemes_of(sql, token)
-        if lexemes and lexemes[-1].kind is LexemeKind.NUMBER and pieces[0].start == lexemes[-1].end:
-            _check_after_number(sql, lexemes[-1], pieces[0])
-        if pieces[0].kind is LexemeKind.WORD and not pieces[0].text.isascii():
+        first = pieces[0]
+        if lexemes and lexemes[-1].kind is _NUMBER and first.start == lexemes[-1].end:
+            _check_after_number(sql, lexemes[-1], first)
+        if first.kind is _WORD and not first.text.isascii():
             _check_is_name(token)
         lexemes.extend(pieces)
     _check_nesting(lexemes)
@@ -168,14 +168,18 @@ def _first_line(error: Exception) -> str:
 
 
 def _lexemes_of(sql: str, token: Token) -> list[Lexeme]:
-    text = sql[token.start : token.end + 1]
-    if text == "!" and sql.startswith("!~", token.start):
-        return [Lexeme(text, token.start, token.end + 1, LexemeKind.SYMBOL)]
-    for kind, spelling in _SPELLINGS:
-        if spelling.fullmatch(text):
-            return [Lexeme(text, token.start, token.end + 1, kind)]
+    start, end = token.start, token.end + 1
+    text = sql[start:end]
+    if spelled := _SPELLING.fullmatch(text):
+        kind = _KINDS[(spelled.lastindex or 0) - 1]
+        if kind is _WORD:
+            return [Lexeme(text, start, end, kind, folded(text))]
+        word = folded(text[1:-1].replace('""', '"')) if kind is _QUOTED else ""
+        return [Lexeme(text, start, end, kind, word)]
+    if text == "!" and sql.startswith("!~", start):
+        return [Lexeme(text, start, end, _SYMBOL)]
     words = [
-        Lexeme(match[0], token.start + match.start(), token.start + match.end(), LexemeKind.WORD)
+        Lexeme(match[0], start + match.start(), start + match.end(), _WORD, folded(match[0]))
         for match in re.finditer(r"\S+", text)
     ]
     word_spelling = _SPELLINGS[0][1]
@@ -197,15 +201,18 @@ def position(sql: str, offset: int) -> tuple[int, int]:
 def _check_nesting(lexemes: list[Lexeme]) -> None:
     depth = cases = unary = subscripts = 0
     previous = ""
-    for lexeme in lexemes:
-        text = lexeme.word if lexeme.kind is LexemeKind.WORD else lexeme.text
-        if lexeme.kind is LexemeKind.SYMBOL and text in _OPENING:
+    for written, _, _, kind, word in lexemes:
+        text = word if kind is _WORD else written
+        if text not in _NESTING:
+            unary, previous = 0, text
+            continue
+        if text in _OPENING:
             depth += 1
-        elif lexeme.kind is LexemeKind.SYMBOL and text in ")]}":
+        elif text in ")]}":
             depth -= 1
-        elif lexeme.kind is LexemeKind.WORD:
+        else:
             cases += (text == "case") - (text == "end" and cases > 0)
-        unary = unary + 1 if text in {"not", "-", "+", "~"} else 0
+        unary = unary + 1 if text in _UNARY else 0
         if text == "[":
             subscripts = subscripts + 1 if previous == "]" else 0
         if depth + cases > MAX_NESTING:
@@ -248,7 +255,7 @@ def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
         before = lexemes[index - 1].text if index else ""
         if name and following.text == "(" and index not in declared:
             _check_call(lexeme, name, before)
-        if following.kind is LexemeKind.TEXT:
+        if following.kind is _TEXT:
             _check_before_text(lexeme, name)
 
 
@@ -288,22 +295,20 @@ def render(lexemes: list[Lexeme]) -> tuple[str, list[int]]:
     """
     pieces: list[str] = []
     offsets: list[int] = []
-    length = 0
-    previous: Lexeme | None = None
-    for lexeme in lexemes:
-        gap = ""
-        if previous is not None:
-            gap = " " * min(lexeme.start - previous.end, 1)
-            if (
-                not gap
-                and previous.text[-1] in _OPERATOR_CHARACTERS
-                and lexeme.text[0] in _OPERATOR_CHARACTERS
-                and previous.text + lexeme.text not in _JOINED
-            ):
-                gap = " "
-        pieces += (gap, lexeme.text)
-        length += len(gap)
+    length, previous, previous_end = 0, "", 0
+    for text, start, end, _, _ in lexemes:
+        if previous and (
+            start > previous_end
+            or (
+                previous[-1] in _OPERATOR_CHARACTERS
+                and text[0] in _OPERATOR_CHARACTERS
+                and previous + text not in _JOINED
+            )
+        ):
+            pieces.append(" ")
+            length += 1
+        pieces.append(text)
         offsets.append(length)
-        length += len(lexeme.text)
-        previous = lexeme
+        length += len(text)
+        previous, previous_end = text, end
     return "".join(pieces), offsets

@@ -18,7 +18,7 @@ from accel_dask.query_planner.gate.grammar import LACKS_FROM
 from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
 from accel_dask.query_planner.gate.lexemes import Lexeme, LexemeKind, check_calls, render, tokenize
 from accel_dask.query_planner.gate.sized_calls import called, is_generated, is_series
-from accel_dask.query_planner.gate.statement import check_tree, parse_statement
+from accel_dask.query_planner.gate.statement import check_tree, nodes_of, parse_statement
 from accel_dask.query_planner.plan import (
     CATALOG,
     Edit,
@@ -28,6 +28,8 @@ from accel_dask.query_planner.plan import (
     QueryDraft,
     TableReference,
 )
+
+_NAMED: Final = (exp.Table, exp.TableAlias, exp.Anonymous)
 
 
 def parse(draft: QueryDraft, context: PlanContext) -> QueryDraft:
@@ -45,14 +47,15 @@ def parse(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 def _parse(sql: str, context: PlanContext) -> ParsedQuery:
     tokens, all_lexemes, first_lexemes = tokenize(sql)
     tree, lexemes = parse_statement(sql, tokens, all_lexemes)
-    joins, set_operations = check_tree(tree, lexemes, context.quota)
+    nodes = nodes_of(tree)
+    joins, set_operations = check_tree(nodes, lexemes, context.quota)
     if "with" in sql.lower():  # avoid the cost of walking the tree
         find_ctes(tree)
     text, offsets = render(lexemes)
     ends = [offset + len(lexeme.text) for offset, lexeme in zip(offsets, lexemes, strict=True)]
     names = _Names(lexemes, offsets, ends)
     tables, series, declared = [], [], set()
-    for node in tree.find_all(exp.Table, exp.TableAlias, exp.Anonymous):
+    for node in [node for node in nodes if isinstance(node, _NAMED)]:
         if isinstance(node, exp.TableAlias) and node.this is not None:
             declared.add(names.index_of(node.this))
         elif isinstance(node, exp.Table) and cte_of(node) is None and not is_generated(node):
@@ -65,6 +68,7 @@ def _parse(sql: str, context: PlanContext) -> ParsedQuery:
         for table in tables
         if LACKS_FROM in table.node.meta
     )
+    firsts = [first for first in first_lexemes if first < len(lexemes)]
     check_calls(lexemes, frozenset(declared))
     parsed = ParsedQuery(
         text=text,
@@ -82,10 +86,10 @@ def _parse(sql: str, context: PlanContext) -> ParsedQuery:
             for index, number in _parameters(lexemes)
         ),
         tree=tree,
+        nodes=nodes,
         token_spans=tuple(
-            (offsets[first], ends[min(following, len(lexemes)) - 1])
-            for first, following in pairwise([*first_lexemes, len(all_lexemes)])
-            if first < len(lexemes)
+            (offsets[first], ends[following - 1])
+            for first, following in pairwise([*firsts, len(lexemes)])
         ),
         token_starts=tuple(token.start for token in tokens),
     )

@@ -108,10 +108,7 @@ def set_value(place: ValuePlace, value: str) -> None:
 
 
 def value_spans(parsed: ParsedQuery) -> Iterator[tuple[int, int]]:
-    """Yield the (start, end) offsets in `parsed.text` of the literals in conditions.
-
-    The ranges may overlap.
-    """
+    """Yield the (start, end) offsets in `parsed.text` of the literals in conditions."""
     yield from ((place.start, place.end) for place in parsed.places)
     for offset in _value_nodes(parsed):
         if span := _token_span(parsed, offset):
@@ -187,8 +184,17 @@ def _single_spaced(items: str) -> str:
 
 
 def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
-    """Return the substitutable literals of all conditions, by their offset in the statement."""
-    literals = parsed.tree.find_all(exp.Literal)
+    """Return the literals of all conditions by their offset in the statement.
+
+    The literals of `parsed.places` are left out, because they may have been replaced.
+    """
+    placed = {id(place.node) for place in parsed.places}
+    literals = [
+        node
+        for node in parsed.find_all(exp.Literal)
+        if id(node) not in placed
+        and (node.arg_key != "expressions" or id(node.parent) not in placed)
+    ]
     return {n.meta["start"]: n for n in literals if "start" in n.meta and is_value(n)}
 
 

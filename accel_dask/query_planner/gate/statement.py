@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple, NoReturn
 
@@ -68,8 +68,8 @@ def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Sta
     if any(lexeme.text == ";" for lexeme in lexemes):
         raise UnsupportedQuery("The SQL text contains several statements. Send one at a time.")
     if any(
-        lexeme.kind is LexemeKind.WORD
-        and lexeme.word == "table"
+        lexeme.word == "table"
+        and lexeme.kind is LexemeKind.WORD
         and before.text.lower() not in {".", "as"}
         for before, lexeme in pairwise(lexemes)
     ):
@@ -211,6 +211,8 @@ _ALLOWED_BASES: Final = (
     exp.JSONPath,
     exp.JSONPathPart,
 )
+_UNCONDITIONAL: Final = _ALLOWED & {exp.Alias, exp.Column, exp.Literal, exp.Ordered, exp.Paren}
+"""The most frequent of the nodes that are allowed whatever their arguments are."""
 REFUSED: Final = {
     exp.Comprehension: "a list comprehension",
     exp.HistoricalData: "AT (time travel)",
@@ -271,18 +273,20 @@ def position_of(element: exp.Expr) -> int | None:
     return sign * int(element.name) if is_number and element.name.isdigit() else None
 
 
-def check_tree(tree: exp.Expr, lexemes: list[Lexeme], quota: Quota) -> tuple[int, int]:
-    """Check every node of `tree`, and return its numbers of joins and set operations.
+def check_tree(nodes: Sequence[exp.Expr], lexemes: list[Lexeme], quota: Quota) -> tuple[int, int]:
+    """Check all `nodes` of a tree, and return its numbers of joins and set operations.
 
     Raises:
         InvalidQuery: If a name is a keyword in DuckDB.
         ReadOnly: If a part of the statement, such as a CTE, would modify data.
         UnsupportedQuery: If the statement uses an unsupported construct.
-        TextLimit: If it is nested too deeply or has too many joins, set operations or values.
+        TextLimit: If it has too many joins, set operations or values.
     """
     joins = set_operations = lambdas = 0
     words: list[exp.Identifier] = []
-    for node in _nodes(tree):
+    for node in nodes:
+        if type(node) in _UNCONDITIONAL:
+            continue
         if isinstance(node, exp.Identifier):
             if may_be_reserved(node):
                 words.append(node)
@@ -323,17 +327,27 @@ def check_complexity(joins: int, set_operations: int, quota: Quota) -> None:
             )
 
 
-def _nodes(tree: exp.Expr) -> Iterator[exp.Expr]:
-    pending = [(tree, 0)]
-    while pending:
-        node, depth = pending.pop()
-        if depth > MAX_TREE_DEPTH:
-            raise TextLimit(
-                f"The query exceeds the expression depth limit of {MAX_TREE_DEPTH}. Shorten "
-                "long chains of operators, for example by replacing OR with IN."
-            )
-        yield node
-        pending.extend((child, depth + 1) for child in node.iter_expressions())
+def nodes_of(tree: exp.Expr) -> tuple[exp.Expr, ...]:
+    """Return all nodes of `tree` in breadth-first order.
+
+    Raises:
+        TextLimit: If the tree is too deep.
+    """
+    nodes, first = [tree], 0
+    for _ in range(MAX_TREE_DEPTH + 1):
+        level, first = nodes[first:], len(nodes)
+        for node in level:
+            for value in node.args.values():
+                if isinstance(value, exp.Expr):
+                    nodes.append(value)
+                elif isinstance(value, list):
+                    nodes += [item for item in value if isinstance(item, exp.Expr)]
+        if first == len(nodes):
+            return tuple(nodes)
+    raise TextLimit(
+        f"The query exceeds the expression depth limit of {MAX_TREE_DEPTH}. Shorten "
+        "long chains of operators, for example by replacing OR with IN."
+    )
 
 
 def _check_node(node: exp.Expr) -> None:

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Final
 
 from sqlglot import exp
@@ -25,7 +26,7 @@ from accel_dask.model.datasets.rollup import Dimension, RollupTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.type_names import FLOATS
-from accel_dask.query_planner.bind.nodes import opaque_part, own_nodes
+from accel_dask.query_planner.bind.nodes import may_be_opaque, opaque_part, own_children, own_nodes
 from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.distribute.aggregates import call_name, is_aggregate, is_grouping
 from accel_dask.query_planner.gate.functions import AGGREGATES
@@ -49,6 +50,7 @@ _REFUSED: Final = (
     exp.IgnoreNulls,
     exp.RespectNulls,
 )
+_NEVER_REFUSED: Final = (exp.Identifier, exp.DataType)
 _DUPLICATE_INSENSITIVE: Final = frozenset(
     ["approx_count_distinct", "bit_and", "bit_or", "bool_and", "bool_or", "max", "min"]
 )
@@ -119,8 +121,11 @@ class RollupMatch:
         Raises:
             NoMatch: If the result could differ.
         """
-        fact = self._fact(rollup)
-        self._check_columns(fact)
+        name, columns = self._whole_fact.name, self._whole_fact.columns
+        dimensions = {folded(column.name): found for found, column in rollup.dimensions}
+        # Most rollups lack a dimension, so look at the measures only afterwards.
+        self._check_columns(Fact(name, columns, dimensions))
+        fact = Fact(name, columns, dimensions, dict(rollup.measures))
         edits = [edit for call in self._calls if (edit := self._rewritten(call, fact)) is not None]
         return edits + list(self._names(edits))
 
@@ -132,17 +137,11 @@ class RollupMatch:
             return False
         return True
 
+    @cached_property
     def _whole_fact(self) -> Fact:
         return Fact(
             name=folded(self._scan.reference.node.alias_or_name),
             columns={folded(column.name): column for column in self._scan.route.columns},
-        )
-
-    def _fact(self, rollup: RollupTable) -> Fact:
-        return replace(
-            self._whole_fact(),
-            dimensions={folded(column.name): found for found, column in rollup.dimensions},
-            measures=dict(rollup.measures),
         )
 
     # Checks that do not depend on the rollup
@@ -152,7 +151,7 @@ class RollupMatch:
         for clause, value in select.args.items():
             if value and clause not in _CLAUSES:
                 raise NoMatch(f"the query uses {clause.rstrip('_').upper()}")
-        if opaque := opaque_part(select):
+        if may_be_opaque(self._text.parsed.nodes) and (opaque := opaque_part(select)):
             raise NoMatch(f"the query uses {opaque}")
         distinct = select.args.get("distinct")
         if distinct is not None and distinct.args.get("on"):
@@ -160,13 +159,14 @@ class RollupMatch:
         if not self._scope.is_plain or _RANDOM.search(self._text.text):
             raise NoMatch("the query has an unsupported FROM clause or a random function")
         self._check_joins()
-        for node in self._own_nodes():
-            self._check_node(node)
-        for part in self._parts():
-            for node in own_nodes(part):
-                for query in node.iter_expressions():
-                    if isinstance(query, exp.Query) and not self._is_closed(query):
-                        raise NoMatch("a subquery may be correlated")
+        nodes = list(self._own_nodes())
+        for node in nodes:
+            if not isinstance(node, _NEVER_REFUSED):
+                self._check_node(node)
+        if len(self._text.parsed.find_all(exp.Query)) > 1:
+            for query in (child for node in nodes for child in node.iter_expressions()):
+                if isinstance(query, exp.Query) and not self._is_closed(query):
+                    raise NoMatch("a subquery may be correlated")
 
     def _is_closed(self, query: exp.Expr) -> bool:
         inner = query.this if isinstance(query, exp.Subquery) else query
@@ -220,21 +220,25 @@ class RollupMatch:
             dimension = fact.dimensions.get(name)
             if dimension is None or dimension.grain:
                 raise NoMatch(f"the join key {name} is not a dimension of the rollup")
-        for part in self._parts():
-            pending = [part]
-            while pending:
-                node = pending.pop()
-                if id(node) in self._bound.bindings.item_names:
-                    continue
-                if isinstance(node, exp.Window):
-                    pending += _in_window(node)
-                    continue
-                if is_aggregate(node):
-                    continue
-                if isinstance(node, exp.Column):
-                    self._check_column(node, fact)
-                    continue
-                pending += [c for c in node.iter_expressions() if not isinstance(c, exp.Query)]
+        for column in self._grouped_columns:
+            self._check_column(column, fact)
+
+    @cached_property
+    def _grouped_columns(self) -> list[exp.Column]:
+        """The column references outside aggregates, which are the same for every rollup."""
+        columns = []
+        pending = self._parts()[::-1]
+        while pending:
+            node = pending.pop()
+            if id(node) in self._bound.bindings.item_names:
+                continue
+            if isinstance(node, exp.Column):
+                columns.append(node)
+            elif isinstance(node, exp.Window):
+                pending += _in_window(node)
+            elif not is_aggregate(node):
+                pending += own_children(node)
+        return columns
 
     def _check_column(self, column: exp.Column, fact: Fact) -> None:
         found = self._scope.resolve(column)
@@ -402,7 +406,7 @@ def _calls_in(part: exp.Expr) -> Iterator[exp.Expr]:
         if is_aggregate(node):
             yield node
             continue
-        pending += [child for child in node.iter_expressions() if not isinstance(child, exp.Query)]
+        pending += own_children(node)
 
 
 def _in_window(window: exp.Window) -> list[exp.Expr]:

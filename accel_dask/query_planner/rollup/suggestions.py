@@ -141,7 +141,7 @@ class _Requirements(RollupMatch):
         """
         columns = {folded(column.name): column for column in self._scan.route.columns}
         raw = {name: Dimension(column.name) for name, column in columns.items()}
-        fact = _AnyRollup(self._whole_fact().name, columns, raw)
+        fact = _AnyRollup(self._whole_fact.name, columns, raw)
         self._check_columns(fact)
         for name in self._joined & columns.keys():
             self._record_use(name, {""})

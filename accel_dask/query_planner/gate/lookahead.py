@@ -1,0 +1,73 @@
+"""Speeds up sqlglot's parser by skipping the grammar rules that the next token excludes.
+
+sqlglot calls a dozen nested methods for every operand, one for each level of operator precedence,
+and tries many alternatives at the innermost level. Most operands are not followed by an operator.
+The shortcuts in this module do not change the syntax tree.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from sqlglot import exp
+from sqlglot.parsers.duckdb import DuckDBParser
+from sqlglot.tokenizer_core import TokenType
+
+_T = TokenType
+_ENDS_OF_ITEM: Final = frozenset([_T.COMMA, _T.R_PAREN])
+ENDS_OF_EXPRESSION: Final = _ENDS_OF_ITEM | {
+    _T.ALIAS, _T.ELSE, _T.END, _T.FROM, _T.GROUP_BY, _T.ORDER_BY, _T.SENTINEL, _T.THEN, _T.WHERE,
+}  # fmt: skip
+"""Common tokens that cannot continue an expression."""
+ENDS_OF_OPERAND: Final = ENDS_OF_EXPRESSION | {_T.AND, _T.EQ, _T.GTE, _T.IN, _T.LTE, _T.NEQ, _T.OR}
+"""Common tokens that cannot continue an operand of a comparison. `<` and `>` may begin a shift."""
+_NEVER_QUERIES: Final = frozenset([_T.IDENTIFIER, _T.NUMBER, _T.STRING, _T.VAR])
+_OPENING, _NAME = _T.L_PAREN, _T.VAR
+
+
+class LookaheadParser(DuckDBParser):
+    """DuckDB's parser with shortcuts for simple operands."""
+
+    _ahead: tuple[int, exp.Expr | None] | None = None
+    """The operand that `_sole_operand` has put back, as (index of the next token, node)."""
+
+    def _sole_operand(self, ends: frozenset[TokenType]) -> exp.Expr | None:
+        """Parse an operand, and return it if one of `ends` follows.
+
+        Otherwise put the operand back and return None. The caller must then descend to
+        `_parse_unary`, which takes the operand without parsing it again.
+        """
+        first = self._index
+        node = self._parse_unary()
+        if node is not None and self._curr.token_type in ends:
+            return node
+        self._ahead = self._index, node
+        self._index = first  # No rule examines a token on the way down to `_parse_unary`.
+        return None
+
+    def _parse_unary(self) -> exp.Expr | None:
+        if self._ahead is not None:
+            (self._index, node), self._ahead = self._ahead, None
+            return node
+        token = self._curr
+        if token.token_type is _OPENING:
+            node = self._parse_paren()
+        elif (
+            token.token_type is _NAME
+            and self._next.token_type is _OPENING
+            and token.text.upper() not in self.NO_PAREN_FUNCTION_PARSERS
+        ):
+            node = self._parse_function()
+        else:
+            return super()._parse_unary()
+        return node if self._curr.token_type in ENDS_OF_OPERAND else self._parse_column_ops(node)
+
+    def _parse_select(self, *args: Any, **kwargs: Any) -> exp.Expr | None:
+        if self._curr.token_type in _NEVER_QUERIES:
+            return None
+        return super()._parse_select(*args, **kwargs)
+
+    def _parse_alias(self, this: exp.Expr | None, explicit: bool = False) -> exp.Expr | None:
+        if self._curr.token_type in _ENDS_OF_ITEM:
+            return this
+        return super()._parse_alias(this, explicit)
