@@ -20,6 +20,7 @@ from accel_dask.executor.engine.errors import clean_text, kind_of, may_be_broken
 from accel_dask.executor.engine.running import RunningQuery
 from accel_dask.executor.engine.threads import EngineThreads
 from accel_dask.executor.engine.watchdog import Watchdog
+from accel_dask.executor.engine.zone_offsets import ZoneOffsets
 from accel_dask.executor.parts.inputs import Peers
 from accel_dask.executor.spec import ExecutorSpec
 from accel_dask.model.ids import ShardId
@@ -90,6 +91,7 @@ class Engine:
         self.part_threads = EngineThreads(spec.tenant, "query parts", quota.concurrency, None)
         self.peers = Peers(spec.tenant, quota, bytes.fromhex(spec.ticket_key))
         self.connections = ConnectionPool(self.cursor)
+        self.zone_offsets = ZoneOffsets(self.cursor)
         self.sent_schemas = SentSchemas()
         self.cpu = CpuMeter()
         self.watchdog = Watchdog(spec.stuck_seconds, on_stuck, cpu=self.cpu, die_frozen=die_frozen)

@@ -39,6 +39,7 @@ from accel_dask.executor.engine.statement import check_select
 from accel_dask.executor.engine.streaming import open_stream
 from accel_dask.executor.engine.threads import EngineThread, EngineThreads
 from accel_dask.executor.engine.watchdog import StopReason, Watchdog
+from accel_dask.executor.engine.zone_offsets import ZoneOffsets
 from accel_dask.executor.parts.gathered import Inputs, InputStats
 from accel_dask.executor.parts.inputs import Fetch, Peers
 from accel_dask.executor.parts.part_types import with_types
@@ -55,6 +56,7 @@ class QueryEngine(Protocol):
     threads: EngineThreads
     part_threads: EngineThreads
     connections: ConnectionPool
+    zone_offsets: ZoneOffsets
     sent_schemas: SentSchemas
     peers: Peers
     cpu: CpuMeter
@@ -388,7 +390,7 @@ class RunningQuery:
         self.is_complete = True
 
     def _execute(self, cursor: duckdb.DuckDBPyConnection, values: list[Any] | None) -> None:
-        sql = self._ticket.sql
+        sql = self._engine.zone_offsets.expand(self._ticket.sql)
         rows = READ_ELEMENTS if "unnest" in sql.lower() else READ_ROWS
         self._reader, types = open_stream(cursor, sql, values, rows)
         self._sent = self._sent_schema(self._reader.schema, types)

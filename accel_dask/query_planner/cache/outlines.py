@@ -19,7 +19,12 @@ from accel_dask.model.ids import DatasetId
 from accel_dask.model.serving.ticket import DATA_TABLE
 from accel_dask.model.tenant import Quota
 from accel_dask.query_planner.cache.pruning import Values
-from accel_dask.query_planner.distribute.split import scan_sql, statement_sql, with_fragment
+from accel_dask.query_planner.distribute.split import (
+    dataset_scans,
+    scan_sql,
+    statement_sql,
+    with_fragment,
+)
 from accel_dask.query_planner.duckdb_workarounds import work_around_engine_bugs
 from accel_dask.query_planner.gate.places import with_values
 from accel_dask.query_planner.month_starts import optimize_date_trunc
@@ -47,16 +52,16 @@ class Outline(NamedTuple):
     parsed: ParsedQuery
     """The statement after the rollup rewrite. Its literals are those of an earlier statement."""
     sql: SqlTemplate
-    """The first slots are for the literals, and the remaining slots are for `tables`."""
-    tables: tuple[tuple[int, Callable[[], Sequence[Column]]], ...]
-    """For each FROM item, the index of its scan and a function that returns its columns."""
+    """The first slots are for the literals, and the remaining slots are for `parts`."""
+    parts: tuple[Callable[[QueryDraft], str], ...]
+    """The functions that return the SQL which depends on the shards, such as a FROM item."""
     reasons: tuple[str, ...]
     """The notes of the passes that the outline replaces."""
 
     def split(self, draft: QueryDraft, values: Values, context: PlanContext) -> QueryDraft:
         """Return `draft` with the fragment that reads its scans and has the literals `values`."""
-        tables = [scan_sql(draft.scans[index], columns) for index, columns in self.tables]
-        return optimize_date_trunc(with_fragment(draft, self.sql.fill([*values, *tables])), context)
+        parts = [part(draft) for part in self.parts]
+        return optimize_date_trunc(with_fragment(draft, self.sql.fill([*values, *parts])), context)
 
 
 class FormOutlines:
@@ -102,22 +107,31 @@ class FormOutlines:
         # The SQL for a series contains a limit, which depends on the number of rows in the shards.
         if draft.spread or draft.parsed.series:
             return None
-        tables: list[tuple[int, Callable[[], Sequence[Column]]]] = []
+        parts: list[Callable[[QueryDraft], str]] = []
 
-        def slot(scan: Scan, columns: Callable[[], Sequence[Column]]) -> str:
-            used = columns()
-            tables.append(([one is scan for one in scans].index(True), lambda: used))
-            return marker(len(values) + len(tables) - 1)
+        def slot(part: Callable[[QueryDraft], str]) -> str:
+            parts.append(part)
+            return marker(len(values) + len(parts) - 1)
+
+        def table(scan: Scan, columns: Callable[[], Sequence[Column]]) -> str:
+            index, used = [one is scan for one in scans].index(True), columns()
+            return slot(lambda later: scan_sql(later.scans[index], lambda: used))
+
+        def from_shards(scan: Scan, write: Callable[[Scan], str]) -> str:
+            index = [one is scan for one in scans].index(True)
+            return slot(lambda later: write(dataset_scans(later)[index]))
 
         try:
             marked = with_values(draft.parsed, [marker(n) for n in range(len(values))])
             scans = _with_references(draft.scans, marked)
-            sql = statement_sql(replace(draft, parsed=marked, scans=scans), context, slot)
+            sql = statement_sql(
+                replace(draft, parsed=marked, scans=scans), context, table, from_shards
+            )
         finally:
             with_values(draft.parsed, values)
         reasons = work_around_engine_bugs(replace(draft, reasons=()), context).reasons
         inputs = _inputs(draft, context)
-        outline = Outline(inputs, draft.parsed, SqlTemplate.parse(sql), tuple(tables), reasons)
+        outline = Outline(inputs, draft.parsed, SqlTemplate.parse(sql), tuple(parts), reasons)
         if outline.split(draft, values, context).fragments != draft.fragments:
             return None
         self._outlines = [outline, *self._outlines][:_MAX_OUTLINES]
@@ -125,7 +139,7 @@ class FormOutlines:
 
 
 def _inputs(draft: QueryDraft, context: PlanContext) -> _Inputs:
-    scans = zip((draft.before_rollups or draft).scans, draft.scans, strict=True)
+    scans = zip(dataset_scans(draft), draft.scans, strict=True)
     return context.quota, [
         (base.route.dataset_id, base.route.columns, _rollup_of(scan)) for base, scan in scans
     ]

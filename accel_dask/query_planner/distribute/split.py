@@ -9,6 +9,7 @@ from functools import partial
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.query_planner.bind.columns import UsedColumns
 from accel_dask.query_planner.bind.scopes import Names
+from accel_dask.query_planner.distribute.ranges import FromShards, range_edits
 from accel_dask.query_planner.distribute.spread import spread_fragment
 from accel_dask.query_planner.distribute.ties import Relation, first_rows_edits, tie_edits
 from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
@@ -37,7 +38,16 @@ def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     """
     if draft.spread is not None:
         return spread_fragment(draft, context)
-    return with_fragment(draft, statement_sql(draft, context, scan_sql))
+
+    def from_shards(scan: Scan, write: Callable[[Scan], str]) -> str:
+        return write(dataset_scans(draft)[[one is scan for one in draft.scans].index(True)])
+
+    return with_fragment(draft, statement_sql(draft, context, scan_sql, from_shards))
+
+
+def dataset_scans(draft: QueryDraft) -> tuple[Scan, ...]:
+    """Return the scans of `draft` as they were before any of them was changed to read a rollup."""
+    return (draft.before_rollups or draft).scans
 
 
 def scan_sql(scan: Scan, columns: Callable[[], Sequence[Column]]) -> str:
@@ -46,11 +56,13 @@ def scan_sql(scan: Scan, columns: Callable[[], Sequence[Column]]) -> str:
     return restore_parameters(scan_relation(scan, shard_ids(scan), named))
 
 
-def statement_sql(draft: QueryDraft, context: PlanContext, relation: Relation) -> str:
+def statement_sql(
+    draft: QueryDraft, context: PlanContext, relation: Relation, from_shards: FromShards
+) -> str:
     """Return the SQL for an executor that has all shards.
 
-    The plan cache reuses this SQL for other shards and epochs. Only `relation` may therefore look
-    at the shards and edges of a scan.
+    The plan cache reuses this SQL for other shards and epochs. Only `relation` and `from_shards`
+    may therefore look at the shards and edges of a scan.
     """
     assert draft.parsed is not None
     names = Names(draft)
@@ -67,8 +79,10 @@ def statement_sql(draft: QueryDraft, context: PlanContext, relation: Relation) -
     guards = guard_edits(draft.series, text)
     ties = [*tie_edits(draft.parsed.tree, text, names)]
     text.edits.extend([*guards, *name_preserving_edits(draft.parsed, [*prefixes, *guards, *ties])])
+    text.edits.extend([*range_edits(text, names, from_shards)])
     if ties:
-        text.edits.extend([*ties, *first_rows_edits(draft.parsed.tree, text, names, relation)])
+        first_rows = first_rows_edits(draft.parsed.tree, text, names, relation, from_shards)
+        text.edits.extend([*ties, *first_rows])
     return text.all()
 
 

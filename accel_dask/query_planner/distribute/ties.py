@@ -21,6 +21,8 @@ from accel_dask.query_planner.bind.result_columns import is_by_all, ordered_by
 from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.bind.sources import Output
 from accel_dask.query_planner.distribute.aggregates import aggregates_in_subquery, calls_in
+from accel_dask.query_planner.distribute.latest_rows import LIMITS, TYPES, Probe
+from accel_dask.query_planner.distribute.ranges import FromShards
 from accel_dask.query_planner.gate.functions import UNREPEATABLE
 from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit, Scan
@@ -59,16 +61,28 @@ class FirstRows(NamedTuple):
             names |= {folded(part.name) for column in found for part in column.parts}
         return [column for column in self.scan.route.columns if folded(column.name) in names]
 
-    def condition(self, text: SplicedText, relation: str) -> str:
+    def probe(self) -> Probe | None:
+        """Return the subquery that bounds the sort column, if the query selects the latest rows."""
+        columns = self.columns()
+        (column,) = (column for column in columns if folded(column.name) == self.key)
+        is_latest = "desc" in self.direction.lower() and column.type in TYPES
+        is_useful = is_latest and self.rows in LIMITS
+        return Probe(self.scan, column, columns, self.rows, self.where) if is_useful else None
+
+    def condition(self, text: SplicedText, relation: str, bound: str = "") -> str:
         """Return a WHERE condition that discards the rows beyond the LIMIT.
 
         A row is kept if its sort value is NULL, or is among the first `self.rows` sort values in
-        the FROM item `relation`.
+        the FROM item `relation`. `bound` is SQL for a lower bound of those values, if one is known.
         """
         where = self.where
         name = quoted(self.scan.reference.node.alias_or_name)
         span = text.span(where) if where is not None else None
-        filtered = f" WHERE {text.cut(*span)}" if span else ""
+        given = text.cut(*span) if span else ""
+        if bound:
+            bounded = f"({self.column} >= {bound} OR {self.column} IS NULL)"
+            given = f"({given}) AND {bounded}" if given else bounded
+        filtered = f" WHERE {given}" if given else ""
         keys = (
             f"SELECT {self.column} FROM {relation} AS {name}{filtered} "  # noqa: S608 - quoted names
             f"ORDER BY 1{self.direction} LIMIT {self.rows}"
@@ -103,7 +117,7 @@ def _queries(tree: exp.Expr, text: str) -> Iterator[exp.Expr]:
 
 
 def first_rows_edits(
-    tree: exp.Expr, text: SplicedText, names: Names, relation: Relation
+    tree: exp.Expr, text: SplicedText, names: Names, relation: Relation, from_shards: FromShards
 ) -> Iterator[Edit]:
     """Yield edits that add `FirstRows.condition` to the WHERE clause of the outermost query.
 
@@ -112,7 +126,13 @@ def first_rows_edits(
     first = first_rows(tree, text, names) if isinstance(tree, exp.Select) else None
     if first is None:
         return
-    condition = first.condition(text, relation(first.scan, first.columns))
+    probe = first.probe()
+    bound = probe.sql(text, from_shards) if probe else ""
+    if probe and probe.rejects_nulls:
+        # DuckDB skips row groups with this comparison only if it is not inside an OR.
+        condition = f"{first.column} >= {bound}"
+    else:
+        condition = first.condition(text, relation(first.scan, first.columns), bound)
     if first.where is None:
         span = text.span(tree.args["from_"])
         if span is not None:

@@ -7,7 +7,7 @@ contains a matching row. This module performs no I/O.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -72,6 +72,14 @@ def prune_shards(
         here = RemainingShards(shards=tuple(shards), columns=_columns(instance))
         found[id(instance.node)] = here if before is None else _union(before, here)
     return tuple(found.get(id(node)) or _all_shards(route) for node, route in tables)
+
+
+def value_range(route: DatasetRoute, column: int, shards: Iterable[int]) -> tuple[int, int] | None:
+    """Return the bounds of an integer or time column in `shards`, or None if they are unknown."""
+    lowers, uppers, _ = BOUNDS.bounds(route, column)
+    bounds = [one for i in shards if lowers[i] is not HIGHEST for one in (lowers[i], uppers[i])]
+    known = [bound for bound in bounds if isinstance(bound, int)]
+    return (min(known), max(known)) if known and len(known) == len(bounds) else None
 
 
 def _all_shards(route: DatasetRoute) -> RemainingShards:

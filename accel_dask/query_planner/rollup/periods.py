@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import datetime as dt
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -19,7 +19,6 @@ from sqlglot import exp
 
 from accel_dask.model.datasets.time_grains import GRAIN_SECONDS, UNIFORM_GRAINS, bucket_bounds
 from accel_dask.model.names import folded
-from accel_dask.model.routing import DatasetRoute
 from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes
 from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.bind.sources import kind_of
@@ -32,8 +31,7 @@ from accel_dask.query_planner.prune.constants import (
     constant_of,
     ranges_for,
 )
-from accel_dask.query_planner.prune.predicates import HIGHEST
-from accel_dask.query_planner.prune.shards import BOUNDS
+from accel_dask.query_planner.prune.shards import BOUNDS, value_range
 from accel_dask.query_planner.rollup.grains import SECOND, BucketProof, TimeRange
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
@@ -186,7 +184,7 @@ def rows_in(period: Period, edge: Edge) -> int:
     """Estimate the number of rows in `edge`, assuming that they are spread evenly over time."""
     rows, length = 0, GRAIN_SECONDS[period.grain] * SECOND
     for index in edge.shards:
-        span = time_range(period.route, period.column, [index])
+        span = value_range(period.route, period.column, [index])
         covered = span[1] - span[0] if span else _ASSUMED_SPAN
         rows += (period.route.shards[index].rows or 0) * length // max(covered, length)
     return rows if edge.is_literal else rows // len(edge.shards)
@@ -205,7 +203,7 @@ def selected_share(period: Period) -> float:
     for index in period.shards:
         rows = period.route.shards[index].rows or 0
         total += rows
-        if span := time_range(period.route, period.column, [index]):
+        if span := value_range(period.route, period.column, [index]):
             first, end = span[0], span[1] + 1
             overlap = min([end, *ends]) - max([first, *starts])
             selected += rows * max(0, overlap) / (end - first)
@@ -304,21 +302,13 @@ def limit_sql(text: SplicedText, node: exp.Expr) -> str:
     return text.cut(*span)
 
 
-def time_range(route: DatasetRoute, column: int, shards: Iterable[int]) -> TimeRange | None:
-    """Return the bounds of a time column in `shards`, or None if the statistics lack them."""
-    lowers, uppers, _ = BOUNDS.bounds(route, column)
-    bounds = [one for i in shards if lowers[i] is not HIGHEST for one in (lowers[i], uppers[i])]
-    known = [bound for bound in bounds if isinstance(bound, int)]
-    return (min(known), max(known)) if known and len(known) == len(bounds) else None
-
-
 def _era(scan: Scan, column: int) -> TimeRange | None:
     """Return the bounds of a time column in the scan's shards, rounded outward to four years.
 
     Because of the rounding, statements that read different shards can share one analysis. A scan
     that has not been pruned yet counts as reading all shards.
     """
-    times = time_range(scan.route, column, scan.shards or range(len(scan.route.shards)))
+    times = value_range(scan.route, column, scan.shards or range(len(scan.route.shards)))
     return times and (times[0] // _ERA * _ERA, (times[1] // _ERA + 1) * _ERA)
 
 

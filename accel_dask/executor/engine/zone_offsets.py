@@ -1,0 +1,76 @@
+"""Replaces time zone conversions with additions, where the planner has left a hint.
+
+DuckDB's `timezone` function takes about 170 ns per row, because it consults a calendar. Between two
+clock changes, adding a constant gives the same result. The constants come from DuckDB itself,
+because another copy of the time zone database could disagree with DuckDB's.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import lru_cache
+from itertools import groupby
+from typing import Final
+
+import duckdb
+
+from accel_dask.model.serving.zone_hints import HINT, MAX_DAYS, PREFIX
+
+_DAY: Final = 86_400_000_000
+_HINT_OR_QUOTED: Final = re.compile(rf"""{HINT.pattern}|'[^']*'|"[^"]*\"""", re.ASCII)
+"""Matches a hint. It also matches strings and quoted names, whose contents must not be changed."""
+_OTHER_QUOTES: Final = re.compile(r"\$[^\s$]*\$|\\'")
+_OFFSETS_SQL: Final = (
+    "SELECT epoch_us(timezone($1, make_timestamptz(midnight))) - midnight "
+    "FROM range($2, $3, $4) AS days(midnight) ORDER BY midnight"
+)
+
+
+class ZoneOffsets:
+    """Expands the hints of `zone_hints` in statements. Thread-safe."""
+
+    def __init__(self, new_cursor: Callable[[], duckdb.DuckDBPyConnection]) -> None:
+        self._new_cursor = new_cursor
+        self._cached_spans = lru_cache(maxsize=256)(self._spans)
+
+    def expand(self, sql: str) -> str:
+        """Return a statement that has the same result as `sql`, with its hints expanded."""
+        if PREFIX not in sql or _OTHER_QUOTES.search(sql):
+            return sql
+        return _HINT_OR_QUOTED.sub(self._expanded, sql)
+
+    def _expanded(self, hint: re.Match[str]) -> str:
+        if hint["zone"] is None:
+            return hint[0]
+        column = hint["column"]
+        arms = [
+            f"WHEN {column} >= make_timestamptz({start}) AND {column} < make_timestamptz({end}) "
+            f"THEN make_timestamp(epoch_us({column}) + {offset}) "
+            for start, end, offset in self._cached_spans(
+                hint["zone"], int(hint["first"]), int(hint["last"])
+            )
+        ]
+        return "".join((*arms, hint["otherwise"])) if arms else hint[0]
+
+    def _spans(self, zone: str, first_day: int, last_day: int) -> list[tuple[int, int, int]]:
+        """Return (start, end, offset) for each run of days without a clock change, latest first.
+
+        All values are microseconds. A day has no clock change if it starts with the same offset as
+        the next day, because no zone has ever changed its clocks and changed them back in one day.
+        """
+        if not 0 <= last_day - first_day <= MAX_DAYS:
+            return []
+        midnights = [first_day * _DAY, (last_day + 2) * _DAY, _DAY]
+        try:
+            with self._new_cursor() as cursor:
+                offsets = cursor.execute(_OFFSETS_SQL, [zone, *midnights]).fetchall()
+        except duckdb.Error:
+            return []  # If the zone is unknown, the statement itself reports the error.
+        spans, day = [], first_day
+        for (offset,), run in groupby(offsets):
+            length = len(list(run))
+            if length > 1:
+                spans.append((day * _DAY, (day + length - 1) * _DAY, offset))
+            day += length
+        return spans[::-1]

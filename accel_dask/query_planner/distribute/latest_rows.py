@@ -1,0 +1,130 @@
+"""Finds a lower bound for `ORDER BY time DESC LIMIT n` by reading a few recent rows.
+
+Rows are usually stored in ascending order of time. That is the worst case for DuckDB's top-N
+operator, because every row displaces an earlier one. However, any n rows that satisfy the query's
+conditions prove that no older row is part of the result. A subquery, the *probe*, looks for such
+rows in a short time window, and also in a long one in case the conditions are selective. The
+windows are only guesses: if both have fewer than n matching rows, the bound is minus infinity.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Iterator
+from functools import partial
+from typing import Final, NamedTuple
+
+from sqlglot import exp
+
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.names import folded, quoted
+from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only
+from accel_dask.query_planner.distribute.ranges import FromShards, column_range
+from accel_dask.query_planner.physical import SplicedText, relation_of
+from accel_dask.query_planner.plan import Scan
+
+TYPES: Final = frozenset(["TIMESTAMP", "TIMESTAMP WITH TIME ZONE"])
+LIMITS: Final = range(1, 1001)
+"""The values of n for which the probe is used."""
+_WINDOW_ROWS: Final = 4096
+"""The number of rows that the short window is expected to contain."""
+_LONGER: Final = 32
+"""The length of the long window relative to the short one."""
+_EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
+
+
+class _Window(NamedTuple):
+    """The SQL for the parts of a probe that depend on the shards."""
+
+    relation: str
+    """A FROM item with the newest shards."""
+    latest: str
+    """A string literal with the latest time in those shards."""
+    length: str
+    """The length of the short window in microseconds."""
+
+
+class Probe(NamedTuple):
+    """The subquery that finds a lower bound for the `rows` latest values of `column`."""
+
+    scan: Scan
+    column: Column
+    columns: list[Column]
+    """`column` and the columns that `where` reads."""
+    rows: int
+    where: exp.Expr | None
+
+    @property
+    def rejects_nulls(self) -> bool:
+        """Whether `where` is known to reject the rows in which the column is NULL."""
+        return any(True for _ in self._limits())
+
+    def sql(self, text: SplicedText, from_shards: FromShards) -> str:
+        """Return a scalar subquery that is never NULL, for the bound."""
+        relation, latest, length = (
+            from_shards(self.scan, partial(_part, index, self.column, self.columns))
+            for index in range(len(_Window._fields))
+        )
+        table, kind = quoted(self.scan.reference.node.alias_or_name), self.column.type
+        key = f"{table}.{quoted(self.column.name)}"
+        spans = (text.operand_span(node) for node, is_upper in self._limits() if is_upper)
+        ends = [latest, *(text.cut(*span) for span in spans if span)]
+        end = f"least({', '.join(f'TRY_CAST({end} AS {kind})' for end in ends)})"
+        span = text.span(self.where) if self.where is not None else None
+        given = f"({text.cut(*span)}) AND " if span else ""
+        short, long = (
+            f"{key} >= TRY({end} - to_microseconds({length}::BIGINT * {factor}))"
+            for factor in (1, _LONGER)
+        )
+        return (
+            f"(SELECT CASE WHEN count(*) FILTER ({short}) >= {self.rows} "  # noqa: S608 - quoted names
+            f"THEN min({key}) FILTER ({short}) WHEN count(*) >= {self.rows} THEN min({key}) "
+            f"ELSE '-infinity' END FROM {relation} AS {table} WHERE {given}{long})"
+        )
+
+    def _limits(self) -> Iterator[tuple[exp.Expr, bool]]:
+        """Yield (constant, whether it is an upper limit) for the comparisons of the column."""
+        for part in conjuncts_of(self.where) if self.where is not None else ():
+            if isinstance(part, exp.Between) and has_only(part, "this", "low", "high"):
+                sides = [(part.this, part.args["high"], True)]
+            elif isinstance(part, exp.LT | exp.LTE | exp.GT | exp.GTE):
+                is_less = isinstance(part, exp.LT | exp.LTE)
+                sides = [(part.left, part.right, is_less), (part.right, part.left, not is_less)]
+            else:
+                continue
+            for column, limit, is_upper in sides:
+                if self._is_column(column) and not limit.find(exp.Column):
+                    yield limit, is_upper
+
+    def _is_column(self, node: exp.Expr) -> bool:
+        if not isinstance(node, exp.Column):
+            return False
+        table, name = folded(self.scan.reference.node.alias_or_name), folded(self.column.name)
+        path = [folded(part.name) for part in node.parts]
+        # If the table has a column of the same name, `table.name` could be a field of a struct.
+        is_ambiguous = any(folded(column.name) == table for column in self.columns)
+        return path == [name] or (path == [table, name] and not is_ambiguous)
+
+
+def _part(index: int, column: Column, columns: list[Column], scan: Scan) -> str:
+    return _window(column, columns, scan)[index]
+
+
+def _window(column: Column, columns: list[Column], scan: Scan) -> _Window:
+    """Choose the newest shards of `scan`, and a window with about `_WINDOW_ROWS` of their rows."""
+    shards = scan.route.shards
+
+    def relation(indexes: list[int]) -> str:
+        return relation_of(scan.route, [shards[index].shard_id for index in indexes], columns)
+
+    ranges = {i: found for i in scan.shards if (found := column_range(scan, column, [i]))}
+    newest, rows = [], 0
+    for index in sorted(ranges, key=lambda index: ranges[index][1], reverse=True):
+        newest.append(index)
+        rows += shards[index].rows or 0
+        if rows >= _WINDOW_ROWS:
+            first, last = min(ranges[i][0] for i in newest), ranges[newest[0]][1]
+            latest = (_EPOCH + dt.timedelta(microseconds=last)).isoformat(" ")
+            length = (last - first) * _WINDOW_ROWS // rows
+            return _Window(relation(newest), f"'{latest}'", str(length))
+    return _Window(relation(list(scan.shards)), "'-infinity'", "0")

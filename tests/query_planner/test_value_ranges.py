@@ -1,0 +1,173 @@
+"""Rewrites that use the shards' ranges of values return the same results as plain DuckDB."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+import pytest
+from cut_site import Site, cut_site
+
+from accel_dask.executor.engine.zone_offsets import ZoneOffsets
+from accel_dask.model.datasets.dataset import ColdPolicy
+from accel_dask.model.routing import RoutingTable
+from accel_dask.query_planner.cache.plans import PlanCache
+from accel_dask.query_planner.pipeline import plan_query
+from accel_dask.query_planner.plan import PlanContext
+
+ROWS = 48_000
+# Two rows share each time, and there are no rows for 200 days in the middle of the last shard.
+EVENTS = f"""
+SELECT i AS k, i % 5 AS g, nullif(i * 7 % 40_009 - 20_000, 5)::INTEGER AS customer,
+    CASE WHEN i % 9973 <> 1 THEN
+        to_timestamp(1_640_995_200 + i // 2 * 1800 + (i > 45_000)::INT * 17_280_000) END AS ts,
+    ts::TIMESTAMP AS naive
+FROM range({ROWS}) r(i)
+"""
+BERLIN = "ts AT TIME ZONE 'Europe/Berlin'"
+ADDITION, BITMAP, PROBE = "make_timestamp(epoch_us(", "bitstring_agg(", "to_microseconds("
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    with cut_site(EVENTS, rows=ROWS) as site:
+        yield site
+
+
+def _checked(site: Site, sql: str) -> str:
+    """Compare the rows, names and types with the oracle's, and return the executor's SQL."""
+    physical = ZoneOffsets(site.engine.cursor).expand(site.physical(sql))
+    found = site.engine.sql(physical).to_arrow_table()
+    expected = site.oracle.sql(sql).to_arrow_table()
+    assert found.schema == expected.schema
+    assert found.equals(expected)
+    return physical
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"SELECT ({BERLIN})::DATE AS d, count(*) AS n FROM events GROUP BY 1 ORDER BY 1",
+        (
+            f"SELECT hour({BERLIN}) AS h, count(*) AS n FROM events e "
+            "GROUP BY hour(timezone('Europe/Berlin', e.TS)) ORDER BY 1"
+        ),
+        "SELECT\"ts\"AT TIME ZONE'Asia/Kathmandu'AS t FROM events ORDER BY k",
+        f"SELECT k FROM events WHERE {BERLIN} < '2022-10-30 02:30' ORDER BY ts DESC, k LIMIT 9",
+    ],
+)
+def test_time_zone_conversion_becomes_an_addition(site: Site, sql: str) -> None:
+    assert ADDITION in _checked(site, sql)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        f"SELECT {BERLIN} FROM events ORDER BY k",
+        "SELECT naive AT TIME ZONE 'Europe/Berlin' AS t FROM events ORDER BY k",
+        f"SELECT {BERLIN} AS t FROM (SELECT k, naive AS ts FROM events) ORDER BY k",
+        (
+            f"SELECT {BERLIN} + INTERVAL 1 DAY AS t FROM events "
+            "GROUP BY timezone('Europe/Berlin', ts) ORDER BY 1"
+        ),
+        (
+            "SELECT g, max(naive) AS ts FROM events GROUP BY g "
+            f"HAVING typeof({BERLIN}) <> 'TIMESTAMP' ORDER BY g"
+        ),
+        (
+            "SELECT list_transform([naive], lambda ts: timezone('Europe/Berlin', ts)) AS t "
+            "FROM events WHERE g = 0 ORDER BY k"
+        ),
+    ],
+)
+def test_other_time_zone_conversions_are_unchanged(site: Site, sql: str) -> None:
+    assert ADDITION not in _checked(site, sql)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT count(DISTINCT customer) AS n FROM events",
+        "SELECT count(DISTINCT e.customer) / count(*) AS n, max(k) FROM events e WHERE g = 1",
+        "SELECT count(DISTINCT customer) AS n FROM events WHERE g + k = -1",
+        "SELECT count(DISTINCT k) AS n FROM range(-3, 9) r(i) LEFT JOIN events ON k % 9000 = i",
+    ],
+)
+def test_distinct_integers_are_counted_with_a_bitmap(site: Site, sql: str) -> None:
+    assert BITMAP in _checked(site, sql)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT count(DISTINCT customer) FROM events",
+        "SELECT count(DISTINCT g) AS n, count(DISTINCT ts) AS m FROM events",
+        "SELECT count(DISTINCT customer) AS n FROM events GROUP BY g ORDER BY g",
+        "SELECT count(DISTINCT customer) FILTER (g = 1) AS n FROM events",
+        "SELECT count(DISTINCT customer) OVER () AS n FROM events WHERE k % 999 = 0",
+        "SELECT count(DISTINCT k) AS n FROM (SELECT k * 2 AS k FROM events)",
+        "SELECT count(DISTINCT k) AS n FROM (SELECT k FROM events UNION ALL SELECT -1)",
+    ],
+)
+def test_other_distinct_counts_are_unchanged(site: Site, sql: str) -> None:
+    assert BITMAP not in _checked(site, sql)
+
+
+def test_bounds_of_cold_datasets_do_not_size_a_bitmap(site: Site) -> None:
+    context = _with_route(site, cold=ColdPolicy.ALLOW)
+    plan = plan_query("SELECT count(DISTINCT customer) AS n FROM events", context)
+    assert BITMAP not in plan.fragments[0].sql
+
+
+@pytest.mark.parametrize("order", ["ts DESC", "ts DESC NULLS FIRST", "naive DESC"])
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "true",
+        "g = 1",
+        "ts < '2022-06-01' AND naive <= DATE '2022-06-01'",
+        "'2022-03-01' < e.ts AND naive BETWEEN '2022-01-01' AND '2023-02-01'",
+        "ts < '2023-10-01' AND naive < '2023-10-01'",  # in the gap
+        "ts < '2022-05-06 01:00' AND naive < '2022-05-06 01:00'",  # just after a shard's start
+        "ts < 'infinity' AND k % 5000 = 0",
+        "ts < '2022-06-01' OR naive IS NULL",
+        "ts < NULL",
+    ],
+)
+def test_latest_rows_are_bounded_by_a_probe(site: Site, order: str, condition: str) -> None:
+    sql = f"SELECT k, g FROM events e WHERE {condition} ORDER BY {order}, k LIMIT 20 OFFSET 1"
+    assert PROBE in _checked(site, sql)
+
+
+def test_probe_reads_only_the_newest_shard(site: Site) -> None:
+    physical = site.physical(
+        "SELECT k FROM events WHERE ts > '2020-01-01' ORDER BY ts DESC LIMIT 7"
+    )
+    assert [physical.count(shard.shard_id) for shard in site.route.shards] == [1, 1, 1, 2]
+    probe = physical[physical.index("(SELECT CASE WHEN") : physical.rindex(" ORDER BY")]
+    [(bound,)] = site.engine.sql(f"SELECT epoch({probe})").fetchall()
+    [(kept,)] = site.oracle.sql(
+        f"SELECT count(*) FROM events WHERE epoch(ts) >= {bound}"
+    ).fetchall()
+    assert 7 <= kept < ROWS // 8
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        f"SELECT max({BERLIN}) AS t, count(DISTINCT k) AS n FROM events WHERE ts < '{{}}'",
+        "SELECT k FROM events WHERE ts < '{}' ORDER BY ts DESC LIMIT 5",
+    ],
+)
+def test_cached_plans_use_the_ranges_of_their_own_shards(site: Site, form: str) -> None:
+    cache = PlanCache()
+    for context in (_with_route(site, shards=site.route.shards[:3]), site.context):
+        for day in ("2022-02-01", "2022-02-02", "2022-12-01", "2024-01-01", "2024-01-02"):
+            sql = form.format(day)
+            assert cache.plan(sql, context).fragments == plan_query(sql, context).fragments
+
+
+def _with_route(site: Site, **changes: object) -> PlanContext:
+    route = replace(site.route, **changes)  # type: ignore[arg-type]
+    routing = RoutingTable(1, {route.dataset_id: route}, {}, {}, b"")
+    return replace(site.context, routing=routing)
