@@ -27,6 +27,7 @@ from accel_dask.query_planner.cache import known_form, plans
 from accel_dask.query_planner.cache.plans import PlanCache
 from accel_dask.query_planner.pipeline import plan_query
 from accel_dask.query_planner.plan import PlanContext, QueryPlan
+from flightsql_gateway.pipeline.execution.tickets import COUNTED_ROWS, is_worth_counting
 
 ACME: Final = TenantId("acme")
 EVENTS: Final = DatasetId(ACME, "events")
@@ -165,3 +166,11 @@ def test_limits_apply_to_the_shards_of_each_statement() -> None:
         cache.plan(FORMS[0].format("2025-01-02", "2025-01-08", kind), context)
     with pytest.raises(ScanLimit):
         cache.plan(FORMS[0].format("2025-01-02", "2025-02-08", 1), context)
+
+
+def test_rows_are_not_counted_for_a_rollup_with_large_edge_shards() -> None:
+    sql = "SELECT count(*) FROM events WHERE ts >= ?"
+    scan, rollup = (plan_query(sql, _context(1, 6, rollups)) for rollups in ((), (HOURS,)))
+    assert (rollup.verdict.scan_rows or 0) >= COUNTED_ROWS
+    assert is_worth_counting(scan)
+    assert not is_worth_counting(rollup)

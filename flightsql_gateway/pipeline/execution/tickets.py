@@ -77,8 +77,12 @@ def ticket_of(
 def is_worth_counting(plan: QueryPlan) -> bool:
     """Return whether DuckDB should count the rows that it scans.
 
-    Counting costs about 0.3 ms per executor, so it is disabled for short queries.
+    Counting costs about 1 ms per executor, so it is disabled for short queries. A query that reads
+    a rollup is assumed to be short. Its upper bound on the rows includes whole shards, of which it
+    reads only the partly selected time buckets.
     """
+    if any(used.rollup for used in plan.datasets):
+        return False
     rows = plan.verdict.scan_rows
     engines = 1 + sum(len(source.parts) for source in plan.fragments[0].inputs)
     return rows is None or rows >= COUNTED_ROWS * engines
