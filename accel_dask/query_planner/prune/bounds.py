@@ -46,6 +46,8 @@ class BoundsCache:
 
     def __init__(self, capacity: int = _MAX_DATASETS) -> None:
         self._entries: BoundedCache[DatasetId, _Entry] = BoundedCache(CacheBudget(capacity))
+        self._last: tuple[DatasetRoute, _Entry] | None = None
+        """The most recently used route and its entry. One query looks it up dozens of times."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -65,11 +67,14 @@ class BoundsCache:
         return bounds
 
     def _of(self, route: DatasetRoute) -> dict[tuple[int, tuple[Step, ...]], Bounds]:
+        last = self._last
+        if last is not None and last[0] is route:
+            return last[1].bounds
         entry = self._entries.get(route.dataset_id)
-        if entry is not None and entry.shards is route.shards:
-            return entry.bounds
-        entry = _Entry(route.shards, {})
-        self._entries.put(route.dataset_id, entry)
+        if entry is None or entry.shards is not route.shards:
+            entry = _Entry(route.shards, {})
+            self._entries.put(route.dataset_id, entry)
+        self._last = route, entry
         return entry.bounds
 
 

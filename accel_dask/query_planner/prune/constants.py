@@ -9,7 +9,7 @@ import calendar
 import math
 import re
 from collections.abc import Callable, Sequence
-from datetime import date
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import Final, NamedTuple
 
@@ -19,11 +19,13 @@ from accel_dask.query_planner.bind.nodes import has_only
 from accel_dask.query_planner.prune.predicates import Range, Value
 
 DAY_MICROSECONDS: Final = 86_400_000_000
-_EPOCH_DAY: Final = date(1970, 1, 1).toordinal()
+_EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
+_EPOCH_DAY: Final = _EPOCH.toordinal()
+_MICROSECOND: Final = timedelta(microseconds=1)
 
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d", re.ASCII)
 _TIMESTAMP: Final = re.compile(
-    r"(\d{4}-\d\d-\d\d)[ T]([01]\d|2[0-3]):([0-5]\d)(?::([0-5]\d)(?:\.(\d{1,6}))?)?", re.ASCII
+    r"\d{4}-\d\d-\d\d[ T](?:[01]\d|2[0-3]):[0-5]\d(?::[0-5]\d(?:\.\d{1,6})?)?", re.ASCII
 )
 _OFFSET: Final = re.compile(
     r"(.*:\d\d:\d\d(?:\.\d+)?)(?:Z|([+-])(0\d|1[0-4])(?::([0-5]\d))?)", re.ASCII
@@ -68,14 +70,12 @@ def instant(text: str) -> int | None:
 
     Return None if `text` is invalid or has a time zone.
     """
-    match = _TIMESTAMP.fullmatch(text)
-    if match is None:
+    if not _TIMESTAMP.fullmatch(text):
         return day_start(text)
-    start = day_start(match[1])
-    if start is None:
+    try:
+        return (datetime.fromisoformat(text) - _EPOCH) // _MICROSECOND
+    except ValueError:
         return None
-    seconds = (int(match[2]) * 60 + int(match[3])) * 60 + int(match[4] or 0)
-    return start + seconds * 1_000_000 + int((match[5] or "").ljust(6, "0"))
 
 
 def _zoned_instant(text: str) -> int | None:

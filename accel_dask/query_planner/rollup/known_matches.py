@@ -20,6 +20,9 @@ from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Edit, QueryDraft, Scan
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
 
+_MAX_MATCHES: Final = 3
+"""The number of matches for one table. Each is valid for a range of years; see `TimeUses.adopt`."""
+
 
 class KnownMatch:
     """A `RollupMatch` that caches its result for each rollup of the dataset."""
@@ -73,8 +76,8 @@ class KnownMatch:
         return offset if last < 0 else offset + self._offsets[last] - self._first_offsets[last]
 
 
-class _CachedMatches(dict[int, KnownMatch]):
-    """The latest match for each table in a statement form, keyed by the ID of the table's node."""
+class _CachedMatches(dict[int, list[KnownMatch]]):
+    """The latest matches for each table in a statement form, keyed by the ID of the table's node."""
 
 
 def known_match(select: exp.Select, scan: Scan, text: SplicedText, draft: QueryDraft) -> KnownMatch:
@@ -83,10 +86,13 @@ def known_match(select: exp.Select, scan: Scan, text: SplicedText, draft: QueryD
     Raises:
         NoMatch: If the SELECT cannot use any rollup.
     """
-    cached, key = text.parsed.facts.of(_CachedMatches), id(scan.reference.node)
-    if key not in cached or not cached[key].adopt(scan, draft):
-        cached[key] = KnownMatch(RollupMatch(select, scan, text, Names(draft)), draft)
-    return cached[key]
+    matches = text.parsed.facts.of(_CachedMatches).setdefault(id(scan.reference.node), [])
+    for match in matches:
+        if match.adopt(scan, draft):
+            return match
+    matches.insert(0, KnownMatch(RollupMatch(select, scan, text, Names(draft)), draft))
+    del matches[_MAX_MATCHES:]
+    return matches[0]
 
 
 def _tables(draft: QueryDraft) -> list[tuple[DatasetId, tuple[Column, ...]]]:
