@@ -27,7 +27,7 @@ from accel_dask.query_planner.gate.implicit_names import is_part_of_name
 from accel_dask.query_planner.gate.places import is_value
 from accel_dask.query_planner.physical import SplicedText, apply_edits
 from accel_dask.query_planner.plan import Edit, ParsedQuery
-from accel_dask.sql_text.forms import MAX_LENGTH
+from accel_dask.sql_text.forms import MAX_LENGTH, Form
 from accel_dask.sql_text.templates import SqlTemplate, marker
 
 _DATE, _TIMESTAMP, _TIMESTAMPTZ = "DATE", "TIMESTAMP", "TIMESTAMPTZ"
@@ -67,6 +67,20 @@ _CONSTANT_LENGTH: Final = 60
 """An upper bound on the length of a call of the clock, and of the constant that replaces it."""
 
 _Step = Callable[[dt.datetime], dt.datetime]
+
+
+@dataclass(frozen=True, slots=True)
+class _Shift:
+    """A step that adds or subtracts a number of units, such as `- INTERVAL '7 days'`."""
+
+    digits: tuple[int, int]
+    """The start and end of the number's digits in the statement."""
+    sign: int
+    amount: int
+    unit: str
+
+    def __call__(self, at: dt.datetime) -> dt.datetime:
+        return _later(self.sign * self.amount, self.unit, at)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +125,62 @@ class ClockTemplate(NamedTuple):
             ValueError, OverflowError: If a value is outside the years 1 to 9999.
         """
         return self.sql.fill([moment.sql(now) for moment in self.moments])
+
+
+class ClockForm(NamedTuple):
+    """Derives the `ClockTemplate` of a statement from that of another one, without parsing.
+
+    The statements may differ in the values of their conditions, and in the numbers of units that
+    they add to the current time.
+    """
+
+    first: ClockTemplate
+    sql: SqlTemplate
+    """The first slots are for the statement's literals, and the others are for the moments."""
+    fixed: tuple[tuple[int, str], ...]
+    """The index and the SQL of each literal that must be equal in both statements."""
+    amounts: tuple[tuple[_Shift, int, re.Pattern[str]], ...]
+    """For each shift, the index of its literal and a pattern that finds the number in it."""
+
+    def template(self, form: Form) -> ClockTemplate | None:
+        """Return the template for another statement of this form, or None if none follows."""
+        literals, first = form.literals, self.first
+        if any(literals[number] != literal for number, literal in self.fixed):
+            return None
+        steps: dict[_Step, _Step] = {}
+        for shift, number, pattern in self.amounts:
+            if (found := pattern.fullmatch(literals[number])) is None:
+                return None
+            steps[shift] = replace(shift, amount=int(found[1]))
+        moments = (replace(m, steps=tuple(steps.get(s, s) for s in m.steps)) for m in first.moments)
+        sql = self.sql.fill([*literals, *map(marker, range(len(first.moments)))])
+        return first._replace(sql=SqlTemplate.parse(sql), moments=tuple(moments))
+
+
+def clock_form(form: Form, parsed: ParsedQuery, template: ClockTemplate) -> ClockForm | None:
+    """Generalize `template`, which was made from `parsed`, to the statements of the same form.
+
+    Return None if the parser has changed the statement's spacing, so that the offsets differ.
+    """
+    if parsed.text != form.text:
+        return None
+    moments, places = template.moments, {place.number for place in parsed.places}
+    shifts = [step for moment in moments for step in moment.steps if isinstance(step, _Shift)]
+    numbered = enumerate(moments, len(form.literals))
+    edits = [Edit(start=m.start, end=m.end, replacement=marker(n)) for n, m in numbered]
+    fixed, amounts = [], []
+    for number, (start, literal) in enumerate(zip(form.offsets, form.literals, strict=True)):
+        end = start + len(literal)
+        if shift := next((one for one in shifts if start <= one.digits[0] < end), None):
+            before, after = form.text[start : shift.digits[0]], form.text[shift.digits[1] : end]
+            pattern = re.compile(f"{re.escape(before)}([0-9]{{1,8}}){re.escape(after)}")
+            amounts.append((shift, number, pattern))
+        elif number in places and not any(m.start <= start < m.end for m in moments):
+            edits.append(Edit(start=start, end=end, replacement=marker(number)))
+        else:
+            fixed.append((number, literal))
+    sql = SqlTemplate.parse(apply_edits(form.text, edits))
+    return ClockForm(template, sql, tuple(fixed), tuple(amounts))
 
 
 def may_read_clock(sql: str) -> bool:
@@ -242,8 +312,11 @@ def _shifted(node: exp.Add | exp.Sub, moment: _Moment, written: str) -> _Moment 
         return None
     if len(count[0]) > 9 or (unit not in _MONTHS and unit not in _SECONDS):
         return None
-    signed = int(count[0]) if isinstance(node, exp.Add) else -int(count[0])
-    return replace(moment.then(partial(_later, signed, unit)), type=kind)
+    digits, end = count[0].lstrip("-"), moment.end - len(written) + count.end()
+    sign = 1 if isinstance(node, exp.Add) == (digits == count[0]) else -1
+    return replace(
+        moment.then(_Shift((end - len(digits), end), sign, int(digits), unit)), type=kind
+    )
 
 
 def _gives_local_hour_or_day(node: exp.Expr) -> bool:

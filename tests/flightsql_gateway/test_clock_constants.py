@@ -102,3 +102,12 @@ def test_explain_shows_the_constant(gateway: Gateway) -> None:
     with flight(world) as connection, connection.cursor() as cursor:
         cursor.execute("EXPLAIN FROM days WHERE day > current_date - 7")
         assert "2031-05-02" in str(cursor.fetchall())
+
+
+def test_other_intervals_and_values_of_a_known_form(gateway: Gateway) -> None:
+    world, _ = gateway
+    world.app.pipeline.translation.now = lambda: dt.datetime.fromisoformat("2031-05-09 12:00")
+    sql = "SELECT count(*) FROM days WHERE day > now() - INTERVAL '{}' AND day <> '2031-05-0{}'"
+    with postgres(world) as connection:
+        cases = ("2 days", 1), ("5 days", 1), ("5 days", 8), ("5 hours", 1), ("13 hours", 1)
+        assert [value(connection, sql.format(*case)) for case in cases] == [2, 5, 4, 0, 1]

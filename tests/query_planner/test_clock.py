@@ -13,7 +13,8 @@ import pytest
 from cut_site import Site, cut_site
 
 from accel_dask.query_planner.cache.plans import PlanCache
-from accel_dask.query_planner.clock import clock_template, may_read_clock
+from accel_dask.query_planner.clock import clock_form, clock_template, may_read_clock
+from accel_dask.sql_text.forms import DUCKDB
 
 EVENTS = """
 SELECT i AS k, DATE '2026-01-01' + i::INT AS d, TIMESTAMP '2026-01-01' + to_days(i::INT) AS ts,
@@ -69,6 +70,30 @@ def test_calls_have_the_assumed_types(site: Site) -> None:
     for call, kind in CALLS.items():
         sql = f"SELECT typeof({call}) = typeof(NULL::{kind}), {call} = now()::{kind}"
         assert site.oracle.sql(sql).fetchall() == [(True, True)]
+
+
+def test_other_literals_give_the_constants_of_a_parsed_statement(site: Site) -> None:
+    rng, derived = random.Random(2), 0
+    start = "SELECT k FROM events WHERE k <> {} AND ts >= "
+
+    def statement(expression: str) -> str:
+        numbers = rng.choice([1, 7, 30, 400]), rng.choice([2, 90, "007", 1234567890, 1.5])
+        unit = rng.choice(["day", "day", "day", "month"])
+        limit = expression.format(n=numbers[rng.random() < 0.3], unit=unit)
+        return start.format(rng.choice(numbers)) + limit
+
+    for wrapper in WRAPPERS:
+        for inner in "current_date", "(now() - INTERVAL '{n} days')":
+            expression = wrapper.replace("{x}", inner)
+            first = DUCKDB.form(start.format(0) + expression.format(n=3, unit="day"))
+            parsed = PlanCache().statement(first.text, site.context)
+            template = clock_template(parsed)
+            known = template and clock_form(first, parsed, template)
+            for form in (DUCKDB.form(statement(expression)) for _ in range(3)):
+                if known and form.key == first.key and (found := known.template(form)):
+                    derived += 1
+                    assert found.fill(NOW) == as_of(site, form.text), form.text
+    assert derived > len(WRAPPERS) * 2
 
 
 def test_random_expressions_keep_value_and_type(site: Site) -> None:

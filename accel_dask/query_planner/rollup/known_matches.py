@@ -77,7 +77,7 @@ class KnownMatch:
 
 
 class _CachedMatches(dict[int, list[KnownMatch]]):
-    """The latest matches for each table in a statement form, keyed by the ID of the table's node."""
+    """The latest matches for each table in a statement form, by the ID of the table's node."""
 
 
 def known_match(select: exp.Select, scan: Scan, text: SplicedText, draft: QueryDraft) -> KnownMatch:

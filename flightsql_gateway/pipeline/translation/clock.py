@@ -3,20 +3,31 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import replace
+from typing import Final
 
 from accel_dask.errors import QueryCancelled, QueryError
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.routing import RoutingTable
-from accel_dask.query_planner.clock import ClockTemplate, clock_template, may_read_clock
+from accel_dask.query_planner.clock import (
+    ClockForm,
+    ClockTemplate,
+    clock_form,
+    clock_template,
+    may_read_clock,
+)
 from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.sql_text.forms import DUCKDB
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import TranslationContext
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
+
+_MAX_VARIANTS: Final = 8
+"""The number of entries for one statement form. They differ in literals such as a time zone."""
 
 
 def utc_now() -> dt.datetime:
@@ -30,7 +41,10 @@ class ClockConstants:
     def __init__(self, planner: Planner, tenants: TenantStates, budget: CacheBudget) -> None:
         self._planner = planner
         self._templates = TenantLocal(
-            tenants, lambda _: BoundedCache[str, tuple[ClockTemplate | None]](budget)
+            tenants, lambda _: BoundedCache[str, tuple[ClockTemplate | None]](budget.split(2))
+        )
+        self._forms = TenantLocal(
+            tenants, lambda _: BoundedCache[Hashable, tuple[ClockForm, ...]](budget.split(2))
         )
 
     def replace(
@@ -65,10 +79,24 @@ class ClockConstants:
         templates = self._templates[query.principal.tenant]
         entry = templates.get(statement)
         if entry is None:
-            parsed = self._planner.statement(replace(query, sql=statement), is_cancelled)
-            entry = (clock_template(parsed),)
+            entry = (self._new_template(query, statement, is_cancelled),)
             templates.put(statement, entry, 1024 + 4 * len(statement))
         return entry[0]
+
+    def _new_template(
+        self, query: Query, statement: str, is_cancelled: Callable[[], bool]
+    ) -> ClockTemplate | None:
+        forms, form = self._forms[query.principal.tenant], DUCKDB.form(statement)
+        variants = forms.get(form.key) or ()
+        for variant in variants:
+            if template := variant.template(form):
+                return template
+        parsed = self._planner.statement(replace(query, sql=statement), is_cancelled)
+        template = clock_template(parsed)
+        if template and form.literals and (new := clock_form(form, parsed, template)):
+            variants = (new, *variants)[:_MAX_VARIANTS]
+            forms.put(form.key, variants, len(variants) * (2048 + 6 * len(statement)))
+        return template
 
 
 def _is_column(template: ClockTemplate, tenant: TenantId, table: RoutingTable) -> bool:
