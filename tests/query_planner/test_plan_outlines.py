@@ -159,6 +159,16 @@ def test_draft_cache_shares_forms_and_keeps_the_current_templates(calls: Counter
     assert not calls
 
 
+def test_template_is_not_reused_if_another_rollup_is_cheaper() -> None:
+    cache, context = PlanCache(), _context(1, 1, ROLLUPS[2])
+    route = context.routing.datasets[EVENTS]
+    route = replace(route, rollup_rows=((400_000, 10),))
+    context = replace(context, routing=RoutingTable(1, {EVENTS: route}, {}, {}, b""))
+    for kind, (end, rollup) in enumerate([("03", "a"), ("03", "a"), ("10", "b")] * 2):
+        sql = FORMS[0].format("2025-01-01 22:30:00", f"2025-01-{end} 01:30:00", kind)
+        assert cache.plan(sql, context).datasets[0].rollup == rollup
+
+
 def test_limits_apply_to_the_shards_of_each_statement() -> None:
     cache = PlanCache()
     context = replace(_context(1, 4, []), quota=Quota(max_scan_rows=2 * 10**6))

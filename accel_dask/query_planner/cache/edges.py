@@ -25,7 +25,7 @@ class EdgeValues(NamedTuple):
     """The edges (partly covered time buckets) of all periods in one statement."""
 
     layout: Hashable
-    """The properties of the edges that affect the planner's decisions."""
+    """The properties of the periods and their edges that affect the planner's decisions."""
     bounds: list[str]
     """The SQL for the start and the end of each edge, in the order of `EdgeBucket.number`."""
 
@@ -101,7 +101,7 @@ class FormEdges:
                 lambda node: constants[id(node)],
             )
             shapes = [(edge.shards, edge.is_literal, edge.is_lower) for edge in cut.edges]
-            layout.append((cut.is_short, *shapes))
+            layout.append((cut.is_short, cut.share, *shapes))
             bounds += [bound for edge in cut.edges for bound in (edge.start, edge.end)]
         return EdgeValues(tuple(layout), bounds)
 

@@ -9,9 +9,9 @@ The comparisons may therefore be anywhere in the SELECT, such as under OR or in 
 from __future__ import annotations
 
 import datetime as dt
+import math
 import re
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -77,6 +77,12 @@ class Cut(NamedTuple):
     edges: tuple[Edge, ...]
     is_short: bool
     """Whether the period contains no whole bucket, so that the rollup would contribute nothing."""
+    share: float
+    """The estimated fraction of the rows in the period's shards that lie within the period.
+
+    It is rounded to 0, 1 or one of 1/2, 1/8, 1/32 and so on, because each value needs its own plan
+    template.
+    """
 
 
 Evaluate = Callable[[exp.Expr], Constant | None]
@@ -157,7 +163,7 @@ def cut_of(period: Period, spell: Spell, evaluate: Evaluate = constant_of) -> Cu
     computes that bucket at run time. The bucket's rows can then be in any shard.
     """
     edges: dict[str, Edge] = {}
-    starts, ends = [], []
+    starts, ends, lowers, uppers = [], [], [], []
     for limit in period.limits:
         try:
             first = _first_beyond(period, limit, evaluate)
@@ -174,10 +180,13 @@ def cut_of(period: Period, spell: Spell, evaluate: Evaluate = constant_of) -> Cu
             continue
         if limit.is_lower:
             starts.append(start if first == start else end)
+            lowers.append(first)
         elif limit.is_lower is not None:
             ends.append(start)
+            uppers.append(first)
     found = tuple(edge for edge in edges.values() if edge.shards)
-    return Cut(found, bool(found and starts and ends and max(starts) >= min(ends)))
+    is_short = bool(found and starts and ends and max(starts) >= min(ends))
+    return Cut(found, is_short, _share(period, lowers, uppers))
 
 
 def rows_in(period: Period, edge: Edge) -> int:
@@ -190,26 +199,20 @@ def rows_in(period: Period, edge: Edge) -> int:
     return rows if edge.is_literal else rows // len(edge.shards)
 
 
-def selected_share(period: Period) -> float:
-    """Estimate the fraction of the rows in the period's shards that lie within the period."""
-    starts: list[int] = []
-    ends: list[int] = []
-    for limit in period.limits:
-        if limit.is_lower is not None:
-            with suppress(ValueError, OverflowError):
-                at = _first_beyond(period, limit, constant_of)
-                (starts if limit.is_lower else ends).append(at)
+def _share(period: Period, starts: list[int], ends: list[int]) -> float:
+    """Return `Cut.share` for the times from the last of `starts` to the first of `ends`."""
+    lowers, uppers, _ = BOUNDS.bounds(period.route, period.column)
+    start, end = max(starts, default=-math.inf), min(ends, default=math.inf)
     selected, total = 0.0, 0
     for index in period.shards:
-        rows = period.route.shards[index].rows or 0
+        rows, first, last = period.route.shards[index].rows or 0, lowers[index], uppers[index]
         total += rows
-        if span := value_range(period.route, period.column, [index]):
-            first, end = span[0], span[1] + 1
-            overlap = min([end, *ends]) - max([first, *starts])
-            selected += rows * max(0, overlap) / (end - first)
+        if isinstance(first, int) and isinstance(last, int) and first <= last:
+            selected += rows * max(0, min(last + 1, end) - max(first, start)) / (last + 1 - first)
         else:
             selected += rows
-    return selected / total if total else 1.0
+    share = selected / total if total else 1.0
+    return 2 * 4.0 ** math.floor(math.log(share, 4)) if 0 < share < 1 else share
 
 
 def _first_beyond(period: Period, limit: Limit, evaluate: Evaluate) -> int:

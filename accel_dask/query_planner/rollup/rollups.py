@@ -37,7 +37,7 @@ from accel_dask.query_planner.plan import (
 from accel_dask.query_planner.rewrite import rewritten
 from accel_dask.query_planner.rollup.known_matches import KnownMatch, known_match
 from accel_dask.query_planner.rollup.match import NoMatch
-from accel_dask.query_planner.rollup.periods import Cut, cut_of, limit_sql, rows_in, selected_share
+from accel_dask.query_planner.rollup.periods import Cut, cut_of, limit_sql, rows_in
 from accel_dask.query_planner.rollup.stored import is_resident, rollup_route
 from accel_dask.query_planner.verdict import rows_of
 from accel_dask.sql_text.literals import without_literals
@@ -90,7 +90,6 @@ class _Periods:
     def __init__(self, parsed: ParsedQuery) -> None:
         self._spell = partial(limit_sql, SplicedText(parsed, parameter_edits(parsed)))
         self._known: dict[tuple[int, str, str], tuple[Period, Cut, int]] = {}
-        self._shares: dict[tuple[int, str], float] = {}
         self._edge_count = 0
 
     @property
@@ -142,10 +141,7 @@ class _Periods:
         share = 1.0
         for dimension, column in rollup.table.dimensions[:1]:
             if dimension.grain:
-                key = id(rollup.scan), column.name
-                if key not in self._shares:
-                    self._shares[key] = selected_share(self._known[*key, dimension.grain][0])
-                share = self._shares[key]
+                share = self._known[id(rollup.scan), column.name, dimension.grain][1].share
         return rollup.rows * share + rollup.edge_rows
 
     def _cut(self, match: KnownMatch, scan: Scan, name: str, grain: str) -> tuple[Period, Cut, int]:
