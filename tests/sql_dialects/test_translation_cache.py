@@ -21,6 +21,7 @@ from accel_dask.errors import AccelError, UnknownTable
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
+from accel_dask.sql_dialects.cache import conditions
 from accel_dask.sql_dialects.mysql import queries as mysql_queries
 from accel_dask.sql_dialects.mysql import scope
 from accel_dask.sql_dialects.mysql.column_types import sql_type
@@ -208,6 +209,30 @@ def test_new_timestamps_are_not_translated(monkeypatch: pytest.MonkeyPatch) -> N
     translator.translate(sql.format("2025-01-01"), postgres_context())
     monkeypatch.delattr(templates, "Expressions")
     assert_same_in_postgres(translator, sql.format("2026-07-01"), postgres_context())
+
+
+def test_predicates_share_templates_across_forms(monkeypatch: pytest.MonkeyPatch) -> None:
+    translator = PostgresTranslator()
+    period = "tz BETWEEN '{0}T10:00:00Z' AND '{0}T11:00:00Z'"
+    first = f"SELECT i FROM u WHERE {period} AND t IN ('a')"
+    translator.translate(first.format("2025-01-01"), postgres_context())
+    monkeypatch.delattr(conditions, "_verbatim_template")
+    second = f"SELECT 1, 'x' FROM u WHERE t IN ('b', 'c') AND {period}"
+    translator.translate(second.format("2025-02-02"), postgres_context())
+    monkeypatch.delattr(templates, "Expressions")
+    assert_same_in_postgres(translator, second.format("2026-07-01"), postgres_context())
+
+
+def test_similar_predicates_in_different_forms() -> None:
+    rng, translator = random.Random(7), PostgresTranslator()
+    tests = ("= {}", "< {}", "= -{}", "IN ({}, {})", "IN ({}, NULL)", "BETWEEN {} AND {}")
+    for number in range(100):
+        test, kind = rng.choice(tests), rng.choice([NUMBERS, ["'a'", "'2025-07-01 10:00:00Z'"]])
+        sql = f"SELECT i AS a{number} FROM u WHERE {rng.choice(['i', 'id', 't', 'tz'])} {test}"
+        columns = POSTGRES_COLUMNS | {"i": rng.choice(["INTEGER", "UTINYINT", "ENUM('a')"])}
+        context = postgres_context(columns=columns, timezone=rng.choice(["UTC", "Asia/Kolkata"]))
+        for _ in range(3):
+            assert_same_in_postgres(translator, sql.format(*rng.choices(kind, k=2)), context)
 
 
 def test_postgres_parameters() -> None:

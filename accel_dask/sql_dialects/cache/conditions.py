@@ -7,18 +7,22 @@ literals or parameters have new values.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from accel_dask.errors import AccelError
 from accel_dask.model.names import quoted_text
 from accel_dask.sql_dialects.cache.reads import ReadLog, Reads, are_unchanged
+from accel_dask.sql_text.cache import BoundedCache
 from accel_dask.sql_text.forms import LiteralType
 from accel_dask.sql_text.templates import SqlTemplate, marker
 
 _C = TypeVar("_C")
 _C_contra = TypeVar("_C_contra", contravariant=True)
+
+_SHARED_BYTES: Final = 4096
+"""The estimated size of an entry in `SharedTemplates`, excluding its SQL."""
 
 Values = Sequence[Any]
 """A sequence of values: first those of a statement's literals, then those of its parameters. A
@@ -110,6 +114,21 @@ class Term(Protocol[_C_contra]):
         parameter directly with an integer, string or timestamp column. Otherwise, return None.
         """
 
+    def shape(self) -> Hashable | None:
+        """Return a key for everything but the context and the values that `translate` depends on.
+
+        Predicates with equal keys share a template, even if they belong to different statements.
+        Return None if the predicate must not share its template. This method is called only if
+        `verbatim` accepts all literals and parameters of the predicate.
+        """
+
+
+SharedTemplates = BoundedCache[Hashable, tuple[SqlTemplate, Reads]]
+"""The verified template of each shape of predicate, and the session state that it depends on.
+
+The slots of these templates are numbered from 0 within the predicate.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class Condition(Generic[_C]):
@@ -140,7 +159,13 @@ class Condition(Generic[_C]):
 
 
 def condition_of(
-    term: Term[_C], slots: tuple[int, ...], context: _C, values: Values, log: ReadLog
+    term: Term[_C],
+    slots: tuple[int, ...],
+    context: _C,
+    values: Values,
+    log: ReadLog,
+    *,
+    shared: SharedTemplates,
 ) -> Condition[_C] | None:
     """Translate the WHERE predicate `term`, and return a `Condition` that caches the result.
 
@@ -150,8 +175,16 @@ def condition_of(
     if sql is None:
         return None
     classes = tuple((slot, found) for slot in slots if (found := term.verbatim(slot)))
-    template = None
+    template, key, first = None, None, identity(values, slots)
     if slots and len(classes) == len(slots):
+        if (shape := term.shape()) is not None:
+            key = shape, *(kind for _, kind in classes)
+            known = shared.get(key)
+            if known is not None and log.is_repeatable and are_unchanged(known[1], context):
+                template = known[0]._replace(slots=tuple(slots[n] for n in known[0].slots))
+                if _filled(template, classes, values) == sql:
+                    # The template's reads include those of every value that it accepts.
+                    return Condition(term, slots, first, sql, known[1], template, classes)
         template = _verbatim_template(
             lambda probe: term.translate(context, probe, log.observe), classes, values
         )
@@ -159,7 +192,10 @@ def condition_of(
             template = None
     if not log.is_repeatable:
         return None
-    return Condition(term, slots, identity(values, slots), sql, log.reads, template, classes)
+    if template and key:
+        renumbered = template._replace(slots=tuple(map(slots.index, template.slots)))
+        shared.put(key, (renumbered, log.reads), _SHARED_BYTES + 4 * len(sql))
+    return Condition(term, slots, first, sql, log.reads, template, classes)
 
 
 def _filled(

@@ -24,6 +24,7 @@ from accel_dask.errors import AccelError, QueryCancelled, QueryError
 from accel_dask.query_planner.log_privacy import without_text
 from accel_dask.sql_dialects.cache.conditions import (
     Condition,
+    SharedTemplates,
     Term,
     Values,
     condition_of,
@@ -59,7 +60,15 @@ class TemplateBuilder(Generic[_C]):
     It records the query's WHERE predicates and the session state that the translation reads.
     """
 
-    def __init__(self, context: _C, values: Values, excluded: Set[str], *, defers: bool) -> None:
+    def __init__(
+        self,
+        context: _C,
+        values: Values,
+        excluded: Set[str],
+        shared: SharedTemplates,
+        *,
+        defers: bool,
+    ) -> None:
         self.defers: Final = defers
         """Whether WHERE predicates are translated separately. If so, the dialect passes each to
         `defer`.
@@ -70,7 +79,7 @@ class TemplateBuilder(Generic[_C]):
         """How often each literal or parameter occurs in the query, by index. The dialect fills this
         in.
         """
-        self._context, self._values = context, values
+        self._context, self._values, self._shared = context, values, shared
         self._deferred: dict[Hashable, Sequence[int]] = {}
         self._rejected: set[int] = set()
 
@@ -89,7 +98,9 @@ class TemplateBuilder(Generic[_C]):
         condition, distinct = None, tuple(dict.fromkeys(slots))
         with suppress(QueryError):
             reads = ReadLog(self.log.excluded)
-            condition = condition_of(resolve(), distinct, self._context, self._values, reads)
+            condition = condition_of(
+                resolve(), distinct, self._context, self._values, reads, shared=self._shared
+            )
         if condition is None:
             self._rejected.update(slots)
             return None
@@ -138,10 +149,11 @@ class TranslationCache(Generic[_C, _R]):
                 A query that reads one is not cached.
         """
         self._excluded, self._volatile = excluded, tuple(volatile)
-        self._fixed = BoundedCache[Hashable, tuple[int, ...] | bool](budget.split(4))
+        self._fixed = BoundedCache[Hashable, tuple[int, ...] | bool](budget.split(8))
         """For each statement form, the indexes of the literals that must be part of the cache key.
         A form that cannot be cached maps to False.
         """
+        self._shared: SharedTemplates = BoundedCache(budget.split(8))
         self._templates = BoundedCache[Hashable, tuple[_Template[_C, _R], ...]](
             CacheBudget(budget.entries, budget.bytes * 3 // 4)
         )
@@ -186,7 +198,7 @@ class TranslationCache(Generic[_C, _R]):
         if not self._is_worthwhile(key, values, length):
             return
         for defers in (True, False) if length <= MAX_LENGTH else (False,):
-            builder = TemplateBuilder(context, values, self._excluded, defers=defers)
+            builder = TemplateBuilder(context, values, self._excluded, self._shared, defers=defers)
             try:
                 sql, metadata = translate(builder)
             except QueryCancelled:

@@ -226,3 +226,6 @@ class _Term:
             return STRINGS if kind is Kind.TEXT else _INTEGER_PARAMETERS
         classes = STRING_LITERALS if kind is Kind.TEXT else INTEGER_LITERALS
         return classes.get(self.slots.types[slot])
+
+    def shape(self) -> None:
+        return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
@@ -318,3 +318,20 @@ class _Term:
         if is_integer:
             return _INTEGER_PARAMETERS.get(kind)
         return STRINGS if is_string and kind in _STRING_TYPES else None
+
+    def shape(self) -> Hashable | None:
+        node, used = self.node, self.slots.used_in(self.node)
+        if not isinstance(node, Operation) or len(set(used)) < len(used):
+            return None
+        operands: list[object] = []
+        for operand in node.operands[1:] if self.slots.of(node) is None else ():
+            match operand:
+                case Constant(str(text), kind) if self.slots.of(operand) is not None:
+                    operands.append((kind, kind == "number" and text[0] == "-"))
+                case Parameter(number):
+                    operands.append(repr(self.kinds[number - 1]))
+                case _:
+                    return None
+        # Types are compared by `repr`, because equal types can have different DuckDB types.
+        column = repr([*self.columns.values()])
+        return node.operator, column, tuple(operands), *map(tuple, self.datasets.values())
