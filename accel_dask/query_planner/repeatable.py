@@ -10,6 +10,7 @@ valid results.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
@@ -23,6 +24,11 @@ from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft
 from accel_dask.sql_text.tokens import tokens
 
 _TIMES_OF_DAY: Final = frozenset([exp.DType.TIME, exp.DType.TIMETZ])
+_WORD: Final = re.compile(r"\w+")
+_SUSPECTS: Final = frozenset(
+    {*FUNCTIONS, *SIZED} - {*REPEATABLE} | {*CLOCK_WORDS, "make_time", "timezone"}
+)
+"""The words that the analysis looks for. A statement without any of them is not tokenized."""
 _TODAYS_OFFSET: Final = "it may convert a time of day to a time zone, which uses today's offset"
 
 
@@ -51,7 +57,8 @@ def why_not_repeatable(parsed: ParsedQuery, columns: Iterable[Column]) -> str:
     """
     found = parsed.facts.of(_Findings)
     if found.reason is None:
-        words = _words(parsed.text)
+        is_plain = _SUSPECTS.isdisjoint(_WORD.findall(folded(parsed.text)))
+        words = [] if is_plain else _words(parsed.text)
         found.converts_zones = "timezone" in words or bool(parsed.find_all(exp.AtTimeZone))
         found.reason = _call_reason(words) or _construct_reason(parsed, words, found)
     if not found.reason and found.converts_zones and any(map(_has_time_of_day, columns)):

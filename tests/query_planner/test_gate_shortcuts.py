@@ -27,8 +27,8 @@ DIALECT: Final = DuckDB()
 PIECES: Final = [
     *"()[]{},.;:?$+-*/%=<>!|&@#^~\\`'\"_ \t\n\r\f\u00a0é",
     *["\r\n", "<=", ">=", "<>", "!=", "||", "//", "::", "--", "/*", "*/", "$1", "$$", "''", '""'],
-    *["x", "e", "E", "n", "U", "b", "0", "1", "25", "1.5", "1e6", "0x", "'a'", "'é''s'", '"a""b"'],
-    *["group", "BY", "Order by", "double", "precision", "user", "-defined", "fetch", "begin"],
+    *["x", "e", "n", "U", "b", "0", "1", "25", "1.5", "1e6-1", "0x", "'a'", "'é''s'", '"a""b"'],
+    *["E", "group", "BY", "Order by", "double", "precision", "user", "-defined", "fetch", "begin"],
 ]  # fmt: skip
 OPERANDS: Final = ["x", 't."y"', "1", "'a'", "NULL", "?", "$1", "*", "DATE '2026-01-01'", "()"]
 FORMS: Final = """
@@ -47,6 +47,7 @@ CASE WHEN {0} THEN {1} ELSE {0} END | CASE {0} WHEN 1 THEN {1} END | INTERVAL {0
 class _WithoutShortcuts(Parser):
     _parse_unary = DuckDBParser._parse_unary
     _parse_select = DuckDBParser._parse_select
+    _parse_window = DuckDBParser._parse_window
     _parse_alias = DuckDBParser._parse_alias
 
     def _sole_operand(self, ends: object) -> None:

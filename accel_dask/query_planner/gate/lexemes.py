@@ -71,6 +71,7 @@ _SPELLINGS: Final = (
 _SPELLING: Final = re.compile("|".join(f"({spelling.pattern})" for _, spelling in _SPELLINGS))
 """Matches any of `_SPELLINGS`. The number of the group that matches identifies the spelling."""
 _WORD, _NUMBER, _QUOTED, _TEXT, _SYMBOL = _KINDS = [kind for kind, _ in _SPELLINGS]
+_PUNCTUATION: Final = frozenset("(),.")
 _OPERATOR_CHARACTERS: Final = frozenset("+-*/<>=~@#%^&|?!")
 _SHARD_DATABASE: Final = re.compile(r"s_[0-9a-f]{32}")
 _JOINED: Final = frozenset(["<<", ">>", "!~", "!~*", "!~~", "!~~*"])
@@ -170,6 +171,8 @@ def _first_line(error: Exception) -> str:
 def _lexemes_of(sql: str, token: Token) -> list[Lexeme]:
     start, end = token.start, token.end + 1
     text = sql[start:end]
+    if text in _PUNCTUATION:
+        return [Lexeme(text, start, end, _SYMBOL)]
     if spelled := _SPELLING.fullmatch(text):
         kind = _KINDS[(spelled.lastindex or 0) - 1]
         if kind is _WORD:

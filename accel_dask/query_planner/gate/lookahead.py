@@ -58,6 +58,8 @@ class LookaheadParser(DuckDBParser):
             and token.text.upper() not in self.NO_PAREN_FUNCTION_PARSERS
         ):
             node = self._parse_function()
+        elif token.token_type in _NEVER_QUERIES and (atom := self._parse_atom()) is not None:
+            return atom
         else:
             return super()._parse_unary()
         return node if self._curr.token_type in ENDS_OF_OPERAND else self._parse_column_ops(node)
@@ -66,6 +68,11 @@ class LookaheadParser(DuckDBParser):
         if self._curr.token_type in _NEVER_QUERIES:
             return None
         return super()._parse_select(*args, **kwargs)
+
+    def _parse_window(self, this: exp.Expr | None, alias: bool = False) -> exp.Expr | None:
+        # sqlglot moves IGNORE NULLS out of an aggregate even if no window follows.
+        is_last = self._curr.token_type in _ENDS_OF_ITEM and not isinstance(this, exp.AggFunc)
+        return this if is_last and not alias else super()._parse_window(this, alias)
 
     def _parse_alias(self, this: exp.Expr | None, explicit: bool = False) -> exp.Expr | None:
         if self._curr.token_type in _ENDS_OF_ITEM:
