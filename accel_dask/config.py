@@ -182,9 +182,9 @@ class GatewaySettings:
     """Maximum number of concurrent queries in one gateway. Further queries are queued, and tenants
     are served in proportion to their weights.
     """
-    cache_entries_per_tenant: int = 1000
+    cache_entries_per_tenant: int = 4000
     """Maximum number of translations and plans that a gateway caches for one tenant."""
-    cache_bytes_per_tenant: int = 128 * 1024 * 1024
+    cache_bytes_per_tenant: int = 256 * 1024 * 1024
     """Maximum estimated size of the translations and plans that a gateway caches for one tenant."""
     result_cache: bool = True
     """Whether the gateway caches query results. The `result_cache_bytes` quota sets the size."""

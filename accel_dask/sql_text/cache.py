@@ -40,9 +40,9 @@ class CacheBudget:
     bytes: int = 32 * 1024 * 1024
     """The limit on the estimated memory of all entries."""
 
-    def split(self, parts: int) -> CacheBudget:
-        """Return a budget with the same number of entries and `1 / parts` of the bytes."""
-        return CacheBudget(self.entries, self.bytes // parts)
+    def split(self, parts: int, taken: int = 1) -> CacheBudget:
+        """Return a budget with the same number of entries and `taken / parts` of the bytes."""
+        return CacheBudget(self.entries, self.bytes * taken // parts)
 
 
 DEFAULT_BUDGET: Final = CacheBudget()

@@ -41,9 +41,9 @@ class PlanCache:
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
         self._budget: Final = budget
-        self._plans = BoundedCache[Hashable, CachedPlan](budget.split(4))
-        self._templates: Final[TemplateCache] = BoundedCache(budget.split(8))
-        self._fixed: Final = BoundedCache[Hashable, tuple[int, ...]](budget.split(8))
+        self._plans = BoundedCache[Hashable, CachedPlan](budget.split(8))
+        self._templates: Final[TemplateCache] = BoundedCache(budget.split(16, 5))
+        self._fixed: Final = BoundedCache[Hashable, tuple[int, ...]](budget.split(16))
         """For each statement form, the positions of its fixed literals.
 
         A fixed literal, such as a LIMIT count, cannot be substituted. Two statements are cached
@@ -61,7 +61,7 @@ class PlanCache:
         routing table has changed.
         """
         draft = copy(self)
-        draft._plans = BoundedCache(self._budget.split(4))  # noqa: SLF001 - the copy is under construction
+        draft._plans = BoundedCache(self._budget.split(8))  # noqa: SLF001 - the copy is under construction
         return draft
 
     def adopt(self, draft: PlanCache) -> None:

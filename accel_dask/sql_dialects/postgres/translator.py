@@ -50,16 +50,16 @@ class PostgresTranslator:
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
-        self._translations = TranslationCache[Context, Metadata](budget.split(2), NOT_INPUTS)
-        self._scripts = BoundedCache[str, tuple[Statement, ...]](budget.split(8))
+        self._translations = TranslationCache[Context, Metadata](budget.split(4, 3), NOT_INPUTS)
+        self._scripts = BoundedCache[str, tuple[Statement, ...]](budget.split(16))
         """A cache of parsed statements, keyed by the SQL text. A text that consists of a single
         query is not stored here.
         """
-        self._query_forms = BoundedCache[Hashable, bool](budget.split(8))
+        self._query_forms = BoundedCache[Hashable, bool](budget.split(16))
         """The statement forms that are known to consist of a single query. `split` does not need to
         parse a text that has one of these forms.
         """
-        self._trees = BoundedCache[str, QueryTree](budget.split(4))
+        self._trees = BoundedCache[str, QueryTree](budget.split(8))
         """The syntax trees from `split`, so that `translate` need not parse a query again."""
         self._last_form = "", POSTGRES.form("")
 
