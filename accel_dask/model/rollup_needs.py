@@ -92,6 +92,8 @@ class NeedCount:
     """The total CPU time of the scans."""
     assumed: float = 0.0
     """The estimated number of further queries with this need, which were not analyzed."""
+    firsts: float = 0.0
+    """How many of the counted and assumed queries were the first of their statement form."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,6 +117,8 @@ class Demand:
     """The average cost of one query that reads the rows, or 0 if no such query was seen."""
     assumed: float = 0.0
     """See `NeedCount.assumed`. This count decays like `queries`."""
+    firsts: float = 0.0
+    """See `NeedCount.firsts`. This count decays like `queries`."""
     since_ns: int = 0
     """The time at which the need was first reported."""
 

@@ -234,9 +234,11 @@ class NeedCounter:
         left_out_ms = sum(_cpu_ms(group) for _, group in sample.waiting)
         for needs, group in sample.analyzed:
             factor = 1 + left_out_ms / len(sample.analyzed) / _cpu_ms(group)
-            self._count(needs, group, sample.weight * factor)
+            self._count(needs, group, sample.weight * factor, firsts=factor)
 
-    def _count(self, needs: tuple[FoundNeed, ...], runs: list[_Run], weight: float) -> None:
+    def _count(
+        self, needs: tuple[FoundNeed, ...], runs: list[_Run], weight: float, firsts: float = 0.0
+    ) -> None:
         for dataset, need, share in needs:
             scans = [run.cpu_ms for run in runs if all(dataset != one for one, _ in run.rollups)]
             known = self._counts.get((dataset, need)) or NeedCount(need, 0.0, 0.0, 0.0)
@@ -246,6 +248,7 @@ class NeedCounter:
                 known.scans + len(scans),
                 known.scan_cpu_ms + share * sum(scans),
                 known.assumed + (weight - 1) * len(runs),
+                known.firsts + firsts,
             )
 
     def _reports(self) -> list[NeedsReport]:

@@ -57,7 +57,8 @@ def test_queries_with_other_filter_values_have_one_need() -> None:
     counter.ran(plan("SELECT max(price) FROM sales", rows=1000), 20)
     (report,) = reported(counter)
     (found,) = report.counts
-    assert found == NeedCount(found.need, queries=10, scans=6, scan_cpu_ms=120)
+    # The form is new both among the scans and among the queries that read a rollup.
+    assert found == NeedCount(found.need, queries=10, scans=6, scan_cpu_ms=120, firsts=2)
     assert sorted(map(str, found.need.dimensions)) == ["kind", "store"]
     assert found.need.measures == {"count(*)", "count(price)", "sum(price)"}
     assert report.read == {"auto_1"}
@@ -106,6 +107,7 @@ def test_queries_that_are_not_analyzed_are_extrapolated() -> None:
     (found,) = analyzed_after(20, "")
     assert found.queries < 15
     assert found.queries + found.assumed == pytest.approx(50)
+    assert found.firsts == pytest.approx(50)
     assert found.scan_cpu_ms == 20 * found.scans
 
 

@@ -156,8 +156,8 @@ def test_small_datasets_and_cheap_or_rare_queries_get_no_rollups() -> None:
 
 def test_one_view_of_a_dashboard_causes_no_build() -> None:
     site = Site()
-    counts = tuple(NeedCount(tile, 1, 1, 5000) for tile in TILES)
-    assert not decided(site, *counts)
+    counts = tuple(NeedCount(tile, 3, 3, 5000) for tile in TILES)
+    assert not decided(site, *(replace(count, firsts=3) for count in counts))
     assert not decided(site, after_seconds=60)
     assert decided(site, *counts)
 

@@ -19,6 +19,8 @@ _MIN_DEMAND: Final = 0.05
 """The decayed query count below which a need is forgotten."""
 _MAX_FORECAST: Final = 20
 """A need is expected to have at most this many times as many queries as it has had so far."""
+_MAX_TILES: Final = 20
+"""The number of different statements with one need that a single view of a dashboard may have."""
 _SCAN_MS_PER_ROW: Final = 3e-6
 """The assumed cost of a scan if none has been reported."""
 
@@ -32,7 +34,12 @@ def with_counts(
     """
     decay = 0.5 ** (max(0, now_ns - ledger.at_ns) / HALF_LIFE_NS)
     demands = {
-        demand.need: replace(demand, queries=demand.queries * decay, assumed=demand.assumed * decay)
+        demand.need: replace(
+            demand,
+            queries=demand.queries * decay,
+            assumed=demand.assumed * decay,
+            firsts=demand.firsts * decay,
+        )
         for demand in ledger.demands
         if demand.queries * decay >= _MIN_DEMAND
     }
@@ -49,6 +56,7 @@ def with_counts(
             queries=known.queries + count.queries,
             scan_ms=scan_ms,
             assumed=known.assumed + count.assumed,
+            firsts=known.firsts + count.firsts,
         )
     return _trimmed(list(demands.values()), rows)
 
@@ -72,12 +80,17 @@ def priced(demands: Sequence[Demand], rows: int) -> list[Demand]:
     return [demand if demand.scan_ms else replace(demand, scan_ms=usual) for demand in demands]
 
 
-def expected(demand: Demand, now_ns: int, *, trusts_first: bool = False) -> Demand:
+def first_queries(demand: Demand) -> float:
+    """Return how many of the demand's queries may have come from a single view of a dashboard."""
+    return min(_MAX_TILES, max(1.0, demand.firsts))
+
+
+def expected(demand: Demand, now_ns: int, ignored: float) -> Demand:
     """Return `demand` with the number of queries that are expected within the next half-life.
 
-    The first query may never be repeated, so it counts only if `trusts_first` is set. The count of
-    a need that is younger than the half-life is extrapolated.
+    `ignored` is the number of past queries that do not count, because they may never be repeated.
+    The count of a need that is younger than the half-life is extrapolated.
     """
     factor = min(_MAX_FORECAST, max(1.0, HALF_LIFE_NS / max(1, now_ns - demand.since_ns)))
-    repeats = max(0.0, demand.queries + demand.assumed - (0 if trusts_first else 1))
+    repeats = max(0.0, demand.queries + demand.assumed - ignored)
     return Demand(demand.need, repeats * factor, demand.scan_ms)

@@ -33,7 +33,7 @@ from accel_dask.model.rollup_needs import (
     content_of,
 )
 from accel_dask.model.serving.rollups import MissingCause
-from accel_dask.scheduler_plugin.advisor.demands import expected, priced, with_counts
+from accel_dask.scheduler_plugin.advisor.demands import expected, first_queries, priced, with_counts
 from accel_dask.scheduler_plugin.advisor.design import (
     Available,
     Limits,
@@ -169,7 +169,10 @@ class _Choice:
             if (content := facts.content(rollup))
         ]
         self._slots = MAX_ROLLUPS - len(facts.dataset.rollups)
-        self._expected = [expected(one, self._now_ns) for one in self._demands]
+        self._expected = [
+            expected(one, self._now_ns, 1 if ledger.chosen else first_queries(one))
+            for one in self._demands
+        ]
         self._new: list[Rollup] = []
         self._plain_arguments = {"*", *(column.name for column in facts.sizes.columns)}
         self._worth: dict[str, float] = {}
@@ -236,7 +239,7 @@ class _Choice:
                 return WATCHING
             # Once some needs repeat, the others probably belong to the same dashboards. Waiting for
             # them to repeat as well would take long if scans are slow.
-            self._expected = [expected(d, self._now_ns, trusts_first=True) for d in self._demands]
+            self._expected = [expected(d, self._now_ns, 0) for d in self._demands]
         if all(one.is_built for one in self.ledger.chosen):
             for _ in range(_MAX_STEPS):
                 if why_not := self._create_one():
