@@ -210,6 +210,10 @@ class GatewaySettings:
     Drivers log in only once per connection, so a connection must be reopened if it is idle for
     longer than this lifetime. With 0, a session lasts as long as the user's token.
     """
+    shutdown_delay_seconds: float = 0.0
+    """How long a gateway keeps accepting connections after SIGTERM, while it reports that it is not
+    ready. Set this to the time that the load balancer needs to notice a failed readiness check.
+    """
     frozen_serving_seconds: float = 3600.0
     """How long the gateway keeps using its last routing table while the metastore is unreachable.
     """

@@ -119,6 +119,7 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
             gc.freeze()
         print("READY", *app.urls.values(), flush=True)  # noqa: T201 - the parent waits for this
         wait_for_signal(stop)
+        app.leave_balancer()
         log.info("Waiting up to %.0f s for running queries.", options.drain_seconds)
     finally:
         is_drained = app.close(options.drain_seconds)

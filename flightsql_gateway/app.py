@@ -124,6 +124,7 @@ class GatewayApp:
         self._authenticator = Authenticator(self.routing, settings.token_seconds, tenants=tenants)
         self._flight: flight_sql.FlightSqlServer | None = None
         self._listener: Listener | None = None
+        self._has_started = self._is_leaving = False
         self.urls: Final[dict[WireProtocol, str]] = {}
         """The URL of each enabled protocol, Flight SQL first. Set by `start`."""
 
@@ -182,8 +183,33 @@ class GatewayApp:
         self._shares.serve(self._registration.gateway, self._admission)
         self._shares.start(_SHARES_SECONDS)
         self.pipeline.verifier.start()
+        self._has_started = True
         log.info("%s is listening on %s", self._registration.gateway, ", ".join(self.urls.values()))
         return self._flight.url
+
+    def why_not_ready(self) -> str:
+        """Return why a load balancer should not send clients here, or "" if the gateway is ready.
+
+        The reason is one line that names no tenant or dataset. This method does not block, and any
+        thread may call it at any time.
+        """
+        if self._is_leaving:
+            return "The gateway is shutting down."
+        if not self._has_started:
+            return "The gateway is starting."
+        try:
+            self.routing.current()
+        except StoreError as error:
+            return str(error)
+        return ""
+
+    def leave_balancer(self) -> None:
+        """Report that the gateway is not ready, and keep serving for `shutdown_delay_seconds`.
+
+        Call this before `close`, so that load balancers stop sending new connections first.
+        """
+        self._is_leaving = True
+        time.sleep(self._settings.shutdown_delay_seconds)
 
     def _cache_usage(self, tenant: TenantId) -> tuple[int, int, int]:
         return self.pipeline.results.usage(tenant)
@@ -228,6 +254,7 @@ class GatewayApp:
         Return False if requests are still running after `drain_seconds`. The caller should then
         exit the process.
         """
+        self._is_leaving = True
         is_drained = self._drain(drain_seconds)
         self.pipeline.verifier.close()
         self._shares.close()

@@ -170,6 +170,8 @@ class Gateway:
     """
     mismatches: tuple[Mismatch, ...] = ()
     """The wrong results that this gateway has found. No gateway reads a rollup listed here."""
+    unreachable: tuple[WorkerId, ...] = ()
+    """The hosts that this gateway's probes cannot reach."""
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
     """The replaced epochs that are still in use by open transactions on this gateway."""
     life_sign_in: str = ""
