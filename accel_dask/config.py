@@ -122,6 +122,10 @@ class HostSettings:
     """Total memory for shard files and executors. With 0, half of the machine's memory is used."""
     host: str = "127.0.0.1"
     """Address that executors listen on. Gateways must be able to reach it."""
+    executor_ports: str = ""
+    """Range of ports that executors listen on, such as `31400-31655`. Allow four ports for each
+    tenant. If empty, the operating system chooses any free port.
+    """
     lease_seconds: float = 10.0
     """A host is considered lost if it does not renew its lease for this long."""
     executor_grace_seconds: float = 300.0
@@ -147,6 +151,9 @@ class HostSettings:
     """Path of an empty cgroup v2 directory that is delegated to the host. If not set, the host uses
     the cgroup that it runs in.
     """
+
+    def __post_init__(self) -> None:
+        port_range(self.executor_ports, "host.executor_ports")
 
 
 MAX_WARM_SECONDS: Final = 2.0
@@ -260,6 +267,11 @@ class Settings:
     """Certificates that commands use to connect to the Dask scheduler. If not set, Dask's own
     configuration applies.
     """
+    executor_tls: TlsFiles = field(default_factory=TlsFiles)
+    """Certificates for mutual TLS on connections to executors, from gateways and from other
+    executors. The certificate must be valid for the name `accel-dask-executor`, and must come from
+    a CA that Dask and etcd do not trust. If not set, the connections are not encrypted.
+    """
 
 
 def load_settings(
@@ -289,6 +301,26 @@ def load_settings(
         return msgspec.convert(values, Settings, strict=False)
     except msgspec.ValidationError as error:
         raise ConfigError(f"Invalid setting in {file or 'the environment'}: {error}") from error
+
+
+def port_range(text: str, name: str) -> range:
+    """Parse the setting `name`, which is one port or a range such as `31400-31655`.
+
+    The result is empty if `text` is empty.
+
+    Raises:
+        ConfigError: If `text` is not a valid range of ports.
+    """
+    if not text:
+        return range(0)
+    first, dash, last = text.partition("-")
+    last = last if dash else first
+    if not (first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) < 2**16):
+        raise ConfigError(
+            f"{name} must be a range of ports between 1 and 65535, such as 31400-31655, but is "
+            f"{text!r}."
+        )
+    return range(int(first), int(last) + 1)
 
 
 def read_file_bytes(file: str, description: str) -> bytes:

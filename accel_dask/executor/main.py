@@ -104,6 +104,7 @@ class ExecutorProcess:
             handler.start_query,
             {FrameKind.TICKET: self._engine.threads, FrameKind.PART: self._engine.part_threads},
             handler.check,
+            port=spec.port,
         )
         limits = apply_limits(
             spec.quota.executor_memory_bytes + input_memory_bytes(spec.quota),
@@ -222,9 +223,10 @@ def _confine_file_access(spec: ExecutorSpec) -> None:
     Call this before any thread starts, because Landlock does not apply to existing threads.
     """
     if spec.cold is not None:
-        restrict_file_access(*source_paths(spec.cold))
+        restrict_file_access(*source_paths(spec.cold), port=spec.port)
     else:
-        restrict_file_access(f"{spec.shard_dir}/{a.shard_id}.duckdb" for a in spec.attachments)
+        files = (f"{spec.shard_dir}/{a.shard_id}.duckdb" for a in spec.attachments)
+        restrict_file_access(files, port=spec.port)
 
 
 def _name_process(spec: ExecutorSpec) -> None:

@@ -73,7 +73,9 @@ class ExecutorSpec:
     ticket_key: str
     """The tenant's key for verifying ticket signatures, in hexadecimal."""
     host: str = "127.0.0.1"
-    """The address to listen on. The operating system chooses the port."""
+    """The address to listen on."""
+    port: int = 0
+    """The port to listen on. With 0, the operating system chooses the port."""
     grace_seconds: float = 300.0
     """How long the executor keeps serving after the host's lease has expired.
 

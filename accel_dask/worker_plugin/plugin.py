@@ -22,7 +22,7 @@ from distributed import Status
 from tornado.ioloop import PeriodicCallback
 
 from accel_dask import __version__
-from accel_dask.config import HostSettings, load_settings
+from accel_dask.config import HostSettings, load_settings, port_range
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.executor.confinement.landlock import describe_isolation, landlock_version
 from accel_dask.metastore.base import StateStore
@@ -159,7 +159,9 @@ def _build_host(nanny: HostNanny) -> _Host:
     )
     store = open_store(settings.store, renew_in_subprocess=True)
     executors = ExecutorHost(
-        shard_dir.path / "run", on_exit=lambda executor, _: agent.executor_ended(executor.spec)
+        shard_dir.path / "run",
+        on_exit=lambda executor, _: agent.executor_ended(executor.spec),
+        ports=port_range(settings.host.executor_ports, "host.executor_ports"),
     )
     place = hashlib.sha256(str(shard_dir.path).encode()).hexdigest()[:8]
     enforcer = make_enforcer(

@@ -91,7 +91,8 @@ class TicketHandler:
             started_at: The monotonic time at which the ticket arrived.
 
         Raises:
-            Unauthenticated: If the ticket is not signed with the tenant's key.
+            Unauthenticated: If the ticket is not signed with the tenant's key, or is meant for
+                another executor.
             StaleEpoch: If the ticket has expired, or refers to data that is not attached.
             StoreUnavailable: If the gateway has lost the metastore but this host has not.
             AccelError: See `Engine.run`.
@@ -128,6 +129,11 @@ class TicketHandler:
             raise Unauthenticated(
                 "The executor could not decode the query request (ticket) that it received."
             ) from error
+        if ticket.executors and self._engine.spec.incarnation not in ticket.executors:
+            raise Unauthenticated(
+                "The query request (ticket) is meant for an executor that no longer listens at "
+                "this address."
+            )
         if ticket.expires_at_ms < time.time() * 1000:
             raise StaleEpoch(
                 "The gateway's signed request (ticket) expired before it reached the executor. "

@@ -39,12 +39,14 @@ _BACKLOG: Final = 128
 class TicketServer:
     """A server with one thread per connection. It starts listening when it is constructed."""
 
-    def __init__(self, host: str, start_query: StartQuery, threads: Threads, check: Check) -> None:
+    def __init__(
+        self, host: str, start_query: StartQuery, threads: Threads, check: Check, *, port: int = 0
+    ) -> None:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._start_query = start_query
         self._threads = threads
         self._check = check
-        self._listener = socket.create_server((host, 0), family=family, backlog=_BACKLOG)
+        self._listener = socket.create_server((host, port), family=family, backlog=_BACKLOG)
         self.port: Final[int] = self._listener.getsockname()[1]
         self._is_closed = False
         self._lock = threading.Lock()

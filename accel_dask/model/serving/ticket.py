@@ -138,6 +138,11 @@ class Ticket:
     limit. To enforce the limit, an executor rejects such a ticket if the executor's host can still
     reach the metastore.
     """
+    executors: tuple[str, ...] = ()
+    """The incarnations of the executors that may run the ticket, or empty if any executor may.
+
+    An address does not identify an executor, because a later executor can reuse the port.
+    """
 
 
 def shard_database(shard_id: ShardId) -> str:

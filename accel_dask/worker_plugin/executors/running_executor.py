@@ -19,6 +19,7 @@ from accel_dask.executor.spec import ExecutorSpec
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.measurements import InspectionResult
 from accel_dask.system.pidfd import kill_pidfd, open_pidfd
+from accel_dask.system.reserved_port import ReservedPort
 
 log = logging.getLogger(__name__)
 
@@ -32,8 +33,16 @@ class RunningExecutor:
     `ExecutorHost.launch` returns the handle once the executor is READY.
     """
 
-    def __init__(self, spec: ExecutorSpec, control: socket.socket, requested_at: float) -> None:
+    def __init__(
+        self,
+        spec: ExecutorSpec,
+        control: socket.socket,
+        requested_at: float,
+        port: ReservedPort | None = None,
+    ) -> None:
+        """Create the handle. It releases the reservation `port` when the executor exits."""
         self.spec = spec
+        self._port = port
         self.incarnation = spec.incarnation
         cold = "" if spec.cold is None else "cold "
         self.label = f"{cold}executor of tenant {spec.tenant}, generation {spec.generation}"
@@ -202,6 +211,8 @@ class RunningExecutor:
                 os.close(self._pidfd)
                 self._pidfd = -1
             self.control.close()
+            if self._port is not None:
+                self._port.close()
             self.is_ready = False
             self._ended.set()
             self.settled.set()

@@ -281,6 +281,7 @@ class _Run:
             # The gateway's signature was rejected, not the user's credentials. Either the cluster
             # key changed or a different process listens at that address.
             log.warning("The executor at %s rejected the ticket: %s", route.address, error)
+            self._on_gone(route.address)
             return ExecutorUnavailable(
                 "The executor rejected the gateway's ticket. Retry the query."
             )

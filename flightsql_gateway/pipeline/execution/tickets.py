@@ -57,6 +57,7 @@ def ticket_of(
         measure=is_worth_counting(plan),
         describe_only=context.describe_only,
         store_unreachable=context.store_unreachable,
+        executors=tuple(candidate.incarnation for candidate in fragment.candidates),
     )
     key = tenant_key(context.key, plan.tenant)
     if not fragment.inputs:
@@ -102,6 +103,7 @@ def _piece(ticket: Ticket, source: PartInput, part: Part, context: TicketContext
         max_result_bytes=source.max_bytes,
         is_part=True,
         store_unreachable=False,
+        executors=tuple(candidate.incarnation for candidate in part.candidates),
     )
     signed = sign(encode(own), tenant_key(context.key, ticket.tenant))
     return Piece(
