@@ -126,6 +126,8 @@ class HostSettings:
     """Range of ports that executors listen on, such as `31400-31655`. Allow four ports for each
     tenant. If empty, the operating system chooses any free port.
     """
+    http_port: int = 0
+    """HTTP port for `/healthz`, `/readyz` and Prometheus metrics. With 0, no port is opened."""
     lease_seconds: float = 10.0
     """A host is considered lost if it does not renew its lease for this long."""
     executor_grace_seconds: float = 300.0
@@ -182,7 +184,7 @@ class GatewaySettings:
     login_seconds: float = 20.0
     """Time limit for a PostgreSQL or MySQL client to log in after connecting."""
     metrics_port: int = 0
-    """HTTP port for Prometheus metrics. With 0, the metrics endpoint is disabled."""
+    """HTTP port for `/healthz`, `/readyz` and Prometheus metrics. With 0, no port is opened."""
     lease_seconds: float = 10.0
     """A gateway is considered lost if it does not renew its lease for this long."""
     concurrency: int = 64
@@ -242,7 +244,7 @@ class GatewaySettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WebSettings:
-    """Access control for the scheduler's HTTP pages, scheduler metrics and gateway metrics."""
+    """Access control for the scheduler's HTTP pages, and for the metrics of all processes."""
 
     token_file: str = ""
     """File that contains the token required for pages and metrics. If not set, only requests from

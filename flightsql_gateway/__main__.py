@@ -48,7 +48,9 @@ def _parser() -> argparse.ArgumentParser:
         parser.add_argument(
             f"{flag}-port", type=int, help=f"{name} port, which implies {flag}; 0 picks a free port"
         )
-    parser.add_argument("--metrics-port", type=int, help="Prometheus port; 0 disables metrics")
+    parser.add_argument(
+        "--metrics-port", type=int, help="port for health checks and metrics; 0 disables both"
+    )
     parser.add_argument(
         "--drain-seconds",
         type=float,

@@ -19,6 +19,8 @@ from accel_dask.model.tenant import Tenant
 from accel_dask.query_planner.pipeline import warm_up
 from accel_dask.sql_text.cache import CacheBudget
 from accel_dask.system.access import read_token
+from accel_dask.system.health import HealthCollector, ProcessHealth
+from accel_dask.system.health_server import HealthServer
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.membership.dead_gateways import forget_dead_gateways
 from flightsql_gateway.membership.registration import Registration
@@ -122,6 +124,14 @@ class GatewayApp:
             UpkeepCollector(self.pipeline.warmer, self.pipeline.verifier)
         )
         self._authenticator = Authenticator(self.routing, settings.token_seconds, tenants=tenants)
+        self._health = ProcessHealth(
+            role="gateway",
+            why_not_alive=self._why_not_alive,
+            why_not_ready=self.why_not_ready,
+            last_contact=self.routing.last_contact,
+        )
+        self._metrics.registry.register(HealthCollector(self._health))
+        self._health_server: HealthServer | None = None
         self._flight: flight_sql.FlightSqlServer | None = None
         self._listener: Listener | None = None
         self._has_started = self._is_leaving = False
@@ -148,6 +158,7 @@ class GatewayApp:
             receipts=self._receipts,
         )
         endpoints = _tcp_endpoints(parts)
+        self._serve_health()
         warm_up()
         self.routing.start(store_timeout_seconds)
         try:
@@ -161,9 +172,6 @@ class GatewayApp:
         self._flight = flight_sql.serve(parts)
         self.urls[WireProtocol.FLIGHT_SQL] = self._flight.url
         self.urls.update(self._listener.urls if self._listener else {})
-        if self._settings.metrics_port:
-            token = read_token(self._web.token_file)
-            self._metrics.serve(self._settings.metrics_port, self._settings.host, token)
         self._registration = Registration(
             self._store,
             self._statistics,
@@ -186,6 +194,15 @@ class GatewayApp:
         self._has_started = True
         log.info("%s is listening on %s", self._registration.gateway, ", ".join(self.urls.values()))
         return self._flight.url
+
+    def _serve_health(self) -> None:
+        if port := self._settings.metrics_port:
+            token = read_token(self._web.token_file)
+            self._health_server = HealthServer(self._health, self._metrics.registry, lambda: token)
+            self._health_server.start(self._settings.host, port, "gateway.metrics_port")
+
+    def _why_not_alive(self) -> str:
+        return "" if self.routing.is_progressing() else "The routing table has stopped updating."
 
     def why_not_ready(self) -> str:
         """Return why a load balancer should not send clients here, or "" if the gateway is ready.
@@ -265,6 +282,8 @@ class GatewayApp:
         self._fallback.close()
         self._catalogs.close()
         self._clients.close()
+        if self._health_server is not None:
+            self._health_server.close()
         return is_drained
 
     def _drain(self, seconds: float) -> bool:

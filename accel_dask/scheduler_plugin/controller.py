@@ -52,6 +52,7 @@ from accel_dask.scheduler_plugin.merges.merging import Merging
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.reconcile import Reconciler, fail_epoch
 from accel_dask.scheduler_plugin.round import Round
+from accel_dask.system.health import ProcessHealth, why_stuck
 
 logger = logging.getLogger(__name__)
 
@@ -60,6 +61,8 @@ _STUCK_SECONDS: Final = 30.0
 """The control loop is considered stuck if one round takes this long. The limit is generous, because
 a round may take several seconds on a busy machine.
 """
+_SILENT_SECONDS: Final = 10.0
+"""A master is not ready if the metastore has not responded for this long."""
 _BLOBS: Final = "blobs"
 
 
@@ -150,6 +153,24 @@ class Controller:
     @property
     def is_leader(self) -> bool:
         return self._campaign.token() is not None
+
+    def health(self) -> ProcessHealth:
+        """Return the master's health checks. A standby is ready if it could take over."""
+        return ProcessHealth(
+            role="master",
+            why_not_alive=lambda: why_stuck("The control loop", self._progress),
+            why_not_ready=self._why_not_ready,
+            last_contact=lambda: self._mirror.last_contact,
+        )
+
+    def _why_not_ready(self) -> str:
+        if self._closing.is_set():
+            return "The master is shutting down."
+        if not self._thread.is_alive():
+            return "The master is starting."
+        if (silence := time.monotonic() - self._mirror.last_contact) > _SILENT_SECONDS:
+            return f"The metastore has not responded for {silence:.0f} s."
+        return ""
 
     def story(self) -> tuple[MasterEvent, ...]:
         """Return this master's recent actions and their reasons, oldest first."""

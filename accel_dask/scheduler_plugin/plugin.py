@@ -20,6 +20,7 @@ from typing import Any, Final, NoReturn
 
 from distributed import SchedulerPlugin
 from prometheus_client import REGISTRY
+from prometheus_client.registry import Collector
 from tornado.ioloop import PeriodicCallback
 
 from accel_dask.config import load_settings
@@ -45,6 +46,7 @@ from accel_dask.scheduler_plugin.status_records import (
 )
 from accel_dask.system.access import read_token
 from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
+from accel_dask.system.health import HealthCollector
 from accel_dask.system.heap import TRIM_MS, trim_heap
 
 logger = logging.getLogger(__name__)
@@ -71,7 +73,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         """
         self._on_opened = on_opened
         self._store: StateStore | None = None
-        self._collector: AccelCollector | None = None
+        self._collectors: list[Collector] = []
         self._loads: LoadDispatcher | None = None
         self._places = ShardPlaces()
         self.publish_token = ""
@@ -125,13 +127,14 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         }.items():
             scheduler.periodic_callbacks[name] = repeated
             repeated.start()
-        self._collector = AccelCollector(self.state)
-        REGISTRY.register(self._collector)
+        assert self.controller is not None
+        self._collectors = [AccelCollector(self.state), HealthCollector(self.controller.health())]
+        for collector in self._collectors:
+            REGISTRY.register(collector)
 
     async def before_close(self) -> None:
-        if self._collector is not None:
-            REGISTRY.unregister(self._collector)
-            self._collector = None
+        while self._collectors:
+            REGISTRY.unregister(self._collectors.pop())
         if self._loads is not None:
             await self._loads.close()
         if self.controller is not None:

@@ -10,6 +10,7 @@ from distributed.http.health import HealthHandler
 from accel_dask.config import load_settings
 from accel_dask.errors import ConfigError
 from accel_dask.scheduler_plugin.pages import dashboard
+from accel_dask.scheduler_plugin.pages.checks import CheckHandler
 from accel_dask.scheduler_plugin.pages.web_guard import check_guarded, guard_pages
 from accel_dask.scheduler_plugin.pages.webhook import PublishHandler
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_scheduler
@@ -25,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 def _set_up_pages() -> None:
     try:
-        guard_pages(load_settings().web, (HealthHandler, PublishHandler))
+        guard_pages(load_settings().web, (HealthHandler, CheckHandler, PublishHandler))
     except ConfigError as error:
         end_scheduler(error)
     dashboard.register_pages()

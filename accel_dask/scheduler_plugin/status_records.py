@@ -27,8 +27,10 @@ class Severity(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """One finding of the health check."""
+    """One finding of the health check. Create it with `Condition.problem`."""
 
+    code: str
+    """The name of the problem's `Condition`."""
     severity: Severity
     subject: str
     """The affected dataset or cluster component."""

@@ -22,7 +22,7 @@ from distributed import Status
 from tornado.ioloop import PeriodicCallback
 
 from accel_dask import __version__
-from accel_dask.config import HostSettings, load_settings, port_range
+from accel_dask.config import HostSettings, Settings, load_settings, port_range
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.executor.confinement.landlock import describe_isolation, landlock_version
 from accel_dask.metastore.base import StateStore
@@ -31,7 +31,9 @@ from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder
 from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import Worker
+from accel_dask.system.access import read_token
 from accel_dask.system.dask_history import FORGET_MS
+from accel_dask.system.health_server import HealthServer
 from accel_dask.system.heap import TRIM_MS, trim_heap
 from accel_dask.system.interruptible import begin
 from accel_dask.system.logs import configure_logging_in_dask
@@ -41,6 +43,7 @@ from accel_dask.worker_plugin.enforcement.enforcer import Enforcement, make_enfo
 from accel_dask.worker_plugin.enforcement.find_cgroups import weigh_agent
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir, default_shard_dir, is_memory_fs
+from accel_dask.worker_plugin.monitoring import host_server
 
 logger = logging.getLogger(__name__)
 
@@ -89,6 +92,14 @@ class _Host:
         self.agent = agent
         self._executors = executors
         self._lowers_priority = lowers_priority
+        self._server: HealthServer | None = None
+
+    def serve_health(self, settings: Settings) -> None:
+        """Open `host.http_port`, if it is set. Call this on the nanny's event loop."""
+        if settings.host.http_port:
+            token = read_token(settings.web.token_file)
+            self._server = host_server(self.agent, asyncio.get_running_loop(), lambda: token)
+            self._server.start(settings.host.host, settings.host.http_port, "host.http_port")
 
     def start(self) -> None:
         self.agent.start()
@@ -103,6 +114,8 @@ class _Host:
             self.agent.stop()
         finally:
             self.store.close()
+            if self._server is not None:
+                self._server.close()
 
 
 _HOSTS: weakref.WeakKeyDictionary[HostNanny, _Host] = weakref.WeakKeyDictionary()
@@ -118,6 +131,7 @@ async def set_up_nanny(nanny: HostNanny) -> None:
     try:
         host = _build_host(nanny)
         try:
+            host.serve_health(load_settings())
             await asyncio.to_thread(host.start)
         except BaseException:
             await asyncio.to_thread(host.stop)

@@ -251,6 +251,10 @@ class RoutingCache:
             )
         return self._table
 
+    def last_contact(self) -> float:
+        """Return the monotonic time of the last response from the metastore."""
+        return self._mirror.last_contact
+
     def may_be_outdated(self) -> bool:
         """Return whether the master may have switched epochs without waiting for this gateway.
 

@@ -44,6 +44,8 @@ PARTS: Final[Mapping[str, Callable[[], str]]] = MappingProxyType(
         "actions": wire.actions,
         "scheduler-metrics": lambda: wire.metrics(wire.scheduler_metrics()),
         "gateway-metrics": lambda: wire.metrics(wire.gateway_metrics()),
+        "host-metrics": lambda: wire.metrics(wire.host_metrics()),
+        "conditions": wire.conditions,
         "connect": client.connect,
         "client-options": client.options,
         "client-fallbacks": partial(settings.choices, code.Fallback),

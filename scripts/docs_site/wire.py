@@ -87,9 +87,24 @@ def metrics(found: Iterable[Any]) -> str:
     return entries(listed)
 
 
+_HEALTH = code.ProcessHealth(role="host", why_not_alive=str, why_not_ready=str, last_contact=float)
+
+
+def conditions() -> str:
+    """Return the code, severity and description of each condition that the status reports."""
+    return entries((named(one.name, one.severity), one.description) for one in code.Condition)
+
+
+def host_metrics() -> list[Any]:
+    """Collect the metrics of an empty host."""
+    empty = {"used_bytes": 0, "loads": [], "shards": {}, "executors": []}
+    return [*code.host_registry(_HEALTH, lambda: empty).collect()]
+
+
 def scheduler_metrics() -> list[Any]:
     """Collect the metrics of the master of an empty cluster."""
-    return [*code.AccelCollector(lambda: code.summarize(code.ClusterView(0, {}), 0)).collect()]
+    cluster = code.AccelCollector(lambda: code.summarize(code.ClusterView(0, {}), 0))
+    return [*cluster.collect(), *code.HealthCollector(_HEALTH).collect()]
 
 
 def gateway_metrics() -> list[Any]:
@@ -102,6 +117,7 @@ def gateway_metrics() -> list[Any]:
     warmer: Any = SimpleNamespace(counts={})
     verifier: Any = SimpleNamespace(counts=dict)
     found.registry.register(code.UpkeepCollector(warmer, verifier))
+    found.registry.register(code.HealthCollector(_HEALTH))
     principal = code.Principal(user="ann", tenant=code.TenantId("acme"))
     found.observe(principal, code.Receipt(
         query_id="", tenant="acme", user="ann", sql="", outcome="OK", reason="",

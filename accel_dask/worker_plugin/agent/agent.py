@@ -35,6 +35,7 @@ from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.ticket import tenant_key
+from accel_dask.system.health import ProcessHealth, why_stuck
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
 from accel_dask.worker_plugin.agent.loads import HostLoads
 from accel_dask.worker_plugin.agent.merges import HostMerges
@@ -61,6 +62,7 @@ from accel_dask.worker_plugin.executors.pool import ExecutorHost, new_incarnatio
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 from accel_dask.worker_plugin.known_files import ShardFiles
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
+from accel_dask.worker_plugin.readiness import why_behind
 from accel_dask.worker_plugin.rollup_builds import BuildRollups
 
 logger = logging.getLogger(__name__)
@@ -126,6 +128,9 @@ class HostAgent:
         self._stopping = threading.Event()
         self._last_round_at = time.monotonic()
         self._last_warning = ""
+        self._registered_at = time.monotonic()
+        self._caught_up_as = Revision(0)
+        """The incarnation in which the host was last found to serve all of its shards."""
         self._directory_lock = -1
         self._thread = threading.Thread(target=self._run, name="host-agent", daemon=True)
 
@@ -154,6 +159,7 @@ class HostAgent:
         )
         self._mirror.start(_START_SECONDS)
         self._register_first(self._mirror.view)
+        self._registered_at = time.monotonic()
         self._thread.start()
 
     def stop(self) -> None:
@@ -184,6 +190,37 @@ class HostAgent:
             os.close(self._directory_lock)
             self._directory_lock = -1
         logger.info("The host agent of worker %s has stopped", self.worker)
+
+    def health(self) -> ProcessHealth:
+        """Return the host's health checks."""
+        return ProcessHealth(
+            role="host",
+            why_not_alive=self._why_not_alive,
+            why_not_ready=self.why_not_ready,
+            last_contact=lambda: self._mirror.last_contact,
+        )
+
+    def _why_not_alive(self) -> str:
+        if self._stopping.is_set():  # The loop has ended, and the executors are draining.
+            return ""
+        return why_stuck("The host agent", self._last_round_at)
+
+    def why_not_ready(self) -> str:
+        """Return why the host is not ready, or "" if it is registered and has caught up.
+
+        A host catches up once after each registration. Later loads do not affect its readiness.
+        """
+        if self._stopping.is_set():
+            return "The host is shutting down."
+        view, incarnation = self._mirror.view, self.incarnation()
+        registered = view.workers.get(self.worker)
+        if registered is None or registered.create_revision != incarnation:
+            return "The host is not registered in the metastore."
+        if self._caught_up_as != incarnation:
+            if reason := why_behind(view, self.worker, time.monotonic() - self._registered_at):
+                return reason
+            self._caught_up_as = incarnation
+        return ""
 
     def inventory(self) -> dict[str, Any]:
         """Return the host's shards, loads and executors as JSON-compatible data, for operators."""
@@ -418,6 +455,7 @@ class HostAgent:
             )
             self._registration.forget()
         if self._registration.ensure():
+            self._registered_at = time.monotonic()
             for keeper in self._all_keepers():
                 keeper.poke()
             self._wake.set()

@@ -1,0 +1,73 @@
+"""The conditions that `accel-dask status` reports.
+
+To add a condition, add a member to `Condition`, and yield `Condition.NAME.problem(...)` from a
+check that `health.py` lists. The status, the metric `accel_condition`, the reference and the alert
+rules then include it. Any condition makes `accel-dask status --check` fail, so a condition must be
+something that an operator can act on.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, unique
+
+from accel_dask.scheduler_plugin.status_records import Problem, Severity
+
+_ERROR, _WARNING = Severity.ERROR, Severity.WARNING
+
+
+@unique
+class Condition(Enum):
+    """A kind of problem. A member's name is its code, which alert rules and scripts depend on."""
+
+    # Processes
+    NO_GATEWAY = _ERROR, "No gateway is serving."
+    NO_HOST = _ERROR, "No host is serving."
+    NO_LEADER = _WARNING, "No master is the leader, so nothing can be published or reloaded."
+
+    # The metastore
+    ETCD_NOT_COMPACTED = _WARNING, "etcd does not compact its history."
+
+    # Serving
+    DATASET_NOT_SERVED = _ERROR, "A dataset has no data, because its first publish failed."
+    DATASET_LOST = _ERROR, "Some shards of a dataset are not on any executor."
+    COLD_SHARDS_UNREADABLE = _ERROR, "The source files of a dataset's cold shards cannot be read."
+    SOURCE_UNREADABLE = _WARNING, "The source files of a dataset in memory cannot be read."
+    REPLICAS_MISSING = _WARNING, "A dataset has fewer replicas than it was declared with."
+    SOME_QUERIES_FAILED = _WARNING, "Some queries recently failed because of a cluster problem."
+    ENGINE_BREAKER_OPEN = _WARNING, "A fallback engine receives no queries after repeated failures."
+    WRONG_RESULT = _WARNING, "A cached result or a rollup was wrong and has been disabled."
+    ROLLUP_MISSING = _WARNING, "A declared rollup could not be built."
+
+    # Publishing
+    NEVER_PUBLISHED = _WARNING, "A dataset was declared but never published."
+    PUBLISH_FAILED = _WARNING, "The latest publish failed, so a dataset serves older data."
+    PUBLISH_WAITING = _WARNING, "A publish request has been pending for more than a minute."
+    PUBLISH_LATE = _WARNING, "A running publish has exceeded the dataset's max_staleness."
+    POLL_FAILED = _WARNING, "A dataset's source could not be polled."
+    DATA_INCOMPLETE = _WARNING, "A served snapshot may be missing data."
+    HOLD_NOT_SERVED = _WARNING, "A dataset is held at a snapshot that it does not serve."
+
+    # Configuration
+    ABOVE_QUOTA = _WARNING, "A tenant's shards exceed its quota."
+    PLAIN_SECRET = _WARNING, "A dataset has a secret that is stored in plain text."
+
+    def __init__(self, severity: Severity, description: str) -> None:
+        self.severity = severity
+        self.description = description
+
+    def problem(self, subject: object, message: str, remedy: str) -> Problem:
+        """Return an occurrence of this condition.
+
+        Args:
+            subject: The affected dataset or component. It becomes a metric label, so it must not
+                contain values that keep changing.
+            message: The rest of a sentence that begins with `subject`.
+            remedy: An instruction or a command.
+        """
+        return Problem(
+            code=self.name,
+            severity=self.severity,
+            subject=str(subject),
+            problem=message,
+            advice=remedy,
+        )
