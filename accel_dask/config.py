@@ -1,7 +1,8 @@
 """Immutable settings, loaded once per process from a TOML file and the environment.
 
 `ACCEL_CONFIG` names the file. `ACCEL_<SECTION>_<FIELD>` overrides a single value, for example
-`ACCEL_STORE_ENDPOINTS=10.0.0.1:2379,10.0.0.2:2379`.
+`ACCEL_STORE_ENDPOINTS=10.0.0.1:2379,10.0.0.2:2379`. A relative path in the file is relative
+to the file's directory.
 """
 
 from __future__ import annotations
@@ -10,12 +11,29 @@ import os
 import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from accel_dask.errors import ConfigError
+
+
+class Role(StrEnum):
+    """A part of the cluster that a machine can run."""
+
+    MASTER = "master"
+    WORKER = "worker"
+    GATEWAY = "gateway"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServeSettings:
+    """The `accel-dask serve` command."""
+
+    roles: tuple[Role, ...] = ()
+    """Roles that the command runs if it names none: `master`, `worker` and `gateway`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,6 +74,26 @@ class StoreSettings:
 class MasterSettings:
     """The master, which decides which shards are loaded on which hosts."""
 
+    host: str = "127.0.0.1"
+    """Name or IP address on which `accel-dask serve` starts the master and its etcd member. With
+    0.0.0.0, workers connect to the address from which this machine reaches etcd.
+    """
+    port: int = 8786
+    """Port of the master's Dask scheduler."""
+    http_port: int = 8787
+    """HTTP port for the status pages, metrics, health checks and the publish webhook."""
+    etcd_peers: tuple[str, ...] = ()
+    """The `host:port` address at which each etcd member accepts connections from the other members.
+    If set, `accel-dask serve` runs this machine's member, with the certificate from `[store]`.
+    """
+    etcd_port: int = 2379
+    """Port on which this master's etcd member accepts clients."""
+    etcd_join: bool = False
+    """Whether this master's etcd member joins a running etcd instead of founding one. Set this
+    to replace a member whose data was lost. It has no effect on a member that has data.
+    """
+    data_dir: str = "/var/lib/accel-dask"
+    """Directory on a persistent disk in which this master's etcd member stores its data."""
     lease_seconds: float = 5.0
     """How long it takes another master to take over after the leader exits. If the leader hangs
     instead of exiting, the takeover takes 30 seconds longer.
@@ -112,6 +150,16 @@ class MasterSettings:
 class HostSettings:
     """A worker host, which stores shards and runs executors."""
 
+    name: str = ""
+    """Name of the host, which must be unique in the cluster and the same after a restart. If empty,
+    `accel-dask serve` uses the machine's host name.
+    """
+    dask_ports: str = "8790-8799"
+    """Range from which `accel-dask serve` takes the two ports of the Dask worker and its nanny. If
+    empty, any free ports are used.
+    """
+    concurrent_loads: int = 2
+    """Number of shards that the host loads at the same time under `accel-dask serve`."""
     shard_dir: str = ""
     """Directory for shard files. If empty, a directory under /dev/shm is used. If that is not
     possible, the host uses a directory on disk and issues a warning.
@@ -121,7 +169,9 @@ class HostSettings:
     memory_bytes: int = 0
     """Total memory for shard files and executors. With 0, half of the machine's memory is used."""
     host: str = "127.0.0.1"
-    """Address that executors listen on. Gateways must be able to reach it."""
+    """Name or IP address that executors listen on. Gateways must be able to reach it. With 0.0.0.0,
+    `accel-dask serve` uses the address from which this machine reaches etcd.
+    """
     executor_ports: str = ""
     """Range of ports that executors listen on, such as `31400-31655`. Allow four ports for each
     tenant. If empty, the operating system chooses any free port.
@@ -167,6 +217,18 @@ class GatewaySettings:
 
     host: str = "127.0.0.1"
     """Address that the gateway listens on."""
+    advertised_host: str = ""
+    """Name or IP address under which the gateway registers itself, if it differs from `host`. If
+    `host` is 0.0.0.0, `accel-dask serve` defaults to the address from which it reaches etcd.
+    """
+    public_url: str = ""
+    """Flight SQL URL that `accel-dask query` connects to, such as that of a load balancer. If
+    empty, the command picks one of the registered gateways.
+    """
+    processes: int = 1
+    """Number of gateway processes that `accel-dask serve` runs on the same ports. One process uses
+    about one core. The limits and caches in this section apply to each process.
+    """
     port: int = 31337
     """Port for Flight SQL, which every gateway serves."""
     postgres: bool = False
@@ -230,9 +292,18 @@ class GatewaySettings:
     """TLS certificate that the gateway presents to clients. If set, all protocols require TLS."""
     tls_key_file: str = ""
     """Private key for `tls_cert_file`."""
+    tls_ca_file: str = ""
+    """CA certificate with which commands such as `accel-dask query` verify a gateway. If empty, the
+    system's trust store is used.
+    """
 
     def __post_init__(self) -> None:
-        for name in ("cache_entries_per_tenant", "cache_bytes_per_tenant", "compile_cpu_percent"):
+        for name in (
+            "processes",
+            "cache_entries_per_tenant",
+            "cache_bytes_per_tenant",
+            "compile_cpu_percent",
+        ):
             if not (value := getattr(self, name)) > 0:
                 raise ConfigError(f"gateway.{name} must be greater than 0, but is {value}.")
         for name, limit in (("warm_seconds", MAX_WARM_SECONDS), ("verify_cpu_percent", 100)):
@@ -260,14 +331,15 @@ class WebSettings:
 class Settings:
     """All settings, with one attribute per section of the settings file."""
 
+    serve: ServeSettings = field(default_factory=ServeSettings)
     store: StoreSettings = field(default_factory=StoreSettings)
     master: MasterSettings = field(default_factory=MasterSettings)
     host: HostSettings = field(default_factory=HostSettings)
     gateway: GatewaySettings = field(default_factory=GatewaySettings)
     web: WebSettings = field(default_factory=WebSettings)
     dask: TlsFiles = field(default_factory=TlsFiles)
-    """Certificates that commands use to connect to the Dask scheduler. If not set, Dask's own
-    configuration applies.
+    """Certificates for Dask's connections. They are used by the processes that `accel-dask serve`
+    starts, and by commands. If not set, Dask's own configuration applies.
     """
     executor_tls: TlsFiles = field(default_factory=TlsFiles)
     """Certificates for mutual TLS on connections to executors, from gateways and from other
@@ -292,13 +364,16 @@ def load_settings(
             values = tomllib.loads(Path(file).read_text(encoding="utf-8"))
         except (OSError, tomllib.TOMLDecodeError) as error:
             raise ConfigError(f"Cannot read settings from {file}: {error}") from error
+        _reject_unknown(values, file)
+        _resolve_paths(values, Path(file).absolute().parent)
+    defaults = Settings()
     for section in (f.name for f in _fields(Settings)):
         for name in _field_names(section):
             value = environ.get(f"ACCEL_{section}_{name}".upper())
             if value is not None:
-                parsed: Any = value.split(",") if name == "endpoints" else value
+                is_list = isinstance(getattr(getattr(defaults, section), name), tuple)
+                parsed: Any = [item for item in value.split(",") if item] if is_list else value
                 values.setdefault(section, {})[name] = parsed
-    _reject_unknown(values, file)
     try:
         return msgspec.convert(values, Settings, strict=False)
     except msgspec.ValidationError as error:
@@ -351,14 +426,28 @@ def read_file_text(file: str, description: str) -> str:
 
 def settings_to_toml(settings: Settings) -> str:
     """Return `settings` as TOML that `load_settings` can read. It may contain a password."""
+    return sections_to_toml(msgspec.to_builtins(settings))
+
+
+def sections_to_toml(sections: Mapping[str, Mapping[str, Any]]) -> str:
+    """Return the values of some settings, grouped by section, as TOML."""
     lines = []
-    for section, values in msgspec.to_builtins(settings).items():
+    for section, values in sections.items():
         lines.append(f"[{section}]")
         for name, value in values.items():
             # JSON strings, numbers, booleans and lists are also valid TOML.
             lines.append(f"{name} = {msgspec.json.encode(value).decode()}")
         lines.append("")
     return "\n".join(lines)
+
+
+def _resolve_paths(values: Mapping[str, dict[str, Any]], directory: Path) -> None:
+    """Make the relative paths in `values` relative to `directory`."""
+    for section in values.values():
+        for name, value in section.items():
+            is_path = name.endswith(("_file", "_dir")) and isinstance(value, str)
+            if is_path and value and "://" not in value and not Path(value).is_absolute():
+                section[name] = str(directory / value)
 
 
 def _fields(cls: type) -> tuple[msgspec.inspect.Field, ...]:

@@ -52,6 +52,11 @@ def _parser() -> argparse.ArgumentParser:
         "--metrics-port", type=int, help="port for health checks and metrics; 0 disables both"
     )
     parser.add_argument(
+        "--process",
+        type=int,
+        help="index of this process among the gateway.processes that share the ports",
+    )
+    parser.add_argument(
         "--drain-seconds",
         type=float,
         default=DRAIN_SECONDS,

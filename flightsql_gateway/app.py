@@ -19,6 +19,7 @@ from accel_dask.model.tenant import Tenant
 from accel_dask.query_planner.pipeline import warm_up
 from accel_dask.sql_text.cache import CacheBudget
 from accel_dask.system.access import read_token
+from accel_dask.system.addresses import join_address, split_address
 from accel_dask.system.health import HealthCollector, ProcessHealth
 from accel_dask.system.health_server import HealthServer
 from flightsql_gateway.authentication.authenticator import Authenticator
@@ -181,7 +182,7 @@ class GatewayApp:
             self.pipeline.transactions,
             heat=self._observations.heat,
             needs=self._observations.needs,
-            urls=self.urls,
+            urls=_advertised(self.urls, self._settings.advertised_host),
             lease_seconds=self._settings.lease_seconds,
             routing=self.routing,
             mismatches=self.pipeline.verifier.mismatches,
@@ -299,6 +300,16 @@ class GatewayApp:
         for thread in threads:
             thread.join(max(deadline - time.monotonic(), 0))
         return not any(thread.is_alive() for thread in threads)
+
+
+def _advertised(urls: dict[WireProtocol, str], host: str) -> dict[WireProtocol, str]:
+    """Return `urls` with their host replaced by `host`, unless `host` is empty."""
+    if not host:
+        return urls
+    return {
+        protocol: f"{url.partition('://')[0]}://{join_address(host, split_address(url)[1])}"
+        for protocol, url in urls.items()
+    }
 
 
 def _tcp_endpoints(parts: GatewayParts) -> dict[WireProtocol, Endpoint]:

@@ -25,6 +25,7 @@ from accel_dask.cli.local_cluster import UP_EXAMPLES, demo, down, up
 from accel_dask.cli.logs import LOGS_EXAMPLES, logs
 from accel_dask.cli.queries import QUERY_EXAMPLES, query, suggest
 from accel_dask.cli.residency import RESIDENCY_EXAMPLES, residency
+from accel_dask.cli.serve import SERVE_EXAMPLES, clusters, serve
 from accel_dask.cli.settings import configs
 from accel_dask.cli.status import STATUS_EXAMPLES, status
 from accel_dask.cli.tenants import tenants, users
@@ -70,6 +71,7 @@ def options(
 for command, epilog in (
     (up, UP_EXAMPLES),
     (down, examples("accel-dask down", "accel-dask down --delete --yes")),
+    (serve, SERVE_EXAMPLES),
     (status, STATUS_EXAMPLES),
     (logs, LOGS_EXAMPLES),
     (publish, PUBLISH_EXAMPLES),
@@ -80,6 +82,7 @@ for command, epilog in (
     (demo, examples("accel-dask demo", "accel-dask demo --once --data local")),
 ):
     app.command(epilog=epilog)(command)
+app.add_typer(clusters, name="cluster")
 app.add_typer(tenants, name="tenant")
 app.add_typer(users, name="user")
 app.add_typer(datasets, name="dataset")
