@@ -95,8 +95,9 @@ class MasterSettings:
     data_dir: str = "/var/lib/accel-dask"
     """Directory on a persistent disk in which this master's etcd member stores its data."""
     lease_seconds: float = 5.0
-    """How long it takes another master to take over after the leader exits. If the leader hangs
-    instead of exiting, the takeover takes 30 seconds longer.
+    """How long it takes another master to take over after the leader exits, is frozen or loses
+    its connection to the metastore. If the leader's process keeps running but makes no progress,
+    the takeover takes 10 seconds longer.
     """
     tick_seconds: float = 1.0
     """Maximum interval between runs of the control loop. The loop also runs after every change."""

@@ -86,7 +86,7 @@ def demo(
         ),
     ] = Data.STORE,
     masters: Annotated[
-        int, typer.Option(help="Number of etcd members: 1, or 3 to tolerate a failure.")
+        int, typer.Option(help="Number of masters: 1, or 3 to tolerate a failure.")
     ] = 1,
     workers: Annotated[int, typer.Option(help="Number of worker hosts.")] = 1,
 ) -> None:
@@ -143,7 +143,7 @@ def up(
         int | None, typer.Option(help=f"Number of worker hosts {_LAST_HELP.format(1)}")
     ] = None,
     masters: Annotated[
-        int | None, typer.Option(help=f"Number of etcd members, 1 or 3 {_LAST_HELP.format(1)}")
+        int | None, typer.Option(help=f"Number of masters, 1 or 3 {_LAST_HELP.format(1)}")
     ] = None,
     gateways: Annotated[
         int | None, typer.Option(help=f"Number of gateways {_LAST_HELP.format(1)}")

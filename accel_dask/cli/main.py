@@ -25,6 +25,7 @@ from accel_dask.cli.local_cluster import UP_EXAMPLES, demo, down, up
 from accel_dask.cli.logs import LOGS_EXAMPLES, logs
 from accel_dask.cli.queries import QUERY_EXAMPLES, query, suggest
 from accel_dask.cli.residency import RESIDENCY_EXAMPLES, residency
+from accel_dask.cli.restored import restored
 from accel_dask.cli.serve import SERVE_EXAMPLES, clusters, serve
 from accel_dask.cli.settings import configs
 from accel_dask.cli.status import STATUS_EXAMPLES, status
@@ -79,6 +80,7 @@ for command, epilog in (
     (query, QUERY_EXAMPLES),
     (suggest, examples("accel-dask suggest", "accel-dask suggest acme.orders")),
     (residency, RESIDENCY_EXAMPLES),
+    (restored, examples("accel-dask restored --config /etc/accel-dask/accel.toml")),
     (demo, examples("accel-dask demo", "accel-dask demo --once --data local")),
 ):
     app.command(epilog=epilog)(command)

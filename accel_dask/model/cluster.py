@@ -37,10 +37,12 @@ from accel_dask.model.member import (
     ClusterMeta,
     Gateway,
     Leader,
+    Master,
     Share,
     Worker,
     worker_path,
 )
+from accel_dask.model.serving.direct_loads import DirectLoads
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
@@ -62,6 +64,7 @@ from accel_dask.model.views.view import View, derived
 Record = (
     ClusterMeta
     | Dataset
+    | DirectLoads
     | Epoch
     | EpochRollups
     | Executor
@@ -70,6 +73,7 @@ Record = (
     | LastEpoch
     | Leader
     | LongHistory
+    | Master
     | Merge
     | Placement
     | Polls

@@ -1,4 +1,4 @@
-"""The records with which the leader, hosts and gateways register themselves.
+"""The records with which masters, hosts and gateways register themselves.
 
 Every record except `ClusterMeta` is attached to a lease and is deleted when the lease ends. The
 revision at which a record was created is called its incarnation. Incarnations never repeat, so they
@@ -21,6 +21,7 @@ from accel_dask.model.ids import (
     WorkerId,
 )
 from accel_dask.model.serving.activity import Activity, TenantLatency, TenantReuse
+from accel_dask.model.versions import FIRST_PROTOCOL
 
 _NEVER: Final = Revision(0)
 _IDLE: Final = Activity()
@@ -42,6 +43,8 @@ class ClusterMeta:
     """The cluster's secret key, in hexadecimal. The keys that sign tickets and bearer tokens are
     derived from it.
     """
+    first_epoch: int = 1
+    """The lowest number that a new epoch may have. It is raised when a backup is restored."""
 
     @property
     def path(self) -> Path:
@@ -65,6 +68,28 @@ class Leader:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Master:
+    """A running master, which is either the leader or a standby."""
+
+    KIND: ClassVar[str] = "master"
+
+    master: str
+    address: str
+    """The address of the master's Dask scheduler."""
+    version: str
+    protocol: int
+    dask_version: str
+    is_reachable: bool = False
+    """Whether a host has recently reached the master's scheduler. Hosts test this only in a cluster
+    with several masters.
+    """
+
+    @property
+    def path(self) -> Path:
+        return master_path(self.address)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Worker:
     """A host that can store shards and run executors."""
 
@@ -84,6 +109,8 @@ class Worker:
     isolation: str = ""
     """A description of how executors are isolated from other tenants' files on this host."""
     version: str
+    protocol: int = FIRST_PROTOCOL
+    dask_version: str = ""
 
     @property
     def path(self) -> Path:
@@ -195,6 +222,8 @@ class Gateway:
     activity: Activity = _IDLE
     admission: tuple[TenantLoad, ...] = ()
     engines: tuple[EngineLoad, ...] = ()
+    version: str = ""
+    protocol: int = FIRST_PROTOCOL
 
     @property
     def path(self) -> Path:
@@ -240,6 +269,10 @@ class FencingToken:
 
 META_PATH: Path = (ClusterMeta.KIND,)
 LEADER_PATH: Path = (Leader.KIND,)
+
+
+def master_path(address: str) -> Path:
+    return (Master.KIND, address)
 
 
 def worker_path(worker: WorkerId) -> Path:

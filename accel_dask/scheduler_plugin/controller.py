@@ -13,6 +13,7 @@ import logging
 import threading
 import time
 from collections import deque
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
@@ -39,10 +40,12 @@ from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import EpochState, ShardSummary
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
 from accel_dask.model.ids import WorkerId
-from accel_dask.model.member import META_PATH, FencingToken, Leader
+from accel_dask.model.member import META_PATH, FencingToken, Leader, Master
 from accel_dask.scheduler_plugin.advisor.advisor import Advisor
 from accel_dask.scheduler_plugin.ages import ChangeTimes
 from accel_dask.scheduler_plugin.benefit.balancer import Balancer
+from accel_dask.scheduler_plugin.direct_loads import Disconnections, direct_load_commits
+from accel_dask.scheduler_plugin.direct_loads import Load as Load  # noqa: PLC0414 - part of this API
 from accel_dask.scheduler_plugin.epochs.cleanup import needed_digests
 from accel_dask.scheduler_plugin.epochs.opening import PlannedPublish
 from accel_dask.scheduler_plugin.epochs.requests import OpenSource, Publishing
@@ -63,15 +66,10 @@ a round may take several seconds on a busy machine.
 """
 _SILENT_SECONDS: Final = 10.0
 """A master is not ready if the metastore has not responded for this long."""
+_STUCK_WITH_STANDBY_SECONDS: Final = 10.0
+"""The limit for one round if another master could take over."""
+_SLOW_ROUND_MEMORY_SECONDS: Final = 600.0
 _BLOBS: Final = "blobs"
-
-
-@dataclass(frozen=True, slots=True)
-class Load:
-    """A shard load that should run, together with the instructions for its loader process."""
-
-    wanted: WantedLoad
-    order: LoadOrder
 
 
 class Loads(Protocol):
@@ -82,6 +80,9 @@ class Loads(Protocol):
 
     def busy_hosts(self) -> frozenset[WorkerId]:
         """Return the hosts where other Dask tasks have been blocking pending loads for a while."""
+
+    def connected_hosts(self) -> Container[WorkerId]:
+        """Return the hosts that can receive loads through `want`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +105,7 @@ class Controller:
         address: str,
         open_source: OpenSource,
         loads: Loads,
+        may_lead: Callable[[], bool] = lambda: True,
     ) -> None:
         self._store = store
         self._settings = settings
@@ -111,6 +113,7 @@ class Controller:
         self._wake = threading.Event()
         self._closing = threading.Event()
         self._progress = time.monotonic()
+        self._slow_until = 0.0
         self._min_revision = 0
         self._is_uncertain = False
         self._term: FencingToken | None = None
@@ -126,6 +129,7 @@ class Controller:
         self._change_times = ChangeTimes()
         self._reconciler = Reconciler()
         self._wanted = WantedLoads()
+        self._disconnections = Disconnections()
         self._jobs = Jobs(self._wake.set)
         self._publishing = Publishing(
             store, settings.master, self._jobs, open_source, self._makes_room, self._could_evict
@@ -139,7 +143,8 @@ class Controller:
             store,
             lambda: Leader(master=master, address=address, elected_at_ns=time.time_ns()),
             settings.master.lease_seconds,
-            may_renew=self._is_progressing,
+            may_renew=self.is_progressing,
+            may_lead=may_lead,
             on_elected=lambda _: self._wake.set(),
             on_lost=self._wake.set,
         )
@@ -196,14 +201,24 @@ class Controller:
         self._campaign.close()
         self._mirror.close()
 
-    def _is_progressing(self) -> bool:
+    def hang_seconds(self) -> float:
+        """Return how long this master may go without progress before it gives up its lease.
+
+        The limit is shorter if another master could take over. A master that has recently recovered
+        from a long round keeps the longer limit. Otherwise, on overloaded machines, the masters
+        would keep replacing each other.
+        """
+        is_replaceable = len(self.view.names(Master)) > 1 and time.monotonic() > self._slow_until
+        limit = _STUCK_WITH_STANDBY_SECONDS if is_replaceable else _STUCK_SECONDS
+        return max(limit, 3 * self._settings.master.tick_seconds)
+
+    def is_progressing(self) -> bool:
         """Return whether the control loop has made progress recently.
 
         The leader's lease is renewed only while this is True, so a stuck master loses its
         leadership.
         """
-        timeout = max(_STUCK_SECONDS, 3 * self._settings.master.tick_seconds)
-        return time.monotonic() - self._progress < timeout
+        return time.monotonic() - self._progress < self.hang_seconds()
 
     def _run(self) -> None:
         while not self._closing.is_set():
@@ -216,6 +231,8 @@ class Controller:
                 logger.exception(
                     "This round of the control loop failed; retrying at the next change or tick."
                 )
+            if not self.is_progressing():
+                self._slow_until = time.monotonic() + _SLOW_ROUND_MEMORY_SECONDS
             self._progress = time.monotonic()
             self._wake.wait(self._settings.master.tick_seconds)
 
@@ -263,7 +280,7 @@ class Controller:
             for commit in self._publishing.commits(round_):
                 if self._apply(commit):
                     return
-            self._want_loads(round_)
+            direct = self._want_loads(round_)
             self._publishing.run_maintenance(round_)
             # Never merge and delete blobs at the same time. A merge might store a load plan while
             # an identical plan is being deleted.
@@ -276,6 +293,8 @@ class Controller:
                 self._apply(note)
             if not self._is_behind(round_) and not self._is_uncertain:
                 any(map(self._apply, self._advisor.commits(round_)))
+            for commit in direct:
+                self._apply(commit)
 
     def _makes_room(self, round_: Round, planned: PlannedPublish) -> bool:
         return self.balancer.makes_room(
@@ -314,6 +333,7 @@ class Controller:
         self._change_times = ChangeTimes()
         self._reconciler = Reconciler()
         self._wanted = WantedLoads()
+        self._disconnections = Disconnections()
         self._publishing.end_term()
         self.balancer = Balancer(self._store, self._jobs)
         self._advisor = Advisor(self._store)
@@ -359,7 +379,8 @@ class Controller:
 
     # -- Loads
 
-    def _want_loads(self, round_: Round) -> None:
+    def _want_loads(self, round_: Round) -> tuple[Commit, ...]:
+        """Pass the loads of connected hosts to Dask, and return the commits that send the rest."""
         loads = []
         for wanted in self._wanted.of(round_.view):
             try:
@@ -370,7 +391,9 @@ class Controller:
                 self._fail_unreadable(round_, wanted, error)
             else:
                 loads.append(Load(wanted, order))
-        self._loads.want(tuple(loads))
+        direct = self._disconnections.observe(round_, self._loads.connected_hosts())
+        self._loads.want(tuple(load for load in loads if load.wanted.worker not in direct))
+        return tuple(direct_load_commits(round_, direct, loads))
 
     def _order(self, view: ClusterView, wanted: WantedLoad) -> LoadOrder:
         tenant = view.tenant(wanted.dataset_id.tenant)

@@ -18,11 +18,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NoReturn
 
+import distributed
 from distributed import SchedulerPlugin
 from prometheus_client import REGISTRY
 from prometheus_client.registry import Collector
 from tornado.ioloop import PeriodicCallback
 
+from accel_dask import __version__
 from accel_dask.config import load_settings
 from accel_dask.connectors.registry import open_source
 from accel_dask.errors import AccelError, ConfigError
@@ -31,7 +33,9 @@ from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.notices import notify
 from accel_dask.metastore.records import ensure_meta
 from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.model.member import Gateway
+from accel_dask.model.member import Gateway, Master
+from accel_dask.model.versions import PROTOCOL
+from accel_dask.scheduler_plugin.candidacy import Candidacy
 from accel_dask.scheduler_plugin.controller import Controller
 from accel_dask.scheduler_plugin.loads import LoadDispatcher
 from accel_dask.scheduler_plugin.placement.locality import ShardPlaces
@@ -75,6 +79,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         self._store: StateStore | None = None
         self._collectors: list[Collector] = []
         self._loads: LoadDispatcher | None = None
+        self._candidacy: Candidacy | None = None
         self._places = ShardPlaces()
         self.publish_token = ""
         """The token that the webhook requires, or empty if the webhook is disabled."""
@@ -95,19 +100,34 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         self.publish_token = read_token(settings.web.publish_token_file)
         module, function = _RUN_LOAD
         loads = LoadDispatcher(scheduler, getattr(importlib.import_module(module), function))
-        self._store = store = open_store(settings.store, renew_in_subprocess=True)
+        self._store = store = open_store(
+            settings.store,
+            renew_in_subprocess=True,
+            hang_seconds=lambda: controller.hang_seconds(),  # noqa: PLW0108 - created below
+        )
         self._on_opened()
         await asyncio.to_thread(ensure_meta, store)
         master = f"{socket.gethostname()}-{os.getpid()}"
-        self.controller = Controller(
+        record = Master(
+            master=master,
+            address=scheduler.contact_address or scheduler.address,
+            version=__version__,
+            protocol=PROTOCOL,
+            dask_version=distributed.__version__,
+        )
+        self._candidacy = candidacy = Candidacy(store, record, settings.master.lease_seconds)
+        self.controller = controller = Controller(
             store,
             settings,
             master=master,
-            address=scheduler.address,
+            address=record.address,
             open_source=partial(open_source, extract_dir=settings.master.extract_dir),
             loads=loads,
+            may_lead=candidacy.may_lead,
         )
-        await asyncio.to_thread(self.controller.start)
+        await asyncio.to_thread(controller.start)
+        candidacy.start(lambda: controller.view, controller.is_progressing)
+        scheduler.handlers["accel_greet"] = lambda: candidacy.greeted(time.monotonic())
         self._loads = loads
         loads.start()
         self._register_with(scheduler)
@@ -139,6 +159,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
             await self._loads.close()
         if self.controller is not None:
             await asyncio.to_thread(self.controller.close)
+        if self._candidacy is not None:
+            await asyncio.to_thread(self._candidacy.close)
         if self._store is not None:
             await asyncio.to_thread(self._store.close)
 

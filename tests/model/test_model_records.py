@@ -147,6 +147,8 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         "set_switch",
         "long_history",
         "share",
+        "master",
+        "direct_loads",
     }
 
 

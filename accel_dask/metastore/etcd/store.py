@@ -47,14 +47,15 @@ class EtcdStore:
         deadlines: Deadlines | None = None,
         *,
         renew_in_subprocess: bool = False,
+        hang_seconds: Callable[[], float] | None = None,
     ) -> None:
-        """Initialize the client. With `renew_in_subprocess`, a helper process renews the leases."""
+        """Initialize the client. See `open_store` for the options that concern leases."""
         self._channel = EtcdChannel(settings, deadlines)
         self._keys = KeySpace(settings.prefix)
         self._lock = threading.Lock()
         self._leases: WeakSet[EtcdLease] = WeakSet()
         self._watches: WeakSet[EtcdWatch] = WeakSet()
-        self._renewing = LeaseProcess(settings) if renew_in_subprocess else None
+        self._renewing = LeaseProcess(settings, hang_seconds) if renew_in_subprocess else None
         self._closed = False
 
     def read(self, prefix: str = "", *, keys_only: bool = False) -> Listing:

@@ -132,7 +132,8 @@ def next_number(view: ClusterView, dataset: DatasetId) -> EpochNumber:
         used.append(last.number)
     plans = view.indexed(PLANS_BY_TENANT, dataset.tenant)
     used += [number for plan in plans for name, number in plan.by_epoch if name == dataset.name]
-    return EpochNumber(1 + max(used, default=0))
+    first = view.meta.first_epoch if view.meta else 1
+    return EpochNumber(max(first, 1 + max(used, default=0)))
 
 
 def can_start(view: ClusterView, request: PublishRequest) -> bool:

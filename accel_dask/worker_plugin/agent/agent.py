@@ -37,6 +37,7 @@ from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPl
 from accel_dask.model.serving.ticket import tenant_key
 from accel_dask.system.health import ProcessHealth, why_stuck
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
+from accel_dask.worker_plugin.agent.direct_loads import HostDirectLoads
 from accel_dask.worker_plugin.agent.loads import HostLoads
 from accel_dask.worker_plugin.agent.merges import HostMerges
 from accel_dask.worker_plugin.agent.registration import HostRegistration
@@ -115,6 +116,7 @@ class HostAgent:
             self._file_changed,
             enforcer,
         )
+        self._direct_loads = HostDirectLoads(store, self.worker, self.loads.load)
         self._merges = HostMerges(store, self.loads)
         self._rollups = HostRollups(store, self.worker, self.loads, self._file_changed)
         self._confined = ConfinedExecutors(
@@ -133,6 +135,11 @@ class HostAgent:
         """The incarnation in which the host was last found to serve all of its shards."""
         self._directory_lock = -1
         self._thread = threading.Thread(target=self._run, name="host-agent", daemon=True)
+
+    @property
+    def view(self) -> ClusterView:
+        """The latest view of the cluster."""
+        return self._mirror.view
 
     # Life cycle
 
@@ -336,6 +343,7 @@ class HostAgent:
                 self._execute(instruction, view)
         if self.is_metastore_reachable():
             self._stay_registered(view)
+            self._direct_loads.follow(view)
         for instruction in instructions:
             if self._stopping.is_set():
                 return
