@@ -18,9 +18,11 @@ from dataclasses import replace
 
 from accel_dask.config import load_settings
 from accel_dask.errors import AccelError
+from accel_dask.metastore.certificate_reports import CertificateReporter
 from accel_dask.metastore.connect import open_store
 from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.logs import redact_logs
+from accel_dask.system.reloading import reload_on_sighup
 from accel_dask.system.speedups import Speedup, is_on
 from flightsql_gateway.app import DRAIN_SECONDS, GatewayApp
 from flightsql_gateway.pipeline.requests.interpreter import collect_fully_less_often
@@ -83,6 +85,7 @@ def main(arguments: list[str] | None = None) -> int:
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
+    reload_on_sighup()
     try:
         return _serve(options, stop)
     except AccelError as error:
@@ -115,9 +118,11 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
         _use_calling_threads()
     if is_on(Speedup.THREAD_STATES):
         thread_state.allow_pinning()
-    app = GatewayApp(replace(settings.gateway, **overrides), store, settings.web)
+    app = GatewayApp(
+        replace(settings.gateway, **overrides), store, settings.web, settings.executor_tls
+    )
     try:
-        app.start()
+        CertificateReporter(store, f"gateway {app.start()}").start()
         collect_fully_less_often()
         if is_on(Speedup.FROZEN_OBJECTS):
             # Objects created during startup are permanent. A full garbage collection that scans

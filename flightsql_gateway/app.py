@@ -6,9 +6,10 @@ import importlib
 import logging
 import threading
 import time
+from contextlib import ExitStack, closing
 from typing import Final
 
-from accel_dask.config import GatewaySettings, WebSettings
+from accel_dask.config import GatewaySettings, TlsFiles, WebSettings
 from accel_dask.errors import StoreError
 from accel_dask.metastore.base import StateStore
 from accel_dask.model.cluster import ClusterView
@@ -18,10 +19,12 @@ from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Tenant
 from accel_dask.query_planner.pipeline import warm_up
 from accel_dask.sql_text.cache import CacheBudget
-from accel_dask.system.access import read_token
 from accel_dask.system.addresses import join_address, split_address
+from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.health import HealthCollector, ProcessHealth
 from accel_dask.system.health_server import HealthServer
+from accel_dask.system.reloading import WatchedToken
+from accel_dask.wire.tls import watch_executor_tls
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.membership.dead_gateways import forget_dead_gateways
 from flightsql_gateway.membership.registration import Registration
@@ -44,6 +47,7 @@ from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.pipeline.pipeline import Pipeline, PipelineParts
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 from flightsql_gateway.protocols.base import GatewayParts
+from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.protocols.flight_sql import server as flight_sql
 from flightsql_gateway.protocols.tcp.listener import Endpoint, Listener
 from flightsql_gateway.routing.cache import RoutingCache
@@ -63,10 +67,16 @@ class GatewayApp:
     """
 
     def __init__(
-        self, settings: GatewaySettings, store: StateStore, web: WebSettings | None = None
+        self,
+        settings: GatewaySettings,
+        store: StateStore,
+        web: WebSettings | None = None,
+        executor_tls: TlsFiles | None = None,
     ) -> None:
         self._settings = settings
         self._web = web or WebSettings()
+        self._executor_tls = executor_tls or TlsFiles()
+        self._watched = ExitStack()
         self._store = store
         self._tenants = tenants = TenantStates()
         self._observations = Observations((self._observe,), tenants)
@@ -120,6 +130,7 @@ class GatewayApp:
             )
         )
         self._metrics.registry.register(ResultCacheCollector(self.pipeline.results))
+        self._metrics.registry.register(CertificateCollector())
         self.routing.preparation = self.pipeline.warmer
         self._metrics.registry.register(
             UpkeepCollector(self.pipeline.warmer, self.pipeline.verifier)
@@ -151,12 +162,15 @@ class GatewayApp:
             ConfigError: If a port cannot be bound, a certificate cannot be read, or an enabled
                 protocol needs a package that is not installed.
         """
+        watch = self._watched.enter_context
+        watch(closing(watch_executor_tls(self._executor_tls, self._clients.use_tls)))
         parts = GatewayParts(
             settings=self._settings,
             authenticator=self._authenticator,
             pipeline=self.pipeline,
             routing=self.routing,
             receipts=self._receipts,
+            certificate=watch(closing(GatewayCertificate(self._settings))),
         )
         endpoints = _tcp_endpoints(parts)
         self._serve_health()
@@ -198,8 +212,9 @@ class GatewayApp:
 
     def _serve_health(self) -> None:
         if port := self._settings.metrics_port:
-            token = read_token(self._web.token_file)
-            self._health_server = HealthServer(self._health, self._metrics.registry, lambda: token)
+            token = WatchedToken("web.token_file", self._web.token_file)
+            self._watched.callback(token.close)
+            self._health_server = HealthServer(self._health, self._metrics.registry, token)
             self._health_server.start(self._settings.host, port, "gateway.metrics_port")
 
     def _why_not_alive(self) -> str:
@@ -285,6 +300,7 @@ class GatewayApp:
         self._clients.close()
         if self._health_server is not None:
             self._health_server.close()
+        self._watched.close()
         return is_drained
 
     def _drain(self, seconds: float) -> bool:

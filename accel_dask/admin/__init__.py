@@ -19,6 +19,7 @@ from accel_dask.admin.datasets import (
     release_dataset,
     with_rollups,
 )
+from accel_dask.admin.keys import rotate_key
 from accel_dask.admin.publishing import (
     Published,
     publish,
@@ -62,6 +63,7 @@ __all__ = [
     "publish_result",
     "release_dataset",
     "roll_back",
+    "rotate_key",
     "rotate_token",
     "wait_published",
     "wait_switched",

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from accel_dask.cli.connection import settings_file
+from accel_dask.cli.keys import ROTATE_KEY_EXAMPLES, rotate_key
 from accel_dask.cli.options import parse_names
 from accel_dask.cli.terminal import console, examples
 from accel_dask.config import MasterSettings, Role, load_settings
@@ -27,7 +28,7 @@ SERVE_EXAMPLES: Final = examples(
 )
 
 clusters = typer.Typer(
-    help="Write the settings and certificates of a cluster on several machines.",
+    help="Write a cluster's settings and certificates, and rotate its key.",
     no_args_is_help=True,
 )
 
@@ -204,3 +205,6 @@ def _print_folders(directory: Path, layout: Layout, folders: Sequence[str]) -> N
     if any(map(layout.etcd_flags_of, folders)):
         console.print("\nStart each etcd member in its own folder:")
         console.print(f"  etcd $(cat {ETCD_FLAGS})")
+
+
+clusters.command("rotate-key", epilog=ROTATE_KEY_EXAMPLES)(rotate_key)

@@ -169,6 +169,11 @@ def get_record(store: StateStore, path: Path) -> Versioned[Record] | None:
     return versioned_of(item) if item else None
 
 
+def new_cluster_key() -> str:
+    """Return a random value for `ClusterMeta.ticket_key`."""
+    return secrets.token_hex(_TICKET_KEY_BYTES)
+
+
 def ensure_meta(store: StateStore, cluster_id: str = "") -> ClusterMeta:
     """Return the record with the cluster's ID and format version, creating it if necessary.
 
@@ -186,7 +191,7 @@ def ensure_meta(store: StateStore, cluster_id: str = "") -> ClusterMeta:
             cluster_id=cluster_id or uuid.uuid4().hex,
             format_version=FORMAT_VERSION,
             incarnation=1,
-            ticket_key=secrets.token_hex(_TICKET_KEY_BYTES),
+            ticket_key=new_cluster_key(),
         )
         try:
             create_record(store, meta)

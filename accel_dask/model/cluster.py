@@ -7,6 +7,7 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import Any, Final, get_args
 
+from accel_dask.model.certificate_warnings import CertificateWarnings
 from accel_dask.model.datasets.dataset import (
     Dataset,
     PublishRequest,
@@ -62,7 +63,8 @@ from accel_dask.model.views.view import Versioned as Versioned  # noqa: PLC0414 
 from accel_dask.model.views.view import View, derived
 
 Record = (
-    ClusterMeta
+    CertificateWarnings
+    | ClusterMeta
     | Dataset
     | DirectLoads
     | Epoch

@@ -28,8 +28,23 @@ _IDLE: Final = Activity()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class AcceptedKey:
+    """A cluster key that is accepted in signatures, although it is not the key that signs."""
+
+    key: str
+    """The secret key, in hexadecimal."""
+    until_ms: int = 0
+    """The Unix time at which the key expires, or 0 while a rotation is in progress."""
+
+
+def unexpired(keys: tuple[AcceptedKey, ...], now_ms: float) -> tuple[bytes, ...]:
+    """Return those of `keys` that have not expired at the Unix time `now_ms`."""
+    return tuple(bytes.fromhex(one.key) for one in keys if not 0 < one.until_ms <= now_ms)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterMeta:
-    """The cluster's identity. It is written once, and again whenever a backup is restored."""
+    """The cluster's identity and keys. It changes when a backup is restored or a key is rotated."""
 
     KIND: ClassVar[str] = "meta"
 
@@ -45,6 +60,8 @@ class ClusterMeta:
     """
     first_epoch: int = 1
     """The lowest number that a new epoch may have. It is raised when a backup is restored."""
+    accepted_keys: tuple[AcceptedKey, ...] = ()
+    """The keys that precede or follow `ticket_key` in a rotation. See `admin.keys`."""
 
     @property
     def path(self) -> Path:

@@ -17,6 +17,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.datasets.snapshot import Column, SnapshotId
 from accel_dask.model.ids import DatasetId, EpochNumber, Revision, ShardId, TenantId, WorkerId
+from accel_dask.model.member import AcceptedKey
 from accel_dask.model.missing import why_missing
 from accel_dask.model.names import folded
 from accel_dask.model.serving.executor import (
@@ -187,6 +188,8 @@ class RoutingTable:
         """The cluster's secret key, or empty if it has not been created yet. `tenant_key` uses it
         to derive the keys that sign tickets.
         """
+        self.accepted_keys: tuple[AcceptedKey, ...] = ()
+        """The other keys that are accepted during and after a rotation of `ticket_key`."""
         self.declared = ByDataset[bool]().changed(dict.fromkeys(declared, True))
         """All declared datasets, including those without a READY epoch."""
         self.failures = ByDataset[str]().changed(failures or {})
@@ -359,6 +362,7 @@ class Router:
             {DatasetId._make(key): entry or _Entry() for key, entry in changed.items()}
         )
         table.revision, table.ticket_key = view.revision, ticket_key
+        table.accepted_keys = view.meta.accepted_keys if view.meta else ()
         if any(view.changes_since(self._view, Tenant)):
             table.quotas = {tenant.tenant: tenant.quota for tenant in view.records(Tenant)}
         if any(view.changes_since(self._view, User)):

@@ -29,6 +29,7 @@ from accel_dask.config import load_settings
 from accel_dask.connectors.registry import open_source
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.certificate_reports import CertificateReporter
 from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.notices import notify
 from accel_dask.metastore.records import ensure_meta
@@ -48,10 +49,11 @@ from accel_dask.scheduler_plugin.status_records import (
     Summary,
     to_json,
 )
-from accel_dask.system.access import read_token
+from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
 from accel_dask.system.health import HealthCollector
 from accel_dask.system.heap import TRIM_MS, trim_heap
+from accel_dask.system.reloading import WatchedToken
 
 logger = logging.getLogger(__name__)
 
@@ -81,8 +83,9 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         self._loads: LoadDispatcher | None = None
         self._candidacy: Candidacy | None = None
         self._places = ShardPlaces()
-        self.publish_token = ""
-        """The token that the webhook requires, or empty if the webhook is disabled."""
+        self._certificates: CertificateReporter | None = None
+        self.publish_token: Callable[[], str] = str
+        """Returns the token that the webhook requires, or "" if the webhook is disabled."""
         self.controller: Controller | None = None
         self.samples: deque[tuple[float, dict[str, dict[str, float]]]] = deque(maxlen=_SAMPLES)
         """One sample per second: the wall-clock time and the result of `tenant_statistics`."""
@@ -97,7 +100,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
 
     async def _start(self, scheduler: Any) -> None:
         settings = load_settings()
-        self.publish_token = read_token(settings.web.publish_token_file)
+        self.publish_token = WatchedToken("web.publish_token_file", settings.web.publish_token_file)
         module, function = _RUN_LOAD
         loads = LoadDispatcher(scheduler, getattr(importlib.import_module(module), function))
         self._store = store = open_store(
@@ -130,6 +133,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         scheduler.handlers["accel_greet"] = lambda: candidacy.greeted(time.monotonic())
         self._loads = loads
         loads.start()
+        self._certificates = CertificateReporter(store, f"master {master}")
+        self._certificates.start()
         self._register_with(scheduler)
         logger.info(
             "Master %s is running with the metastore at %s.",
@@ -148,13 +153,19 @@ class AccelSchedulerPlugin(SchedulerPlugin):
             scheduler.periodic_callbacks[name] = repeated
             repeated.start()
         assert self.controller is not None
-        self._collectors = [AccelCollector(self.state), HealthCollector(self.controller.health())]
+        self._collectors = [
+            AccelCollector(self.state),
+            HealthCollector(self.controller.health()),
+            CertificateCollector(),
+        ]
         for collector in self._collectors:
             REGISTRY.register(collector)
 
     async def before_close(self) -> None:
         while self._collectors:
             REGISTRY.unregister(self._collectors.pop())
+        if self._certificates is not None:
+            self._certificates.close()
         if self._loads is not None:
             await self._loads.close()
         if self.controller is not None:

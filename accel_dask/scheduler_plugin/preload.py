@@ -16,6 +16,7 @@ from accel_dask.scheduler_plugin.pages.webhook import PublishHandler
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_scheduler
 from accel_dask.system import server_extra  # noqa: F401 - the import order matters
 from accel_dask.system.access import warn_if_open
+from accel_dask.system.dask_certificates import reload_dask_certificates
 from accel_dask.system.dask_history import shorten_history
 from accel_dask.system.heap import share_one_arena
 from accel_dask.system.logs import configure_logging_in_dask
@@ -44,6 +45,7 @@ def dask_setup(scheduler: Any) -> None:
     share_one_arena()
     try:
         check_guarded(scheduler)
+        reload_dask_certificates(scheduler, "scheduler")
     except ConfigError as error:
         end_scheduler(error)
     warn_if_open(scheduler.listen_address, logger)

@@ -32,11 +32,13 @@ from accel_dask.wire.frames import (
     frame,
     is_quiet,
     prepare,
+    read_error,
     send,
     send_now,
     set_send_seconds,
 )
 from accel_dask.wire.results import Incoming
+from accel_dask.wire.tls import ExecutorTls, TlsFailed
 
 log = logging.getLogger(__name__)
 
@@ -161,16 +163,27 @@ class TicketCall:
         its connection limit.
 
         Raises:
-            ExecutorUnavailable: If the ping cannot be sent.
+            ExecutorUnavailable: If the ping cannot be sent, or the TLS settings of the two ends do
+                not match.
         """
+        deadline = time.monotonic() + seconds
         self.send_now(FrameKind.PING, b"")
-        if not self.wait(seconds):
-            return False
-        with contextlib.suppress(ExecutorUnavailable):
-            found = self.poll()
-            is_pong = found is not None and found.kind is FrameKind.PING
-            self._is_complete = is_pong and self._reader.is_between_frames
-        return True
+        has_responded = False
+        while self.wait(deadline - time.monotonic()):
+            has_responded = True  # A part of the TLS handshake also proves that it is alive.
+            try:
+                found = self.poll()
+            except ExecutorUnavailable as error:
+                if isinstance(error.__cause__, TlsFailed):
+                    raise
+                break
+            if found is not None:
+                if found.kind is FrameKind.ERROR:
+                    self._is_complete = False
+                    raise ExecutorUnavailable(str(read_error(found.payload)))
+                self._is_complete = found.kind is FrameKind.PING and self._reader.is_between_frames
+                break
+        return has_responded
 
     def wait(self, seconds: float) -> bool:
         """Return whether data arrives or the connection closes within `seconds`."""
@@ -201,7 +214,9 @@ class TicketCall:
 class Connections:
     """The pool of connections from one process to executors. Thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ExecutorTls | None = None) -> None:
+        self.tls = tls
+        """The certificate for new connections, or None if they are not encrypted."""
         self._lock = threading.Lock()
         self._open = 0
         self._idle: dict[str, list[tuple[socket.socket, float]]] = {}
@@ -211,6 +226,10 @@ class Connections:
         """The send times of the last successful and the last failed ping, by address."""
         self._pinged: set[str] = set()
         """The addresses for which a ping is in progress."""
+
+    def use_tls(self, tls: ExecutorTls) -> None:
+        """Use `tls` for new connections. Open connections are not affected."""
+        self.tls = tls
 
     def send(self, to: str, ticket: bytes) -> TicketCall:
         """Send `ticket` to the executor at the address `to`.
@@ -252,6 +271,8 @@ class Connections:
         sock.settimeout(None)
         prepare(sock)
         set_send_seconds(sock, _SEND_SECONDS)
+        if self.tls is not None:
+            sock = self.tls.wrap(sock, is_server=False)
         return TicketCall(self, to, sock)
 
     def release(self, address: str, sock: socket.socket) -> None:

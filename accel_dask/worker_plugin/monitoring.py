@@ -13,6 +13,7 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.health import HealthCollector, ProcessHealth, why_stuck
 from accel_dask.system.health_server import HealthServer
 from accel_dask.worker_plugin.agent.agent import HostAgent
@@ -38,6 +39,7 @@ def host_registry(
     """Return the metrics of a host. `inventory` is `HostAgent.inventory`."""
     registry = CollectorRegistry()
     registry.register(HealthCollector(health))
+    registry.register(CertificateCollector())
     registry.register(_InventoryCollector(inventory))
     return registry
 

@@ -27,20 +27,23 @@ from accel_dask.config import HostSettings, Settings, load_settings, port_range
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.executor.confinement.landlock import describe_isolation, landlock_version
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.certificate_reports import CertificateReporter
 from accel_dask.metastore.connect import open_store
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.load_plan import LoadOrder
 from accel_dask.model.ids import WorkerId
 from accel_dask.model.member import Worker
 from accel_dask.model.versions import PROTOCOL
-from accel_dask.system.access import read_token
+from accel_dask.system.dask_certificates import reload_dask_certificates
 from accel_dask.system.dask_history import FORGET_MS
 from accel_dask.system.health_server import HealthServer
 from accel_dask.system.heap import TRIM_MS, trim_heap
 from accel_dask.system.interruptible import begin
 from accel_dask.system.logs import configure_logging_in_dask
 from accel_dask.system.priority import run_at_low_priority
+from accel_dask.system.reloading import WatchedToken
 from accel_dask.worker_plugin.agent.agent import HostAgent
+from accel_dask.worker_plugin.agent.executor_tls import HostTls
 from accel_dask.worker_plugin.enforcement.enforcer import Enforcement, make_enforcer
 from accel_dask.worker_plugin.enforcement.find_cgroups import weigh_agent
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
@@ -62,6 +65,7 @@ class HostNanny(Protocol):
     listen_address: str
     handlers: dict[str, Callable[..., Any]]
     periodic_callbacks: dict[str, PeriodicCallback]
+    security: Any
     process: Any
     close: Callable[..., Awaitable[str]]
 
@@ -77,16 +81,18 @@ class _Host:
         self._executors = executors
         self._lowers_priority = lowers_priority
         self._server: HealthServer | None = None
+        self._certificates = CertificateReporter(store, f"host {agent.worker}")
 
     def serve_health(self, settings: Settings) -> None:
         """Open `host.http_port`, if it is set. Call this on the nanny's event loop."""
         if settings.host.http_port:
-            token = read_token(settings.web.token_file)
-            self._server = host_server(self.agent, asyncio.get_running_loop(), lambda: token)
+            token = WatchedToken("web.token_file", settings.web.token_file)
+            self._server = host_server(self.agent, asyncio.get_running_loop(), token)
             self._server.start(settings.host.host, settings.host.http_port, "host.http_port")
 
     def start(self) -> None:
         self.agent.start()
+        self._certificates.start()
         thread = self._executors.starting_thread
         if self._lowers_priority and thread is not None:
             # The thread that starts executors keeps its normal priority, because executors inherit
@@ -94,6 +100,7 @@ class _Host:
             run_at_low_priority((thread,), weigh_agent)
 
     def stop(self) -> None:
+        self._certificates.close()
         try:
             self.agent.stop()
         finally:
@@ -113,6 +120,7 @@ async def set_up_nanny(nanny: HostNanny) -> None:
     configure_logging_in_dask()
     os.umask(0o077)  # Make files private to the host's user. Child processes inherit this.
     try:
+        reload_dask_certificates(nanny, "worker")
         host = _build_host(nanny)
         try:
             host.serve_health(load_settings())
@@ -152,6 +160,7 @@ def _build_host(nanny: HostNanny) -> _Host:
     shard_dir = ShardDir(
         Path(settings.host.shard_dir) if settings.host.shard_dir else default_shard_dir(worker)
     )
+    tls = HostTls(settings.executor_tls, (settings.store.ca_file, nanny.security.tls_ca_file))
     store = open_store(settings.store, renew_in_subprocess=True)
     executors = ExecutorHost(
         shard_dir.path / "run",
@@ -167,7 +176,7 @@ def _build_host(nanny: HostNanny) -> _Host:
         parent=settings.host.cgroup,
     )
     record = _worker_record(worker, settings.host, shard_dir, enforcer.describe())
-    agent = HostAgent(store, settings.host, record, shard_dir, executors, enforcer)
+    agent = HostAgent(store, settings.host, record, shard_dir, executors, enforcer, tls)
     lowers_priority = settings.host.enforcement != Enforcement.NONE
     return _Host(store, agent, executors, lowers_priority=lowers_priority)
 

@@ -13,7 +13,7 @@ from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import DatasetId, Revision, TenantId
-from accel_dask.model.member import Gateway
+from accel_dask.model.member import Gateway, unexpired
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DisabledRollups, Router, RoutingTable
 from accel_dask.model.serving.executor import Executor
@@ -274,6 +274,16 @@ class RoutingCache:
         if not key:
             raise Unauthenticated("The cluster has not been initialized yet.")
         return key
+
+    def accepted_keys(self) -> tuple[bytes, ...]:
+        """Return the cluster keys whose signatures are valid, starting with the key that signs.
+
+        Raises:
+            Unauthenticated: If the cluster has no key yet.
+        """
+        table = self._table  # Both parts must come from one table, or a key could be missed.
+        key, others = table.ticket_key or self.ticket_key(), table.accepted_keys
+        return (key, *unexpired(others, time.time() * 1000)) if others else (key,)
 
     def wait_newer(self, than: RoutingTable, timeout_seconds: float) -> None:
         """Wait up to `timeout_seconds` for a routing table that is newer than the given table."""

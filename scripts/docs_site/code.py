@@ -29,6 +29,7 @@ from accel_dask.query_planner.gate.functions import GROUPS as FUNCTION_GROUPS
 from accel_dask.scheduler_plugin.status.conditions import Condition
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.summary import summarize
+from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.health import HealthCollector, ProcessHealth
 from accel_dask.worker_plugin.monitoring import host_registry
 from flightsql_gateway.observability.metrics import Metrics

@@ -104,7 +104,11 @@ def host_metrics() -> list[Any]:
 def scheduler_metrics() -> list[Any]:
     """Collect the metrics of the master of an empty cluster."""
     cluster = code.AccelCollector(lambda: code.summarize(code.ClusterView(0, {}), 0))
-    return [*cluster.collect(), *code.HealthCollector(_HEALTH).collect()]
+    return [
+        *cluster.collect(),
+        *code.HealthCollector(_HEALTH).collect(),
+        *code.CertificateCollector().collect(),
+    ]
 
 
 def gateway_metrics() -> list[Any]:
@@ -118,6 +122,7 @@ def gateway_metrics() -> list[Any]:
     verifier: Any = SimpleNamespace(counts=dict)
     found.registry.register(code.UpkeepCollector(warmer, verifier))
     found.registry.register(code.HealthCollector(_HEALTH))
+    found.registry.register(code.CertificateCollector())
     principal = code.Principal(user="ann", tenant=code.TenantId("acme"))
     found.observe(principal, code.Receipt(
         query_id="", tenant="acme", user="ann", sql="", outcome="OK", reason="",

@@ -146,6 +146,7 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         "polls",
         "set_switch",
         "long_history",
+        "certificate_warnings",
         "share",
         "master",
         "direct_loads",

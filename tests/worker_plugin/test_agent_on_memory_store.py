@@ -75,6 +75,7 @@ class PlayedExecutor:
         self.unanswered = 0
         self.unread: tuple[tuple[str, str], ...] = ()
         self.inspected = ()
+        self.key_ids = ()
         self.exit_reason = ""
         self.leases: list[float] = []
         self.drained_with: float | None = None
@@ -85,6 +86,8 @@ class PlayedExecutor:
     @property
     def has_ended(self) -> bool:
         return self._ended.is_set()
+
+    def use_secrets(self, secrets: object) -> None: ...
 
     def extend_lease(self, deadline: float) -> None:
         self.leases.append(deadline)

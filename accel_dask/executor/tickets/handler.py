@@ -69,7 +69,6 @@ class TicketHandler:
     def __init__(self, engine: Engine, lease_status: LeaseStatus) -> None:
         self._engine = engine
         self._lease_status = lease_status
-        self._key = bytes.fromhex(engine.spec.ticket_key)
         self._attached = frozenset(engine.spec.attachments)
         self._lock = threading.Lock()
         self._in_flight = 0
@@ -109,7 +108,7 @@ class TicketHandler:
 
     def check(self, header: memoryview, size: int) -> None:
         """Verify the signature of a ticket from its first bytes; see `verify_begun`."""
-        verify_begun(header, size, self._key)
+        verify_begun(header, size, *self._engine.peers.keys)
 
     def _close(self, query: RunningQuery) -> None:
         query.close()
@@ -123,7 +122,7 @@ class TicketHandler:
         """Decode a signed ticket and check that this executor may run it; see `start_query`."""
         self._lease_status.check()
         try:
-            ticket = decode(verify(signed, self._key), Ticket)
+            ticket = decode(verify(signed, *self._engine.peers.keys), Ticket)
             check_inputs(ticket)
         except InvariantViolated as error:
             raise Unauthenticated(

@@ -121,6 +121,8 @@ class Executor:
     """For a cold executor, the epochs whose source files it cannot read. Each is a pair of
     `dataset@epoch` and the error message.
     """
+    key_ids: tuple[str, ...] = ()
+    """The `key_id` of each ticket key that the executor accepts."""
 
     @property
     def path(self) -> Path:

@@ -174,6 +174,11 @@ def tenant_key(cluster_key: bytes, tenant: TenantId) -> bytes:
     return purpose_key(cluster_key, f"ticket/{tenant}")
 
 
+def key_id(key: bytes) -> str:
+    """Return a short name for `key` that does not reveal it."""
+    return purpose_key(key, "id")[:4].hex()
+
+
 def sign(payload: bytes, key: bytes) -> bytes:
     """Return `payload` prefixed with its signature."""
     if _SIGNATURE_BYTES + len(payload) <= MAX_SMALL_BYTES:
@@ -182,13 +187,13 @@ def sign(payload: bytes, key: bytes) -> bytes:
     return _digest(head, purpose_key(key, _LARGE)) + head + payload
 
 
-def verify(signed: bytes, key: bytes) -> bytes:
-    """Verify `signed` and return its payload.
+def verify(signed: bytes, *keys: bytes) -> bytes:
+    """Verify that `signed` was signed with one of `keys`, and return its payload.
 
     Raises:
-        Unauthenticated: If the signature does not match the key or the payload.
+        Unauthenticated: If the signature does not match a key or the payload.
     """
-    verify_begun(signed, len(signed), key)
+    verify_begun(signed, len(signed), *keys)
     if len(signed) <= MAX_SMALL_BYTES:
         return signed[_SIGNATURE_BYTES:]
     payload = signed[HEAD_BYTES:]
@@ -197,8 +202,8 @@ def verify(signed: bytes, key: bytes) -> bytes:
     return payload
 
 
-def verify_begun(head: bytes | memoryview, size: int, key: bytes) -> None:
-    """Verify the signature of a signed payload of `size` bytes.
+def verify_begun(head: bytes | memoryview, size: int, *keys: bytes) -> None:
+    """Verify that a signed payload of `size` bytes was signed with one of `keys`.
 
     Args:
         head: The entire signed payload if it is small. For a large one, the first `HEAD_BYTES` are
@@ -209,8 +214,11 @@ def verify_begun(head: bytes | memoryview, size: int, key: bytes) -> None:
     """
     is_small = size <= MAX_SMALL_BYTES
     covered = head[_SIGNATURE_BYTES : None if is_small else HEAD_BYTES]
-    digest = _digest(covered, key if is_small else purpose_key(key, _LARGE))
-    if not hmac.compare_digest(head[:_SIGNATURE_BYTES], digest):
+    for key in keys:
+        digest = _digest(covered, key if is_small else purpose_key(key, _LARGE))
+        if hmac.compare_digest(head[:_SIGNATURE_BYTES], digest):
+            break
+    else:
         raise _not_valid()
     if not is_small and _SIZE.unpack_from(covered)[0] != size - HEAD_BYTES:
         raise _not_valid()

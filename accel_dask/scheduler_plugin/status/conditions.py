@@ -49,6 +49,8 @@ class Condition(Enum):
 
     # Configuration
     ABOVE_QUOTA = _WARNING, "A tenant's shards exceed its quota."
+    CERTIFICATE_EXPIRING = _WARNING, "A certificate that is in use expires soon or has expired."
+    RELOAD_FAILED = _WARNING, "A process cannot use a changed certificate or token file."
     PLAIN_SECRET = _WARNING, "A dataset has a secret that is stored in plain text."
 
     def __init__(self, severity: Severity, description: str) -> None:

@@ -36,6 +36,7 @@ from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Tenant
 from accel_dask.scheduler_plugin.placement.budget import mib
+from accel_dask.scheduler_plugin.status.certificates import check_certificates
 from accel_dask.scheduler_plugin.status.conditions import Condition
 from accel_dask.scheduler_plugin.status.tables import age
 from accel_dask.scheduler_plugin.status.waiting import (
@@ -363,6 +364,7 @@ _CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
     _check_failed_queries,
     _check_fallback_engines,
     _check_mismatches,
+    check_certificates,
 )
 """The checks that need only the cluster view. See `conditions.py` for how to add one."""
 

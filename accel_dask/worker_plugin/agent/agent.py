@@ -13,6 +13,7 @@ import logging
 import os
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -27,15 +28,16 @@ from accel_dask.errors import (
     StoreError,
     StoreUnavailable,
 )
-from accel_dask.executor.spec import HOOK_VARIABLE, ExecutorSpec
+from accel_dask.executor.spec import HOOK_VARIABLE, ExecutorSecrets, ExecutorSpec
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
-from accel_dask.model.member import Worker
+from accel_dask.model.member import Worker, unexpired
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.ticket import tenant_key
 from accel_dask.system.health import ProcessHealth, why_stuck
+from accel_dask.system.pem import Pem
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
 from accel_dask.worker_plugin.agent.direct_loads import HostDirectLoads
 from accel_dask.worker_plugin.agent.loads import HostLoads
@@ -91,8 +93,13 @@ class HostAgent:
         shard_dir: ShardDir,
         executors: ExecutorHost,
         enforcer: Enforcer,
+        tls: Callable[[], Pem | None] = lambda: None,
     ) -> None:
-        """Create the agent. `executors` must call `executor_ended` whenever an executor exits."""
+        """Create the agent. `executors` must call `executor_ended` whenever an executor exits.
+
+        `tls` returns the executors' current certificate, or None if they do not use TLS.
+        """
+        self._tls = tls
         self.worker: WorkerId = record.worker
         self._store = store
         self._settings = settings
@@ -261,9 +268,18 @@ class HostAgent:
     def is_metastore_reachable(self) -> bool:
         return time.monotonic() - self._mirror.last_contact < _FRESH_SECONDS
 
-    def launch(self, plan: ExecutorPlan) -> RunningExecutor:
+    def secrets(self, tenant: TenantId) -> ExecutorSecrets | None:
         meta = self._mirror.view.meta
         if meta is None:
+            return None
+        keys = (bytes.fromhex(meta.ticket_key), *unexpired(meta.accepted_keys, time.time() * 1000))
+        return ExecutorSecrets(
+            ticket_keys=tuple(tenant_key(key, tenant).hex() for key in keys), tls=self._tls()
+        )
+
+    def launch(self, plan: ExecutorPlan) -> RunningExecutor:
+        secrets = self.secrets(plan.tenant)
+        if secrets is None:
             raise InvariantViolated(
                 "Cannot start an executor, because the metastore lacks the cluster's meta "
                 "record. That record contains the key for verifying query requests."
@@ -281,7 +297,7 @@ class HostAgent:
             unread=tuple(failure for executor in earlier for failure in executor.unread),
             inspections=self._sources.inspections(self._mirror.view, plan) if is_cold else (),
             quota=plan.quota.for_cold() if is_cold else plan.quota,
-            ticket_key=tenant_key(bytes.fromhex(meta.ticket_key), plan.tenant).hex(),
+            secrets=secrets,
             host=self._settings.host,
             grace_seconds=self._settings.executor_grace_seconds,
             statement_hook=os.environ.get(HOOK_VARIABLE, ""),

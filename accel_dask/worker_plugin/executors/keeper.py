@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from accel_dask.errors import AccelError, ExecutorUnavailable, StoreError, StoreUnavailable
+from accel_dask.executor.spec import ExecutorSecrets
 from accel_dask.metastore.base import Lease, StateStore
 from accel_dask.metastore.records import commit_records
 from accel_dask.model.commit import Commit, Incarnation, Put
@@ -61,6 +62,9 @@ class HostContext(Protocol):
 
         The host must call `ExecutorKeeper.poke` when the executor exits.
         """
+
+    def secrets(self, tenant: TenantId) -> ExecutorSecrets | None:
+        """Return the current keys for the tenant's executors, or None if they are unknown."""
 
     def start_failed(self, plan: ExecutorPlan) -> None:
         """Handle an executor that failed to start."""
@@ -233,6 +237,8 @@ class ExecutorKeeper:
                 logger.warning("The %s exited unexpectedly: %s", self, running.exit_reason)
                 self._running = None
                 return
+            if (secrets := self._host.secrets(self.plan.tenant)) is not None:
+                running.use_secrets(secrets)
             self._register_if_needed()
             if self._lease is not None and self._registered is not None:
                 running.extend_lease(self._lease.valid_until())
@@ -293,6 +299,7 @@ class ExecutorKeeper:
             resident_bytes=self._resident_bytes(running),
             unread=running.unread,
             inspected=running.inspected,
+            key_ids=running.key_ids,
         )
 
     def _resident_bytes(self, running: RunningExecutor) -> int:

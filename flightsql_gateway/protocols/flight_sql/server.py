@@ -13,7 +13,6 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 import pyarrow as pa
 from pyarrow import flight
 
-from accel_dask.config import read_file_bytes
 from accel_dask.errors import ConfigError, InvalidQuery, UnsupportedQuery
 from accel_dask.model.serving.ticket import purpose_key
 from flightsql_gateway.authentication.authenticator import Authenticator
@@ -153,16 +152,13 @@ def serve(parts: GatewayParts) -> FlightSqlServer:
     """Start the Flight SQL server.
 
     Raises:
-        ConfigError: If the address cannot be bound or the certificate cannot be read.
+        ConfigError: If the address cannot be bound.
     """
     settings = parts.settings
-    address = ServerAddress(host=settings.host, port=settings.port)
-    if settings.tls_cert_file:
-        address = replace(
-            address,
-            certificate=read_file_bytes(settings.tls_cert_file, "tls_cert_file"),
-            private_key=read_file_bytes(settings.tls_key_file, "tls_key_file"),
-        )
+    pem = parts.certificate.for_flight
+    address = ServerAddress(
+        host=settings.host, port=settings.port, certificate=pem.cert, private_key=pem.key
+    )
     try:
         return FlightSqlServer(
             address, parts.pipeline, parts.routing, parts.authenticator, parts.receipts
@@ -299,7 +295,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         if name in _METADATA:
             return flight.RecordBatchStream(_METADATA[name].result(command, call))
         if name == "TicketStatementQuery":
-            handle = redeem(command.statement_handle, call.principal.tenant, call.handle_key)
+            handle = redeem(command.statement_handle, call.principal.tenant, *call.handle_keys)
         elif name == "CommandStatementQuery":  # A command used as a ticket saves a round trip.
             handle = statement_query.handle_of(command, call)
             if call.apply_command(handle.sql):
@@ -379,7 +375,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             session_id=session_id,
             receipts=self._receipts,
             bindings=self._bindings,
-            handle_key=purpose_key(self._routing.ticket_key(), "handle"),
+            handle_keys=tuple(purpose_key(key, "handle") for key in self._routing.accepted_keys()),
             is_cancelled=context.is_cancelled,
             temporary_token=lambda: self._authenticator.temporary_token(session.login),
             user_agent=session.user_agent,
