@@ -119,7 +119,11 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     if is_on(Speedup.THREAD_STATES):
         thread_state.allow_pinning()
     app = GatewayApp(
-        replace(settings.gateway, **overrides), store, settings.web, settings.executor_tls
+        replace(settings.gateway, **overrides),
+        store,
+        settings.web,
+        settings.executor_tls,
+        process=options.process,
     )
     try:
         CertificateReporter(store, f"gateway {app.start()}").start()

@@ -32,6 +32,11 @@ from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.metrics import Metrics
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.receipts import Receipt, Receipts
+from flightsql_gateway.observability.shared_health import (
+    combined_health,
+    combined_metrics,
+    share_documents,
+)
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
@@ -51,6 +56,7 @@ from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.protocols.flight_sql import server as flight_sql
 from flightsql_gateway.protocols.tcp.listener import Endpoint, Listener
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.siblings import Siblings
 from flightsql_gateway.tenant_state import TenantStates
 
 log = logging.getLogger(__name__)
@@ -72,7 +78,15 @@ class GatewayApp:
         store: StateStore,
         web: WebSettings | None = None,
         executor_tls: TlsFiles | None = None,
+        *,
+        process: int | None = None,
     ) -> None:
+        """Create the gateway without opening its ports.
+
+        `process` is this gateway's index among the `settings.processes` that share the ports. With
+        None, the gateway has its ports to itself.
+        """
+        self._siblings = Siblings(settings, process)
         self._settings = settings
         self._web = web or WebSettings()
         self._executor_tls = executor_tls or TlsFiles()
@@ -171,9 +185,11 @@ class GatewayApp:
             routing=self.routing,
             receipts=self._receipts,
             certificate=watch(closing(GatewayCertificate(self._settings))),
+            siblings=self._siblings,
         )
         endpoints = _tcp_endpoints(parts)
         self._serve_health()
+        self._siblings.start()
         warm_up()
         self.routing.start(store_timeout_seconds)
         try:
@@ -214,8 +230,18 @@ class GatewayApp:
         if port := self._settings.metrics_port:
             token = WatchedToken("web.token_file", self._web.token_file)
             self._watched.callback(token.close)
-            self._health_server = HealthServer(self._health, self._metrics.registry, token)
-            self._health_server.start(self._settings.host, port, "gateway.metrics_port")
+            self._health_server = HealthServer(
+                combined_health(self._health, self._siblings),
+                combined_metrics(self._metrics.registry, self._siblings),
+                token,
+            )
+            share_documents(self._health_server, self._siblings)
+            self._health_server.start(
+                self._settings.host,
+                port,
+                "gateway.metrics_port",
+                reuse_port=self._siblings.share_ports,
+            )
 
     def _why_not_alive(self) -> str:
         return "" if self.routing.is_progressing() else "The routing table has stopped updating."
@@ -298,6 +324,7 @@ class GatewayApp:
         self._fallback.close()
         self._catalogs.close()
         self._clients.close()
+        self._siblings.close()
         if self._health_server is not None:
             self._health_server.close()
         self._watched.close()

@@ -55,8 +55,13 @@ def cluster_settings(config: Path | None) -> Settings:
 
 
 def gateway_ca_file(config: Path | None) -> str | None:
-    """Return the CA certificate file that the selected cluster's settings name for its gateways."""
-    return None if is_local(config) else cluster_settings(config).gateway.tls_ca_file or None
+    """Return the CA certificate file that the selected cluster's settings name for its gateways.
+
+    Return None if `ACCEL_TLS_CA_FILE` is set, because the variable takes precedence.
+    """
+    if is_local(config) or os.environ.get("ACCEL_TLS_CA_FILE"):
+        return None
+    return cluster_settings(config).gateway.tls_ca_file or None
 
 
 def find_gateway(config: Path | None) -> str:

@@ -252,7 +252,8 @@ def suggest(
             f"user of tenant {wanted}."
         )
     dataset = parse_dataset_id(target) if name else None
-    suggestions = fetch_suggestions(view, tenant, (user, token), dataset)
+    ca_file = connection.gateway_ca_file(config)
+    suggestions = fetch_suggestions(view, tenant, (user, token), dataset, ca_file)
     full = [
         full_dataset
         for full_dataset in full_datasets(view, tenant)

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from socketserver import TCPServer, ThreadingMixIn
 from typing import Any, Final
-from wsgiref.simple_server import WSGIRequestHandler, WSGIServer, make_server
+from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
 from accel_dask.errors import ConfigError
-from accel_dask.system.access import WebRequest, why_not_read
+from accel_dask.system.access import WebRequest, has_valid_token, why_not_read
 from accel_dask.system.health import ProcessHealth
 
 _IDLE_SECONDS: Final = 10.0
@@ -54,22 +54,32 @@ class HealthServer:
         self._token = token
         self._documents = documents or {}
         self._server: WSGIServer | None = None
+        self.find_elsewhere: Callable[[str, str], bytes | None] = lambda _path, _authorization: None
+        """Calls `find_document` in the other processes that listen on the same port, if any."""
 
-    def start(self, host: str, port: int, setting: str) -> None:
+    def start(self, host: str, port: int, setting: str, *, reuse_port: bool = False) -> None:
         """Serve requests on background threads. `setting` names the port in error messages.
+
+        With `reuse_port`, other processes of the same user can listen on the same port.
 
         Raises:
             ConfigError: If the address cannot be bound.
         """
         server_class = _ServerV6 if ":" in host else _Server
+        server = server_class((host, port), _Handler, bind_and_activate=False)
+        server.allow_reuse_port = reuse_port
+        server.set_app(self._respond)
         try:
-            self._server = make_server(host, port, self._respond, server_class, _Handler)
+            server.server_bind()
+            server.server_activate()
         except OSError as error:
+            server.server_close()
             raise ConfigError(
                 f"Cannot serve health checks and metrics on {host}:{port}: {error}. Choose another "
                 f"port with the setting {setting}."
             ) from error
-        threading.Thread(target=self._server.serve_forever, name="health", daemon=True).start()
+        self._server = server
+        threading.Thread(target=server.serve_forever, name="health", daemon=True).start()
 
     def close(self) -> None:
         """Close the port, if it is open."""
@@ -77,6 +87,14 @@ class HealthServer:
         if server is not None:
             server.shutdown()
             server.server_close()
+
+    def find_document(self, path: str, authorization: str) -> bytes | None:
+        """Return the document at `path`, or None unless the Authorization header has its token."""
+        document, sender = (
+            self._documents.get(path),
+            WebRequest(peer="", authorization=authorization),
+        )
+        return document.render() if document and has_valid_token(sender, document.token) else None
 
     def _respond(self, environ: dict[str, Any], start: Callable[..., Any]) -> Iterable[bytes]:
         def reply(status: HTTPStatus, body: bytes, content_type: str = _TEXT) -> list[bytes]:
@@ -92,6 +110,9 @@ class HealthServer:
             # A load balancer that checks a misspelled path must not conclude that all is well.
             return reply(HTTPStatus.NOT_FOUND, b"Use /healthz, /readyz or /metrics.\n")
         if reason := why_not_read(_sender(environ), document.token if document else self._token()):
+            authorization = _sender(environ).authorization
+            if document and (found := self.find_elsewhere(path, authorization)):
+                return reply(HTTPStatus.OK, found, "application/json")
             return reply(HTTPStatus.FORBIDDEN, f"{reason}\n".encode())
         if document is not None:
             return reply(HTTPStatus.OK, document.render(), "application/json")

@@ -10,6 +10,7 @@ from flightsql_gateway.observability.receipts import Receipts
 from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.siblings import Siblings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,3 +23,4 @@ class GatewayParts:
     routing: RoutingCache
     receipts: Receipts
     certificate: GatewayCertificate
+    siblings: Siblings

@@ -105,9 +105,9 @@ def test_machines_start_in_any_order_and_stop_cleanly(machines: Machines) -> Non
     machines.serve(added)
     wait_until(lambda: "Waiting for" in machines.log(added), 100)
     machines.running[added].send_signal(signal.SIGHUP)
-    machines.serve(first, ACCEL_GATEWAY_PROCESSES="1")
+    machines.serve(first, ACCEL_GATEWAY_PROCESSES="2")
     machines.serve(second)  # Two of three etcd members are a quorum.
-    machines.wait_for(workers=2, gateways=1)
+    machines.wait_for(workers=2, gateways=2)
 
     (machines.directory / "orders").mkdir()
     pq.write_table(pa.table({"n": range(1000)}), machines.directory / "orders" / "0.parquet")

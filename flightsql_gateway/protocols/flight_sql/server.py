@@ -42,6 +42,7 @@ from flightsql_gateway.protocols.flight_sql.metadata import (
 )
 from flightsql_gateway.protocols.flight_sql.open_sessions import OpenSessions
 from flightsql_gateway.protocols.flight_sql.responses import logged_refusal, stream_of
+from flightsql_gateway.protocols.flight_sql.shared_port import TEMPORARY_HOST, share_port
 from flightsql_gateway.routing.cache import RoutingCache
 
 T = TypeVar("T")
@@ -140,6 +141,8 @@ class ServerAddress:
     port: int
     certificate: bytes = b""
     private_key: bytes = b""
+    is_shared: bool = False
+    """Whether other processes listen on the same address."""
 
     @property
     def location(self) -> str:
@@ -157,7 +160,11 @@ def serve(parts: GatewayParts) -> FlightSqlServer:
     settings = parts.settings
     pem = parts.certificate.for_flight
     address = ServerAddress(
-        host=settings.host, port=settings.port, certificate=pem.cert, private_key=pem.key
+        host=settings.host,
+        port=settings.port,
+        certificate=pem.cert,
+        private_key=pem.key,
+        is_shared=parts.siblings.share_ports,
     )
     try:
         return FlightSqlServer(
@@ -189,13 +196,16 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         self._sessions = OpenSessions(pipeline)
         self._bindings = Bindings(pipeline.tenants)
         certificates = [(address.certificate, address.private_key)] if address.certificate else None
+        first = replace(address, host=TEMPORARY_HOST, port=0) if address.is_shared else address
         super().__init__(
-            address.location,
+            first.location,
             auth_handler=handshake.NoHandshake(),
             tls_certificates=certificates,
             middleware={handshake.MIDDLEWARE: handshake.SessionMiddlewareFactory(authenticator)},
         )
-        self.url: Final = replace(address, port=self.port).location
+        if address.is_shared:
+            share_port(self.port, address.host, address.port)
+        self.url: Final = replace(address, port=address.port or self.port).location
 
     # Flight RPC methods
 

@@ -76,7 +76,9 @@ class Listener:
         self._listening: dict[socket.socket, Conversation] = {}
         with ExitStack() as sockets:
             for protocol, endpoint in endpoints.items():
-                listening, self.urls[protocol] = _bind(settings.host, endpoint)
+                listening, self.urls[protocol] = _bind(
+                    settings.host, endpoint, is_shared=parts.siblings.share_ports
+                )
                 self._listening[sockets.enter_context(listening)] = endpoint.converse
             self._sockets = sockets.pop_all()
         _raise_open_file_limit()
@@ -230,13 +232,15 @@ class Listener:
             self._wake()
 
 
-def _bind(host: str, endpoint: Endpoint) -> tuple[socket.socket, str]:
+def _bind(host: str, endpoint: Endpoint, *, is_shared: bool) -> tuple[socket.socket, str]:
     """Return a listening socket for `endpoint` and its URL."""
     is_v6 = ":" in host
     address = f"{endpoint.scheme}://[{host}]" if is_v6 else f"{endpoint.scheme}://{host}"
     family = socket.AF_INET6 if is_v6 else socket.AF_INET
     try:
-        listening = socket.create_server((host, endpoint.port), family=family, backlog=MAX_PENDING)
+        listening = socket.create_server(
+            (host, endpoint.port), family=family, backlog=MAX_PENDING, reuse_port=is_shared
+        )
     except OSError as error:
         raise ConfigError(
             f"Cannot listen on {address}:{endpoint.port}: {error}. Check that the host address "
