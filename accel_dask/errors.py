@@ -15,7 +15,7 @@ AccelError
 │  └─ LimitExceeded         RowLimit · ByteLimit · ScanLimit · CpuLimit · MemoryLimit ·
 │                           DeadlineExceeded · TextLimit
 ├─ RoutingError             NotResident · StaleEpoch · EpochRetired ·
-│  │                        ExecutorUnavailable
+│  │                        ExecutorUnavailable · GatewayShuttingDown
 │  └─ ColdReadFailed        ColdStoreUnavailable
 ├─ FallbackError            NotPortable · EngineUnavailable · EngineFailed ·
 │                           EngineDisagrees
@@ -447,6 +447,13 @@ class ExecutorUnavailable(RoutingError):
     )
     retryable = True
     falls_back = True
+
+
+class GatewayShuttingDown(RoutingError):
+    """The gateway closed the session because it is shutting down. The statement was not run."""
+
+    advice = "Reconnect and send the statement again. A load balancer chooses another gateway."
+    retryable = True
 
 
 class ColdReadFailed(RoutingError):
