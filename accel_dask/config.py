@@ -112,6 +112,10 @@ class MasterSettings:
     fails. Database sources use their own `seconds` option instead."""
     validate_seconds: float = 60.0
     """An epoch fails if its executors do not start within this time."""
+    reach_seconds: float = 10.0
+    """An epoch fails if more than half of the gateways cannot reach its executors for this long.
+    With 0, the master does not check whether gateways can reach new executors.
+    """
     retire_grace_seconds: float = 0.0
     """Minimum time that a replaced epoch stays loaded after all gateways have switched to the new
     epoch.
@@ -287,7 +291,8 @@ class GatewaySettings:
     ready. Set this to the time that the load balancer needs to notice a failed readiness check.
     """
     frozen_serving_seconds: float = 3600.0
-    """How long the gateway keeps using its last routing table while the metastore is unreachable.
+    """Maximum time for which the gateway keeps using its last routing table while the metastore is
+    unreachable. The gateway stops earlier if hosts report that the table is out of date.
     """
     tls_cert_file: str = ""
     """TLS certificate that the gateway presents to clients. If set, all protocols require TLS."""

@@ -13,7 +13,7 @@ from accel_dask.config import GatewaySettings, TlsFiles, WebSettings
 from accel_dask.errors import StoreError
 from accel_dask.metastore.base import StateStore
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.ids import TenantId
+from accel_dask.model.ids import ExecutorId, Revision, TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Tenant
@@ -27,6 +27,7 @@ from accel_dask.system.reloading import WatchedToken
 from accel_dask.wire.tls import watch_executor_tls
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.membership.dead_gateways import forget_dead_gateways
+from flightsql_gateway.membership.readiness import has_better_peer
 from flightsql_gateway.membership.registration import Registration
 from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.metrics import Metrics
@@ -56,6 +57,7 @@ from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.protocols.flight_sql import server as flight_sql
 from flightsql_gateway.protocols.tcp.listener import Endpoint, Listener
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.routing.prober import Prober
 from flightsql_gateway.siblings import Siblings
 from flightsql_gateway.tenant_state import TenantStates
 
@@ -64,6 +66,8 @@ log = logging.getLogger(__name__)
 DRAIN_SECONDS: Final = 10.0
 _SHARES_SECONDS: Final = 5.0
 """How long a gateway waits at startup for its share of each tenant's concurrency limit."""
+_PROBE_SECONDS: Final = 5.0
+"""How long a gateway waits at startup for the results of its first probes."""
 
 
 class GatewayApp:
@@ -108,6 +112,7 @@ class GatewayApp:
         self._watch = CancelMonitor(self._observations.flush)
         self._catalogs = Catalogs()
         self._clients = ExecutorClients()
+        self._prober = Prober(self._clients, self._paths_changed)
         self._registration: Registration | None = None
         self._view = ClusterView(0, {})
         self._deleted: dict[TenantId, float] = {}
@@ -121,9 +126,10 @@ class GatewayApp:
             lease_seconds=settings.lease_seconds,
             on_applied=self._applied,
             on_deferral_end=self._report_now,
+            why_unsafe=self._why_unsafe,
         )
         self._execution = Execution(
-            self.routing, self._clients, self._shares.store_unreachable, settings.retry_seconds
+            self.routing, self._clients, self._prober.suspect, settings.retry_seconds
         )
         budget = CacheBudget(settings.cache_entries_per_tenant, settings.cache_bytes_per_tenant)
         self.pipeline: Final = Pipeline(
@@ -192,6 +198,7 @@ class GatewayApp:
         self._siblings.start()
         warm_up()
         self.routing.start(store_timeout_seconds)
+        self._prober.start(_PROBE_SECONDS)
         try:
             forget_dead_gateways(self._store, self.routing.view)
         except StoreError as error:
@@ -215,6 +222,7 @@ class GatewayApp:
             urls=_advertised(self.urls, self._settings.advertised_host),
             lease_seconds=self._settings.lease_seconds,
             routing=self.routing,
+            paths=self._prober.report,
             mismatches=self.pipeline.verifier.mismatches,
         )
         self._registration.applied(self.routing.view)
@@ -257,9 +265,11 @@ class GatewayApp:
         if not self._has_started:
             return "The gateway is starting."
         try:
-            self.routing.current()
+            table = self.routing.current()
         except StoreError as error:
             return str(error)
+        if has_better_peer(self.routing.view, table, self.routing.unreachable):
+            return "The gateway cannot reach data that another gateway can reach."
         return ""
 
     def leave_balancer(self) -> None:
@@ -273,7 +283,16 @@ class GatewayApp:
     def _cache_usage(self, tenant: TenantId) -> tuple[int, int, int]:
         return self.pipeline.results.usage(tenant)
 
+    def _why_unsafe(self, revision: Revision) -> str:
+        # While the gateway's lease is valid, the master keeps the gateway's epochs available.
+        return self._prober.why_unconfirmed(revision) if self._shares.store_unreachable() else ""
+
+    def _paths_changed(self, unreachable: frozenset[ExecutorId]) -> None:
+        self.routing.avoid(unreachable)
+        self._report_now()
+
     def _applied(self, view: ClusterView) -> None:
+        self._prober.follow(view, self.routing.lost())
         if self._registration is not None:
             self._registration.applied(view)
         self._shares.applied(view)
@@ -317,6 +336,7 @@ class GatewayApp:
         is_drained = self._drain(drain_seconds)
         self.pipeline.verifier.close()
         self._shares.close()
+        self._prober.close()
         if self._registration is not None:
             self._registration.close()
         self.routing.close()

@@ -110,6 +110,7 @@ class ExecutorProcess:
             handler.check,
             port=spec.port,
             tls=tls,
+            probe_reply=self._lease_status.probe_reply,
         )
         limits = apply_limits(
             spec.quota.executor_memory_bytes + input_memory_bytes(spec.quota),
@@ -168,6 +169,7 @@ class ExecutorProcess:
                 self._check_address_space()
             case {"lease": float() | int() as deadline}:
                 self._lease_status.extend(deadline)
+                self._lease_status.last_change = command.get("last_change", 0)
             case {"drain": float() | int() as seconds}:
                 self._lease_status.is_draining = True
                 self._drain_deadline = time.monotonic() + seconds

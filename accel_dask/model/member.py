@@ -14,6 +14,7 @@ from typing import ClassVar, Final
 from accel_dask.model.ids import (
     DatasetId,
     EpochNumber,
+    ExecutorId,
     GatewayId,
     Path,
     Revision,
@@ -216,6 +217,12 @@ class Gateway:
     """The wrong results that this gateway has found. No gateway reads a rollup listed here."""
     unreachable: tuple[WorkerId, ...] = ()
     """The hosts that this gateway's probes cannot reach."""
+    unreached: tuple[ExecutorId, ...] = ()
+    """The executors on other hosts that the gateway cannot reach, or has not probed yet."""
+    probed_revision: Revision = _NEVER
+    """The revision up to which `unreachable` and `unreached` cover all READY executors. It is 0
+    until the gateway's first probes have finished.
+    """
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
     """The replaced epochs that are still in use by open transactions on this gateway."""
     life_sign_in: str = ""
@@ -245,6 +252,10 @@ class Gateway:
     @property
     def path(self) -> Path:
         return (Gateway.KIND, self.gateway)
+
+    def reaches(self, executor: ExecutorId) -> bool:
+        """Return whether the gateway can reach an executor that existed at `probed_revision`."""
+        return executor.worker not in self.unreachable and executor not in self.unreached
 
     def revision_for(self, tenant: TenantId) -> Revision:
         """Return the earliest revision with which new queries of `tenant` may be routed."""

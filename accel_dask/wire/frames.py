@@ -3,7 +3,7 @@
     gateway    TICKET                      a signed ticket
     executor   PART                        a signed ticket for a part of another executor's query
     response   SCHEMA BATCH* (END|ERROR)   or only ERROR
-    ping       PING                        the reply is PING, without authentication
+    ping       PING                        the reply is PING with a `ProbeReply`, unauthenticated
 
 A frame consists of a header (kind and length, both little-endian u32) and a payload. SCHEMA and
 BATCH contain Arrow IPC encapsulated messages without dictionaries. END contains the executor's

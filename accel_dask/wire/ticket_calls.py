@@ -54,8 +54,6 @@ _SEND_SECONDS: Final = 1.0
 _READ_SECONDS: Final = 60.0
 _REPING_SECONDS: Final = 1.0
 """The interval between pings while a caller is waiting for an unresponsive executor."""
-_SILENT_SECONDS: Final = 5.0
-"""How long callers avoid an executor, if possible, after it has failed to respond to a ping."""
 _PING_HISTORY_SECONDS: Final = 60.0
 """How long the outcome of a ping is retained."""
 _NEVER: Final = (0.0, 0.0)
@@ -399,16 +397,25 @@ class Connections:
         sent_at = time.monotonic()
         is_alive = self._ping(address)
         if not is_alive:
-            log.warning("The executor at %s did not respond to a ping.", address)
+            succeeded_at, failed_at = self._pings.get(address, _NEVER)
+            if failed_at <= succeeded_at:
+                log.warning("The executor at %s did not respond to a ping.", address)
             self.forget(address)
+        self._record(address, sent_at, is_alive=is_alive)
+        self._pinged.discard(address)
+        return is_alive
+
+    def note_failure(self, address: str) -> None:
+        """Record that a request did not reach `address`. This counts as a failed ping."""
+        self._record(address, time.monotonic(), is_alive=False)
+
+    def _record(self, address: str, sent_at: float, *, is_alive: bool) -> None:
         with self._lock:
             since = sent_at - _PING_HISTORY_SECONDS
             pings = {where: sent for where, sent in self._pings.items() if max(sent) > since}
             succeeded_at, failed_at = pings.get(address, _NEVER)
             pings[address] = (sent_at, failed_at) if is_alive else (succeeded_at, sent_at)
             self._pings = pings
-            self._pinged.discard(address)
-        return is_alive
 
     def _ping(self, address: str) -> bool:
         try:
@@ -420,6 +427,14 @@ class Connections:
             return True
 
     def was_silent(self, address: str) -> bool:
-        """Return whether a ping of `address` failed recently and none has succeeded since."""
+        """Return whether the latest ping of `address` failed, so that callers should try it last.
+
+        If so, the ping is repeated in the background. No query has to wait for a timeout to find
+        out whether the executor has recovered.
+        """
         succeeded_at, failed_at = self._pings.get(address, _NEVER)
-        return failed_at > max(succeeded_at, time.monotonic() - _SILENT_SECONDS)
+        if failed_at <= succeeded_at:
+            return False
+        if time.monotonic() - failed_at > _REPING_SECONDS:
+            self._ping_in_background(address)
+        return True

@@ -2,7 +2,8 @@
 
 The record's `applied_revision` is a guarantee to the master: every new query uses a routing table
 of at least that revision. A revision is therefore recorded only after its routing table is in use.
-The record is written immediately if an epoch is waiting to retire, and otherwise every two seconds.
+The record is written immediately if an epoch is waiting to retire or a probe has a new result, and
+otherwise every two seconds.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.routing.paths import PathReport
 from flightsql_gateway.routing.transactions import Transactions
 
 log = logging.getLogger(__name__)
@@ -57,6 +59,7 @@ class Registration:
         urls: Mapping[WireProtocol, str],
         lease_seconds: float,
         routing: RoutingCache,
+        paths: Callable[[], PathReport],
         mismatches: Callable[[], tuple[Mismatch, ...]],
     ) -> None:
         """Create the registration without writing it to the metastore.
@@ -80,6 +83,7 @@ class Registration:
         self._gets_on = routing.is_progressing
         self._deferred = routing.deferred
         self._mismatches = mismatches
+        self._paths = paths
         self._lease: Lease | None = None
         self._wake = threading.Condition()
         self._view = ClusterView(0, {})
@@ -170,6 +174,7 @@ class Registration:
             applied, self._is_outdated = self._applied, False
         # Read the deferrals after `applied`, so that none from before that revision is missed.
         deferred = self._deferred()
+        paths = self._paths()
         record = Gateway(
             gateway=self.gateway,
             address=self._urls[WireProtocol.FLIGHT_SQL],
@@ -178,6 +183,9 @@ class Registration:
             latest_revision=applied,
             deferred=tuple(sorted(deferred.items())),
             mismatches=self._mismatches(),
+            unreachable=paths.unreachable,
+            unreached=paths.unreached,
+            probed_revision=paths.probed_revision,
             held_epochs=self._transactions.held(),
             life_sign_in=self._liveness.seen_in,
             admission=self._admission.loads(),

@@ -65,6 +65,11 @@ class RunningQuery:
         self.scope.check()
         return False
 
+    def mark_untypical(self) -> None:
+        """Exclude the query's duration from the prediction of later queries' waits for a slot."""
+        if self.slot is not None:
+            self.slot.is_typical = False
+
     def release_slot(self) -> None:
         slot, self.slot = self.slot, None
         if slot is not None:

@@ -89,7 +89,7 @@ class PlayedExecutor:
 
     def use_secrets(self, secrets: object) -> None: ...
 
-    def extend_lease(self, deadline: float) -> None:
+    def extend_lease(self, deadline: float, last_change: int) -> None:
         self.leases.append(deadline)
 
     def drain(self, seconds: float) -> None:

@@ -101,6 +101,7 @@ class PartCall:
             self._call.send_rest()
         except ExecutorUnavailable as error:
             log.warning("%s: %s", self, error)
+            self._connections.note_failure(self.source.address)
             raise self.unavailable() from error
         finally:
             with self._lock:

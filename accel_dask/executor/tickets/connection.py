@@ -99,7 +99,9 @@ class TicketConnection:
         threads: Threads,
         tracker: ConnectionTracker,
         check: Check,
+        probe_reply: Callable[[], bytes] = bytes,
     ) -> None:
+        self._probe_reply = probe_reply
         self._connection = connection
         self._start_query = start_query
         self._threads = threads
@@ -153,7 +155,7 @@ class TicketConnection:
 
     def _respond_to_ping(self) -> None:
         """Respond to a ping. Pings are not authenticated, because the response contains no data."""
-        if send_now(self._connection, frame(FrameKind.PING, b"")):
+        if send_now(self._connection, frame(FrameKind.PING, self._probe_reply())):
             raise ClientDisconnected(
                 "The caller keeps sending pings without reading the responses."
             )

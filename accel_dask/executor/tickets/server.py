@@ -6,6 +6,7 @@ import logging
 import socket
 import threading
 import time
+from collections.abc import Callable
 from typing import Final
 
 from accel_dask.errors import ExecutorUnavailable, InvariantViolated, Unauthenticated
@@ -50,6 +51,7 @@ class TicketServer:
         *,
         port: int = 0,
         tls: ExecutorTls | None = None,
+        probe_reply: Callable[[], bytes] = bytes,
     ) -> None:
         self.tls = tls
         """The certificate for new connections, or None if they are not encrypted."""
@@ -58,6 +60,7 @@ class TicketServer:
         self._threads = threads
         self._check = check
         self._listener = socket.create_server((host, port), family=family, backlog=_BACKLOG)
+        self._probe_reply = probe_reply
         self.port: Final[int] = self._listener.getsockname()[1]
         self._is_closed = False
         self._lock = threading.Lock()
@@ -183,7 +186,12 @@ class TicketServer:
                 prepare(connection)
                 _check_encryption(connection)
                 TicketConnection(
-                    connection, self._start_query, self._threads, self, self._check
+                    connection,
+                    self._start_query,
+                    self._threads,
+                    self,
+                    self._check,
+                    self._probe_reply,
                 ).run()
         except ExecutorUnavailable as error:
             is_tls = isinstance(error.__cause__, TlsFailed)

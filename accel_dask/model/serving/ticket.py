@@ -131,13 +131,6 @@ class Ticket:
     """Whether this ticket computes a partial result for another executor. Such a ticket has no
     inputs of its own, and does not count toward the concurrency limit of ordinary queries.
     """
-    store_unreachable: bool = False
-    """Whether the gateway that sent this ticket has lost its connection to the metastore.
-
-    In that case, other gateways may have taken over the sender's share of the tenant's concurrency
-    limit. To enforce the limit, an executor rejects such a ticket if the executor's host can still
-    reach the metastore.
-    """
     executors: tuple[str, ...] = ()
     """The incarnations of the executors that may run the ticket, or empty if any executor may.
 

@@ -21,11 +21,13 @@ from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.scheduler_plugin.epochs.sets import has_turn, placed_before, set_waits_for
 from accel_dask.scheduler_plugin.placement.budget import Ledger
+from accel_dask.scheduler_plugin.reach import describe_unreached
 from accel_dask.scheduler_plugin.round import (
     attachments_of,
     cold_plans_of,
     cold_serving_plans,
     executor_of,
+    executors_of,
     gateways_behind,
     is_declared,
     is_loaded,
@@ -51,6 +53,7 @@ def waiting_for(view: ClusterView, epoch: Epoch) -> str:
     reasons = []
     if epoch.state is EpochState.VALIDATING:
         reasons.append(_for_executors(view, epoch, placement))
+        reasons.append(describe_unreached(view, epoch, executors_of(view, epoch) or ()))
     elif epoch.state is EpochState.LOADING and is_loaded(view, epoch):
         others = set_waits_for(view, epoch) or "it will switch with its tenant's next batch"
         reasons.append(f"loaded; {others}")

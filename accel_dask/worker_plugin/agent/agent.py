@@ -34,6 +34,7 @@ from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker, unexpired
+from accel_dask.model.reachability import LastChange
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.ticket import tenant_key
 from accel_dask.system.health import ProcessHealth, why_stuck
@@ -108,7 +109,8 @@ class HostAgent:
         self.enforcer = enforcer
         self._starts = threading.BoundedSemaphore(_STARTS_AT_ONCE)
         self._files = ShardFiles(shard_dir)
-        self._mirror = Mirror(store, lambda _: self._wake.set())
+        self._last_change = LastChange()
+        self._mirror = Mirror(store, self._view_changed)
         self._registration = HostRegistration(
             store, record, settings.lease_seconds, self._may_renew, self._lease_lost
         )
@@ -251,6 +253,10 @@ class HostAgent:
             "enforcement": self.enforcer.report(),
         }
 
+    def _view_changed(self, view: ClusterView) -> None:
+        self._wake.set()
+        self._last_change.follow(view)
+
     def _file_changed(self) -> None:
         """Notify each `ExecutorKeeper` that a shard load has ended.
 
@@ -267,6 +273,9 @@ class HostAgent:
 
     def is_metastore_reachable(self) -> bool:
         return time.monotonic() - self._mirror.last_contact < _FRESH_SECONDS
+
+    def last_change(self) -> Revision:
+        return self._last_change.revision
 
     def secrets(self, tenant: TenantId) -> ExecutorSecrets | None:
         meta = self._mirror.view.meta

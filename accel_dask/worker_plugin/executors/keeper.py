@@ -57,6 +57,9 @@ class HostContext(Protocol):
     def is_metastore_reachable(self) -> bool:
         """Return whether the metastore responded recently. If not, a request would likely block."""
 
+    def last_change(self) -> Revision:
+        """Return the revision of the latest change that gateways must not miss."""
+
     def launch(self, plan: ExecutorPlan) -> RunningExecutor:
         """Start the executor that `plan` describes, and wait until it is READY.
 
@@ -241,7 +244,7 @@ class ExecutorKeeper:
                 running.use_secrets(secrets)
             self._register_if_needed()
             if self._lease is not None and self._registered is not None:
-                running.extend_lease(self._lease.valid_until())
+                running.extend_lease(self._lease.valid_until(), self._host.last_change())
             self._wake.wait(_TICK_SECONDS)
 
     def _may_renew(self) -> bool:

@@ -93,9 +93,12 @@ class RunningExecutor:
 
     # Methods called by the host agent
 
-    def extend_lease(self, deadline: float) -> None:
-        """Allow the executor to serve until the monotonic `deadline` plus its grace period."""
-        self._send({"lease": deadline})
+    def extend_lease(self, deadline: float, last_change: int = 0) -> None:
+        """Allow the executor to serve until the monotonic `deadline` plus its grace period.
+
+        The executor reports `last_change` to the gateways that probe it; see `ProbeReply`.
+        """
+        self._send({"lease": deadline, "last_change": last_change})
 
     def use_secrets(self, secrets: ExecutorSecrets) -> None:
         """Send the executor its keys, unless it already has them."""

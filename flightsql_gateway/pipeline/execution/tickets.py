@@ -30,7 +30,6 @@ class TicketContext:
     describe_only: bool
     key: bytes
     """The cluster's secret key. Each tenant's ticket signing key is derived from it."""
-    store_unreachable: bool = False
 
 
 def ticket_of(
@@ -56,7 +55,6 @@ def ticket_of(
         max_cpu_ms=plan.limits.max_cpu_ms,
         measure=is_worth_counting(plan),
         describe_only=context.describe_only,
-        store_unreachable=context.store_unreachable,
         executors=tuple(candidate.incarnation for candidate in fragment.candidates),
     )
     key = tenant_key(context.key, plan.tenant)
@@ -102,7 +100,6 @@ def _piece(ticket: Ticket, source: PartInput, part: Part, context: TicketContext
         max_result_rows=source.max_rows,
         max_result_bytes=source.max_bytes,
         is_part=True,
-        store_unreachable=False,
         executors=tuple(candidate.incarnation for candidate in part.candidates),
     )
     signed = sign(encode(own), tenant_key(context.key, ticket.tenant))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from simulated_world import shard_task
@@ -18,6 +18,7 @@ from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.heat import HeatReport, Scanned
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.member import Worker
+from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.placement import Placement
 from simulator.checks import unfinished, violations
 from simulator.heat import HeatStore
@@ -55,6 +56,7 @@ class Simulation:
         self.masters: list[Master] = []
         self._heat = HeatStore()
         self._is_checked = is_checked
+        self._has_firewalls = False
         self._elect()
         network.observers.append(self._committed)
         self._tick()
@@ -106,6 +108,17 @@ class Simulation:
             if not host.incarnation:
                 host.boot()
 
+    def block(self, gateways: Iterable[RoutingGateway], rule: Callable[[Executor], bool]) -> None:
+        """Replace the firewall of `gateways` by one that blocks the executors that match `rule`."""
+        self._has_firewalls = True
+        for gateway in gateways:
+            gateway.is_blocked = rule
+
+    def block_new_executors(self, gateways: Iterable[RoutingGateway]) -> None:
+        """Let `gateways` reach only the executors that are planned now."""
+        revision = self.view.revision
+        self.block(gateways, lambda executor: executor.generation > revision)
+
     def pause_leader(self, seconds: float) -> None:
         """Pause the leader. If its lease expires, elect one whose clock is up to an hour off."""
         paused = self.leader
@@ -121,7 +134,7 @@ class Simulation:
     def step_clock(self) -> None:
         self.leader.ahead_seconds = self.random.uniform(-3600, 3600)
 
-    def storm(self, seconds: float, faults: Faults) -> None:
+    def storm(self, seconds: float, faults: Faults, *, firewalls: bool = False) -> None:
         """Trigger a random event about once a second, over a network with `faults`."""
         self.network.faults = faults
         random, end = self.random, self.clock.now + seconds
@@ -134,6 +147,8 @@ class Simulation:
             lambda: self.pause_leader(random.uniform(1, 20)): 2,
             self.step_clock: 2,
         }
+        if firewalls:
+            events[self._block_for_a_while] = 5
         while self.clock.now < end:
             random.choices(list(events), list(events.values()))[0]()
             self.clock.run(random.expovariate(1))
@@ -155,6 +170,15 @@ class Simulation:
         self.lose(hosts, keeps_files=self.random.random() < 0.5)
         self.clock.after(self.random.uniform(1, 40), partial(self.bring_back, hosts))
 
+    def _block_for_a_while(self) -> None:
+        gateways = self.random.sample(self.gateways, self.random.randint(1, len(self.gateways)))
+        host = self.random.choice(list(self.hosts))
+        if self.random.random() < 0.5:
+            self.block_new_executors(gateways)
+        else:
+            self.block(gateways, lambda executor: executor.worker == host)
+        self.clock.after(self.random.uniform(1, 40), partial(self.block, gateways, lambda _: False))
+
     def _elect(self) -> None:
         master = Master(
             self.network,
@@ -173,6 +197,8 @@ class Simulation:
 
     def _tick(self) -> None:
         self.leader.wake()
+        for gateway in self.gateways if self._has_firewalls else ():
+            gateway.sample()
         self.clock.after(SETTINGS.tick_seconds, self._tick)
 
     def _committed(self, before: ClusterView, commit: Commit, after: ClusterView) -> None:
