@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import logging
+import secrets
 import threading
 import time
 from contextlib import ExitStack, closing
@@ -13,6 +14,8 @@ from accel_dask.config import GatewaySettings, TlsFiles, WebSettings
 from accel_dask.errors import StoreError
 from accel_dask.metastore.base import StateStore
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import encode
+from accel_dask.model.gateway_reports import REPORT_PATH, GatewayReport
 from accel_dask.model.ids import ExecutorId, Revision, TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
@@ -22,7 +25,7 @@ from accel_dask.sql_text.cache import CacheBudget
 from accel_dask.system.addresses import join_address, split_address
 from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.health import HealthCollector, ProcessHealth
-from accel_dask.system.health_server import HealthServer
+from accel_dask.system.health_server import Document, HealthServer
 from accel_dask.system.reloading import WatchedToken
 from accel_dask.wire.tls import watch_executor_tls
 from flightsql_gateway.authentication.authenticator import Authenticator
@@ -163,6 +166,7 @@ class GatewayApp:
             last_contact=self.routing.last_contact,
         )
         self._metrics.registry.register(HealthCollector(self._health))
+        self._report_token = secrets.token_urlsafe()
         self._health_server: HealthServer | None = None
         self._flight: flight_sql.FlightSqlServer | None = None
         self._listener: Listener | None = None
@@ -220,6 +224,8 @@ class GatewayApp:
             heat=self._observations.heat,
             needs=self._observations.needs,
             urls=_advertised(self.urls, self._settings.advertised_host),
+            http_port=self._settings.metrics_port,
+            report_token=self._report_token,
             lease_seconds=self._settings.lease_seconds,
             routing=self.routing,
             paths=self._prober.report,
@@ -242,6 +248,7 @@ class GatewayApp:
                 combined_health(self._health, self._siblings),
                 combined_metrics(self._metrics.registry, self._siblings),
                 token,
+                {REPORT_PATH: Document(self._report_token, self._report)},
             )
             share_documents(self._health_server, self._siblings)
             self._health_server.start(
@@ -250,6 +257,12 @@ class GatewayApp:
                 "gateway.metrics_port",
                 reuse_port=self._siblings.share_ports,
             )
+
+    def _report(self) -> bytes:
+        """Return the response to a probe from `accel-dask status` or a master."""
+        reason = self._why_not_alive() or self.why_not_ready()
+        record = self._registration.record() if self._registration and not reason else None
+        return encode(GatewayReport(why_not_ready=reason, record=record))
 
     def _why_not_alive(self) -> str:
         return "" if self.routing.is_progressing() else "The routing table has stopped updating."

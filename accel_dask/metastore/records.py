@@ -21,6 +21,7 @@ from accel_dask.metastore.base import (
     CreateRevisionIs,
     DeleteOp,
     KeyValue,
+    Listing,
     ModRevisionIs,
     NoneNewerUnder,
     NotNewer,
@@ -72,7 +73,11 @@ def read_view(store: StateStore, *only: type[Record]) -> ClusterView:
     read. The view's revision is the revision of the first read.
     """
     prefixes = [keys_under((record_type.KIND,)) for record_type in only] or [RECORDS]
-    listings = [store.read(prefix) for prefix in prefixes]
+    return view_of(*(store.read(prefix) for prefix in prefixes))
+
+
+def view_of(*listings: Listing) -> ClusterView:
+    """Decode the records in `listings`, and return a view with the first listing's revision."""
     entries: dict[Path, Versioned[Record]] = {}
     for item in (item for listing in listings for item in listing.items):
         path = path_of(item.key)

@@ -23,6 +23,7 @@ from accel_dask.model.datasets.epoch import (
 )
 from accel_dask.model.datasets.polls import POLLS_PATH, Poll, Polls
 from accel_dask.model.datasets.set_switch import SetSwitch
+from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.history import LongHistory
 from accel_dask.model.ids import (
     DatasetId,
@@ -72,6 +73,7 @@ Record = (
     | Executor
     | ExecutorPlan
     | Gateway
+    | KnownGateway
     | LastEpoch
     | Leader
     | LongHistory

@@ -223,6 +223,10 @@ class Gateway:
     """The revision up to which `unreachable` and `unreached` cover all READY executors. It is 0
     until the gateway's first probes have finished.
     """
+    unservable: tuple[DatasetId, ...] | None = None
+    """The datasets that have a shard for which this gateway knows no reachable executor. None if
+    the gateway does not report this. See `model/servable.py`.
+    """
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
     """The replaced epochs that are still in use by open transactions on this gateway."""
     life_sign_in: str = ""

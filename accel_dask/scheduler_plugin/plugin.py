@@ -40,7 +40,9 @@ from accel_dask.scheduler_plugin.candidacy import Candidacy
 from accel_dask.scheduler_plugin.controller import Controller
 from accel_dask.scheduler_plugin.loads import LoadDispatcher
 from accel_dask.scheduler_plugin.placement.locality import ShardPlaces
+from accel_dask.scheduler_plugin.status.evidence import NO_PROBES
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
+from accel_dask.scheduler_plugin.status.probes import Prober
 from accel_dask.scheduler_plugin.status.queries import tenant_statistics
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.scheduler_plugin.status_records import (
@@ -82,6 +84,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         self._collectors: list[Collector] = []
         self._loads: LoadDispatcher | None = None
         self._candidacy: Candidacy | None = None
+        self._prober: Prober | None = None
         self._places = ShardPlaces()
         self._certificates: CertificateReporter | None = None
         self.publish_token: Callable[[], str] = str
@@ -135,6 +138,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         loads.start()
         self._certificates = CertificateReporter(store, f"master {master}")
         self._certificates.start()
+        self._prober = Prober(store, lambda: controller.view, lambda: controller.is_leader)
+        self._prober.start()
         self._register_with(scheduler)
         logger.info(
             "Master %s is running with the metastore at %s.",
@@ -166,6 +171,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
             REGISTRY.unregister(self._collectors.pop())
         if self._certificates is not None:
             self._certificates.close()
+        if self._prober is not None:
+            self._prober.close()
         if self._loads is not None:
             await self._loads.close()
         if self.controller is not None:
@@ -212,7 +219,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
             ),
         )
         residency = self.controller.balancer.report(now_ns)
-        return summarize(self.controller.view, now_ns, residency, master)
+        probes = self._prober.latest if self._prober else NO_PROBES
+        return summarize(self.controller.view, now_ns, residency, master, probes)
 
     async def request_publish(
         self, tenant: str, dataset: str, snapshot: str | None, requested_by: str

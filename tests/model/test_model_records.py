@@ -147,6 +147,7 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         "set_switch",
         "long_history",
         "certificate_warnings",
+        "known_gateway",
         "share",
         "master",
         "direct_loads",

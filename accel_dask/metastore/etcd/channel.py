@@ -224,6 +224,24 @@ class EtcdChannel:
                 return member
         raise self._unavailable_error("Watch", failures)
 
+    def call(self, member: Member, method: str, request: Any, timeout: float) -> Any:
+        """Make one call to `member`, and repeat it if the authentication token has expired.
+
+        Unlike `read` and `write`, this method does not check that the member is up to date.
+        """
+        metadata = self.metadata()
+        try:
+            return member.call(method, request, timeout, metadata)
+        except grpc.RpcError as error:
+            if meaning_of(error) is not Meaning.STALE_LOGIN:
+                raise
+            self.renew_token(metadata[0][1] if metadata else "")
+            return member.call(method, request, timeout, self.metadata())
+
+    @property
+    def is_closed(self) -> bool:
+        return self._closed
+
     def metadata(self) -> tuple[tuple[str, str], ...]:
         """Return the gRPC metadata for every call except `Authenticate`."""
         if self._settings.user and not self._token and not self._anonymous:
@@ -355,16 +373,9 @@ class EtcdChannel:
             logger.debug("etcd member %s is responding.", member.address)
 
     def _send(self, member: Member, method: str, request: Any, timeout: float) -> Any:
-        """Make one call, repeat it if the token has expired, and check the response header."""
+        """Make one call and check the response header."""
         floor = self.guard.floor()
-        metadata = self.metadata()
-        try:
-            response = member.call(method, request, timeout, metadata)
-        except grpc.RpcError as error:
-            if meaning_of(error) is not Meaning.STALE_LOGIN:
-                raise
-            self.renew_token(metadata[0][1] if metadata else "")
-            response = member.call(method, request, timeout, self.metadata())
+        response = self.call(member, method, request, timeout)
         if method in ("Range", "Txn"):
             self.guard.check(response.header, floor, member.address)
         else:

@@ -23,13 +23,22 @@ class Condition(Enum):
     NO_GATEWAY = _ERROR, "No gateway is serving."
     NO_HOST = _ERROR, "No host is serving."
     NO_LEADER = _WARNING, "No master is the leader, so nothing can be published or reloaded."
+    GATEWAY_LOST = _WARNING, "A gateway has crashed or cannot be reached."
+    GATEWAY_UNREGISTERED = _WARNING, "A gateway is running but has lost contact with the metastore."
+    HOST_UNREACHABLE = _WARNING, "A gateway cannot reach the executors on a host."
 
     # The metastore
+    ETCD_NO_QUORUM = _WARNING, "etcd has no quorum, so nothing can be published or repaired."
+    ETCD_MEMBER_DOWN = _WARNING, "An etcd member has failed, but the others still form a quorum."
+    ETCD_UNREACHABLE = _WARNING, "The master that reports the status cannot reach any etcd member."
     ETCD_NOT_COMPACTED = _WARNING, "etcd does not compact its history."
 
     # Serving
     DATASET_NOT_SERVED = _ERROR, "A dataset has no data, because its first publish failed."
     DATASET_LOST = _ERROR, "Some shards of a dataset are not on any executor."
+    DATASET_UNREACHABLE = _ERROR, "Some shards are only on hosts that a gateway cannot reach."
+    QUERIES_FAILING = _ERROR, "All recent queries on a dataset have failed on a gateway."
+    DATASET_IN_GRACE_PERIOD = _WARNING, "A dataset is served by hosts that cannot reach etcd."
     COLD_SHARDS_UNREADABLE = _ERROR, "The source files of a dataset's cold shards cannot be read."
     SOURCE_UNREADABLE = _WARNING, "The source files of a dataset in memory cannot be read."
     REPLICAS_MISSING = _WARNING, "A dataset has fewer replicas than it was declared with."

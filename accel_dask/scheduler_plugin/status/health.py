@@ -23,7 +23,7 @@ from accel_dask.errors import (
 )
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
-from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.dataset import EVERY_HOST, Dataset
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.freshness import stale_seconds
 from accel_dask.model.guarantees import add_placement, shard_sizes
@@ -38,6 +38,15 @@ from accel_dask.model.tenant import MIB, Tenant
 from accel_dask.scheduler_plugin.placement.budget import mib
 from accel_dask.scheduler_plugin.status.certificates import check_certificates
 from accel_dask.scheduler_plugin.status.conditions import Condition
+from accel_dask.scheduler_plugin.status.evidence import (
+    NO_PROBES,
+    Probes,
+    check_gateways,
+    check_metastore,
+    check_paths,
+    is_in_grace_period,
+    serving_gateways,
+)
 from accel_dask.scheduler_plugin.status.tables import age
 from accel_dask.scheduler_plugin.status.waiting import (
     describe_publish,
@@ -51,6 +60,11 @@ from accel_dask.scheduler_plugin.status_records import (
 
 _SLOW_REQUEST_NS: Final = 60 * 10**9
 """A publish request that has been pending for longer than this is reported as a problem."""
+_FAILURES_IN_A_ROW: Final = 3
+"""Failed queries become an error once this many have failed without a success in between."""
+_ENGINE_ERRORS: Final = frozenset(
+    e.code for e in (EngineUnavailable, EngineFailed, EngineDisagrees)
+)
 _REMEDIES: Final = {
     **dict.fromkeys(
         (ExecutorUnavailable.code, NotResident.code, StaleEpoch.code),
@@ -65,13 +79,23 @@ _REMEDIES: Final = {
 """The advice that is shown for failing queries, by error code."""
 
 
-def problems(view: ClusterView, now_ns: int) -> tuple[Problem, ...]:
+def problems(view: ClusterView, now_ns: int, probes: Probes = NO_PROBES) -> tuple[Problem, ...]:
     """Return all problems of the cluster, errors first."""
-    findings = [*_check_cluster(view)]
     routes = build_routing(view).datasets
+    gateways = serving_gateways(view, probes)
+    in_grace = {key for key, route in routes.items() if is_in_grace_period(view, route, gateways)}
+    findings = [
+        *check_metastore(probes),
+        *_check_cluster(view, gateways, has_unregistered_hosts=bool(in_grace)),
+        *check_gateways(view, probes),
+        *check_paths(gateways, routes),
+    ]
     for dataset in view.records(Dataset):
         key = dataset.dataset_id
-        findings += _check_dataset(view, dataset, routes.get(key), now_ns)
+        findings += _check_dataset(
+            view, dataset, routes.get(key), now_ns, is_in_grace=key in in_grace
+        )
+    findings += _check_failed_queries(view, gateways)
     findings += [problem for check in _CHECKS for problem in check(view)]
     return tuple(sorted(findings, key=lambda problem: problem.severity is not Severity.ERROR))
 
@@ -86,7 +110,7 @@ def missing_replicas(view: ClusterView, epoch: Epoch) -> int:
         return 0
     cold = placement.cold_shards.union(placement.warming)
     hot = [shard.shard_id for shard in epoch.shards if shard.shard_id not in cold]
-    wanted = max(1, min(epoch.replicas, len(view.workers)))
+    wanted = max(1, len(view.workers) if epoch.replicas == EVERY_HOST else epoch.replicas)
     return sum(max(0, wanted - len(view.ready_replicas(shard))) for shard in hot)
 
 
@@ -135,12 +159,14 @@ def _above_budget(tenant: Tenant, usage: str, field: str, needed_bytes: int) -> 
     )
 
 
-def _check_cluster(view: ClusterView) -> Iterator[Problem]:
-    if not list(view.records(Gateway)):
+def _check_cluster(
+    view: ClusterView, gateways: Sequence[Gateway], *, has_unregistered_hosts: bool
+) -> Iterator[Problem]:
+    if not gateways:
         yield Condition.NO_GATEWAY.problem(
             "the cluster", "has no gateway, so clients cannot run queries", "start a gateway"
         )
-    if not view.workers:
+    if not view.workers and not has_unregistered_hosts:
         yield Condition.NO_HOST.problem(
             "the cluster", "has no worker host, so no data is loaded", "start a worker host"
         )
@@ -173,7 +199,12 @@ def _check_rollups(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
 
 
 def _check_dataset(
-    view: ClusterView, dataset: Dataset, route: DatasetRoute | None, now_ns: int
+    view: ClusterView,
+    dataset: Dataset,
+    route: DatasetRoute | None,
+    now_ns: int,
+    *,
+    is_in_grace: bool,
 ) -> Iterator[Problem]:
     key = dataset.dataset_id
     failed = view.last_failure(key)
@@ -198,7 +229,7 @@ def _check_dataset(
                 if is_held
                 else f"fix the cause, then run: {publish}",
             )
-        yield from _check_serving(view, route)
+        yield from _check_serving(view, route, is_in_grace=is_in_grace)
         yield from _check_staleness(view, dataset, now_ns)
         yield from _check_rollups(view, route)
         epoch = view.serving_epoch(key)
@@ -255,11 +286,21 @@ def _check_staleness(view: ClusterView, dataset: Dataset, now_ns: int) -> Iterat
         )
 
 
-def _check_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
+def _check_serving(
+    view: ClusterView, route: DatasetRoute, *, is_in_grace: bool
+) -> Iterator[Problem]:
     key = route.dataset_id
     epoch = view.serving_epoch(key)
     assert epoch is not None, "only serving epochs have routes"
     waits_for = waiting_for(view, epoch)
+    if is_in_grace:
+        yield Condition.DATASET_IN_GRACE_PERIOD.problem(
+            key,
+            "is served by executors that have lost contact with the metastore, and that stop "
+            "after host.executor_grace_seconds",
+            "check the hosts' logs, and the network between the hosts and etcd",
+        )
+        return
     if route.missing_because:
         yield Condition.DATASET_LOST.problem(
             key,
@@ -274,7 +315,9 @@ def _check_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
         yield Condition.REPLICAS_MISSING.problem(
             key,
             "is served, but " + "; ".join(text for text in (message, waits_for) if text),
-            "wait, or add memory: missing replicas reload automatically when memory is free",
+            f"start more hosts, or lower replicas from {epoch.replicas} to {len(view.workers)}"
+            if len(view.workers) < epoch.replicas < EVERY_HOST
+            else "wait, or add memory: missing replicas reload automatically when memory is free",
         )
 
 
@@ -300,10 +343,13 @@ def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
         )
 
 
-def _check_failed_queries(view: ClusterView) -> Iterator[Problem]:
-    """Yield a warning for each dataset whose queries fail because of a cluster problem."""
+def _check_failed_queries(view: ClusterView, gateways: Sequence[Gateway]) -> Iterator[Problem]:
+    """Yield a problem for each dataset whose queries fail because of a cluster problem.
+
+    It is an error if a gateway could not run any recent query on the dataset's executors.
+    """
     failures: dict[tuple[str, str], list[tuple[Gateway, DatasetFailure]]] = {}
-    for gateway in view.records(Gateway):
+    for gateway in gateways:
         for failure in gateway.activity.dataset_failures:
             key = DatasetId(TenantId(failure.tenant), failure.dataset)
             serving = view.serving(key)
@@ -315,8 +361,13 @@ def _check_failed_queries(view: ClusterView) -> Iterator[Problem]:
                 continue
             failures.setdefault((subject, failure.code), []).append((gateway, failure))
     for (subject, code), reports in sorted(failures.items()):
-        gateway, example = reports[0]
-        yield Condition.SOME_QUERIES_FAILED.problem(
+        gateway, example = max(reports, key=lambda report: report[1].in_a_row)
+        is_outage = (
+            example.dataset
+            and example.in_a_row >= _FAILURES_IN_A_ROW
+            and code not in _ENGINE_ERRORS
+        )
+        yield (Condition.QUERIES_FAILING if is_outage else Condition.SOME_QUERIES_FAILED).problem(
             subject,
             f"has failing queries: {sum(failure.count for _, failure in reports)} ended with "
             f"{code}, such as query {example.query_id} at {gateway.address}",
@@ -361,7 +412,6 @@ def _check_mismatches(view: ClusterView) -> Iterator[Problem]:
 _CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
     above_budget,
     _check_cold_reads,
-    _check_failed_queries,
     _check_fallback_engines,
     _check_mismatches,
     check_certificates,
