@@ -1,7 +1,7 @@
 """The error hierarchy. Every part of accel-dask raises only these errors.
 
 AccelError
-├─ ConfigError              MissingPart · AccessRefused
+├─ ConfigError              MissingPart · AccessRefused · VersionMismatch
 ├─ StoreError               StoreUnavailable · OutcomeUnknown · CommitConflict ·
 │                           WatchCompacted · LeaseLost · StoreMismatch · WaitTimedOut
 ├─ IllegalTransition · InvariantViolated
@@ -114,6 +114,15 @@ class AccessRefused(ConfigError):
     advice = (
         "Give valid credentials to the process that reads the source. `accel-dask source test` "
         "shows which credentials each machine uses."
+    )
+
+
+class VersionMismatch(ConfigError):
+    """Two processes of one cluster run versions of accel-dask that do not work together."""
+
+    advice = (
+        "Run `accel-dask status` to see each process's version. Upgrade the whole cluster one "
+        "protocol version at a time."
     )
 
 

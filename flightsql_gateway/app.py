@@ -15,6 +15,7 @@ from accel_dask.errors import StoreError
 from accel_dask.metastore.base import StateStore
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import encode
+from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.gateway_reports import REPORT_PATH, GatewayReport
 from accel_dask.model.ids import ExecutorId, Revision, TenantId
 from accel_dask.model.member import WireProtocol
@@ -183,6 +184,7 @@ class GatewayApp:
 
         Raises:
             StoreUnavailable: If the metastore does not respond in time.
+            VersionMismatch: If the cluster runs an incompatible version.
             ConfigError: If a port cannot be bound, a certificate cannot be read, or an enabled
                 protocol needs a package that is not installed.
         """
@@ -202,6 +204,7 @@ class GatewayApp:
         self._siblings.start()
         warm_up()
         self.routing.start(store_timeout_seconds)
+        check_compatible(self.routing.view)
         self._prober.start(_PROBE_SECONDS)
         try:
             forget_dead_gateways(self._store, self.routing.view)

@@ -11,6 +11,7 @@ from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import commit_records, read_view
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Put, Requirement
+from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.ids import Revision
 
 T = TypeVar("T")
@@ -39,11 +40,16 @@ def retry_on_conflict(store: StateStore, attempt: Callable[[ClusterView], T]) ->
     """Call `attempt` with the latest cluster view, and retry if it raises `CommitConflict`.
 
     Retries stop after `COMMIT_SECONDS`, and the last conflict is raised.
+
+    Raises:
+        VersionMismatch: If the cluster runs a version that this one must not modify.
     """
     deadline = time.monotonic() + COMMIT_SECONDS
     while True:
+        view = read_view(store)
+        check_compatible(view)
         try:
-            return attempt(read_view(store))
+            return attempt(view)
         except CommitConflict:
             if time.monotonic() > deadline:
                 raise

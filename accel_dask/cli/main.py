@@ -32,6 +32,7 @@ from accel_dask.cli.status import STATUS_EXAMPLES, status
 from accel_dask.cli.tenants import tenants, users
 from accel_dask.cli.terminal import examples
 from accel_dask.errors import AccelError
+from accel_dask.model.versions import PROTOCOL
 from accel_dask.system.logs import redact_logs
 
 app = typer.Typer(
@@ -45,7 +46,7 @@ app = typer.Typer(
 
 def _show_version(is_requested: bool) -> None:
     if is_requested:
-        terminal.console.print(f"accel-dask {__version__}")
+        terminal.console.print(f"accel-dask {__version__} (protocol {PROTOCOL})")
         raise typer.Exit
 
 

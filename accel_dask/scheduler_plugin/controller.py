@@ -36,6 +36,7 @@ from accel_dask.metastore.records import commit_records
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import decode
 from accel_dask.model.commit import Commit, fencing_token
+from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import EpochState, ShardSummary
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
@@ -186,8 +187,10 @@ class Controller:
 
         Raises:
             StoreUnavailable: If the records could not be listed in time.
+            VersionMismatch: If the cluster runs an incompatible version.
         """
         self._mirror.start(timeout_seconds)
+        check_compatible(self._mirror.view)
         self._campaign.start()
         self._thread.start()
 

@@ -106,6 +106,7 @@ class LoadDispatcher:
         """
         self._busy_hosts: frozenset[WorkerId] = frozenset()
         self._connected_hosts: frozenset[WorkerId] = frozenset()
+        self._connected_until = 0.0
         self._client: Any = None
         self._anchor: Any = None
         self._closing_client: asyncio.Future[None] | None = None
@@ -149,11 +150,13 @@ class LoadDispatcher:
         return self._busy_hosts
 
     def connected_hosts(self) -> frozenset[WorkerId]:
-        return self._connected_hosts
+        # If the scheduler's event loop is blocked, the set is outdated and no load is delivered.
+        return self._connected_hosts if time.monotonic() < self._connected_until else frozenset()
 
     def _update_connected_hosts(self) -> None:
         workers = self._scheduler.workers.values()
-        oldest = dask_time() - _MISSED_HEARTBEATS * heartbeat_interval(len(workers))
+        seconds = _MISSED_HEARTBEATS * heartbeat_interval(len(workers))
+        oldest, self._connected_until = dask_time() - seconds, time.monotonic() + seconds
         self._connected_hosts = frozenset(w.name for w in workers if w.last_seen > oldest)
 
     def _set_wanted(self, loads: tuple[Load, ...]) -> None:

@@ -243,6 +243,18 @@ class ResidencyReport:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class MasterRow:
+    """A running master."""
+
+    master: str
+    address: str
+    is_leader: bool
+    version: str
+    protocol: int
+    dask_version: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class HostRow:
     """A live host."""
 
@@ -262,6 +274,7 @@ class HostRow:
     enforcement: str
     isolation: str
     version: str
+    protocol: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -271,6 +284,8 @@ class GatewayRow:
     gateway: str
     address: str
     endpoints: tuple[str, ...]
+    version: str
+    protocol: int
     applied_revision: int
     up_seconds: float | None
     queries: int
@@ -384,6 +399,7 @@ class Summary:
     revision: int
     leader: str
     leader_address: str
+    masters: tuple[MasterRow, ...]
     datasets: tuple[DatasetRow, ...]
     epochs: tuple[EpochRow, ...]
     requests: tuple[RequestRow, ...]

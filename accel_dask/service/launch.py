@@ -25,7 +25,7 @@ from accel_dask.errors import ConfigError, OutcomeUnknown, StoreUnavailable
 from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.etcd.binary import clean_environment, find_etcd
 from accel_dask.metastore.records import ensure_meta, get_record
-from accel_dask.model.member import LEADER_PATH, META_PATH, Leader
+from accel_dask.model.member import META_PATH
 from accel_dask.service.commands import dask_environment, scheduler_command, worker_command
 from accel_dask.service.etcd_member import member_command, own_peer
 from accel_dask.system.addresses import is_loopback, is_wildcard, own_ip, parse_ip, source_ip
@@ -151,15 +151,9 @@ def _become_master(settings: Settings) -> NoReturn:
 
 def _become_worker(settings: Settings) -> NoReturn:
     ip = _ip_of("host.host", settings.host.host, settings)
-    with open_store(settings.store) as store:
-
-        def scheduler() -> str:
-            found = get_record(store, LEADER_PATH)
-            if found is None or not isinstance(found.record, Leader):
-                raise OSError("no master is the leader")
-            return found.record.address
-
-        address = _wait_for("the cluster", scheduler)
+    _wait_for_cluster(settings)
+    # Dask requires a scheduler address. The host agent replaces this one with the leader's.
+    address = f"{'tls' if settings.dask.cert_file else 'tcp'}://127.0.0.1:1"
     environ = {**os.environ, **dask_environment(settings.dask)}
     if is_wildcard(settings.host.host):
         environ["ACCEL_HOST_HOST"] = ip

@@ -90,18 +90,21 @@ class LeaderFollower:
             nanny.process.worker_kwargs["scheduler_ip"] = address
 
     async def _wait_for_scheduler(self) -> None:
-        warned = set[str | None]()
+        logged = ""
         while True:
             address = self._target()
             if address is not None and await self._responds(address):
                 self._point_at(address)
                 return
-            if address not in warned:
-                logger.warning(
-                    "Waiting for the scheduler %s", address or "to run this Dask version"
-                )
-                warned.add(address)
+            if (reason := self._why_waiting(address)) != logged:
+                logger.warning("The Dask worker cannot start yet, because %s", reason)
+                logged = reason
             await asyncio.sleep(_POLL_SECONDS)
+
+    def _why_waiting(self, address: str | None) -> str:
+        if address is None:
+            return f"the leader does not run this host's Dask version, {distributed.__version__}"
+        return f"{address} does not respond" if self._view().leader else "there is no leader"
 
     async def _responds(self, address: str) -> bool:
         """Return whether a scheduler responds. Give up as soon as another master is the leader."""

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
+from accel_dask import __version__
 from accel_dask.errors import AccelError, StoreError, StoreUnavailable
 from accel_dask.metastore.base import Lease, StateStore
 from accel_dask.metastore.heat import send_needs, send_reports
@@ -27,6 +28,7 @@ from accel_dask.model.ids import DatasetId, GatewayId, Revision
 from accel_dask.model.member import Gateway, Mismatch, WireProtocol
 from accel_dask.model.servable import unservable
 from accel_dask.model.serving.placement import Serving
+from accel_dask.model.versions import PROTOCOL
 from accel_dask.system.liveness import LivenessMarker
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.observability.load_statistics import LoadStatistics
@@ -219,6 +221,8 @@ class Registration:
         paths = self._paths()
         record = Gateway(
             gateway=self.gateway,
+            version=__version__,
+            protocol=PROTOCOL,
             address=self._urls[WireProtocol.FLIGHT_SQL],
             endpoints=tuple(self._urls.values()),
             applied_revision=min((applied, *deferred.values())),

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import psutil
 import pytest
+from store_support import FaultyProxy
 from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse, querying
 
@@ -26,9 +27,33 @@ TABLE = "facts"
 SECONDS = 120
 
 
+class ProxiedCluster(LocalAccelCluster):
+    """A cluster in which each master reaches etcd through its own proxies."""
+
+    def __init__(self) -> None:
+        super().__init__(LocalOptions(masters=3))
+        self.proxies: dict[str, list[FaultyProxy]] = {}
+        self._overrides: dict[str, str] = {}
+
+    def _start_scheduler(self, name: str, port: int, dashboard: int) -> None:
+        proxies = self.proxies[name] = [FaultyProxy(member) for member in self.etcd.endpoints]
+        self._overrides = {"ACCEL_STORE_ENDPOINTS": ",".join(proxy.address for proxy in proxies)}
+        super()._start_scheduler(name, port, dashboard)
+        self._overrides = {}
+
+    def _environ(self) -> dict[str, str]:
+        return super()._environ() | self._overrides
+
+    def close(self) -> None:
+        super().close()
+        for proxies in self.proxies.values():
+            for proxy in proxies:
+                proxy.close()
+
+
 @dataclass
 class Site:
-    cluster: LocalAccelCluster
+    cluster: ProxiedCluster
     lakehouse: Lakehouse
     token: str
     version: int = 0
@@ -70,7 +95,7 @@ class Site:
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     lakehouse = Lakehouse(tmp_path_factory.mktemp("lakehouse"))
     lakehouse.write(TABLE, 0)
-    with LocalAccelCluster(LocalOptions(masters=3)) as cluster:
+    with ProxiedCluster() as cluster:
         tokens = {tenant: cluster.create_tenant(tenant) for tenant in "ab"}
         for tenant in tokens:
             cluster.create_dataset(lakehouse.dataset(tenant, TABLE))
@@ -82,8 +107,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM], ids=lambda how: how.name)
 def test_standby_takes_over_from_a_leader_that_exits(site: Site, how: signal.Signals) -> None:
     with site.publishing_after(how.name):
-        os.kill(site.leader()[1], how)
         before = site.cluster.view.leader
+        os.kill(site.leader()[1], how)
         wait_until(lambda: site.cluster.view.leader not in (None, before), SECONDS)
     site.wait_for_dask_worker()
 
@@ -97,6 +122,22 @@ def test_standby_takes_over_from_a_frozen_leader(site: Site) -> None:
     finally:
         os.kill(pid, signal.SIGCONT)
     assert site.leader()[0] != name
+
+
+def test_standby_takes_over_from_a_leader_that_is_cut_from_etcd(site: Site) -> None:
+    name, pid = site.leader()
+    try:
+        with site.publishing_after("cut from etcd"):
+            for proxy in site.cluster.proxies[name]:
+                proxy.black_hole = True
+        site.wait_for_dask_worker()
+    finally:
+        for proxy in site.cluster.proxies[name]:
+            proxy.black_hole = False
+            proxy.cut()
+    wait_until(lambda: len(site.cluster.view.of(Master)) == 3, SECONDS)
+    assert site.leader()[0] != name
+    assert site.cluster.pids()[name] == pid, "the former leader is a standby without a restart"
 
 
 @pytest.mark.parametrize("library", ["PyDLL", "CDLL"], ids=["interpreter", "event loop"])
@@ -117,7 +158,10 @@ def test_standby_takes_over_from_a_blocked_leader(site: Site, library: str) -> N
         site.wait_for_dask_worker()
     finally:
         os.kill(pid, signal.SIGKILL)
-    wait_until(lambda: all(f"-{pid}" not in m.master for m in site.cluster.view.records(Master)))
+    wait_until(
+        lambda: not any(m.master.endswith(f"-{pid}") for m in site.cluster.view.records(Master)),
+        SECONDS,
+    )
 
 
 def test_host_whose_dask_worker_is_silent_still_loads(site: Site) -> None:

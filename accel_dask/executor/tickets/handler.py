@@ -10,9 +10,16 @@ from functools import partial
 from accel_dask.errors import InvariantViolated, StaleEpoch, Unauthenticated
 from accel_dask.executor.engine.engine import Engine
 from accel_dask.executor.engine.running import RunningQuery
-from accel_dask.model.codec import decode, encode
+from accel_dask.model.codec import encode
 from accel_dask.model.reachability import ProbeReply
-from accel_dask.model.serving.ticket import Ticket, check_inputs, fence, verify, verify_begun
+from accel_dask.model.serving.ticket import (
+    Ticket,
+    check_inputs,
+    decode_ticket,
+    fence,
+    verify,
+    verify_begun,
+)
 
 
 class LeaseStatus:
@@ -83,6 +90,7 @@ class TicketHandler:
         Raises:
             Unauthenticated: If the ticket is not signed with the tenant's key, or is meant for
                 another executor.
+            VersionMismatch: If the sender's protocol version is not supported.
             StaleEpoch: If the ticket has expired, or refers to data that is not attached.
             AccelError: See `Engine.run`.
         """
@@ -112,7 +120,7 @@ class TicketHandler:
         """Decode a signed ticket and check that this executor may run it; see `start_query`."""
         self._lease_status.check()
         try:
-            ticket = decode(verify(signed, *self._engine.peers.keys), Ticket)
+            ticket = decode_ticket(verify(signed, *self._engine.peers.keys))
             check_inputs(ticket)
         except InvariantViolated as error:
             raise Unauthenticated(

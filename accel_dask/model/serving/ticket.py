@@ -19,9 +19,11 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from accel_dask.errors import InvariantViolated, StaleEpoch, Unauthenticated
+from accel_dask.errors import InvariantViolated, StaleEpoch, Unauthenticated, VersionMismatch
+from accel_dask.model.codec import decode
 from accel_dask.model.ids import EpochNumber, ShardId, TenantId
 from accel_dask.model.serving.executor import Attachment
+from accel_dask.model.versions import PROTOCOL, are_compatible
 
 DATA_TABLE: Final = "data"
 """The name of the table that contains a shard file's rows."""
@@ -99,6 +101,7 @@ class Ticket:
     """A request to one executor to run a query or a part of a query."""
 
     version: int
+    """The sender's protocol version. See `model/versions.py`."""
     query_id: str
     tenant: TenantId
     sql: str
@@ -136,6 +139,37 @@ class Ticket:
 
     An address does not identify an executor, because a later executor can reuse the port.
     """
+
+
+@dataclass(frozen=True, slots=True)
+class _AnyTicket:
+    """The only field that the tickets of all protocol versions are certain to have."""
+
+    version: int
+
+
+def decode_ticket(payload: bytes) -> Ticket:
+    """Decode a ticket whose signature has been verified.
+
+    Raises:
+        VersionMismatch: If the sender's protocol version is not compatible with this one.
+        InvariantViolated: If the ticket is malformed.
+    """
+    try:
+        ticket = decode(payload, Ticket)
+    except InvariantViolated:
+        _check_version(decode(payload, _AnyTicket).version)
+        raise
+    _check_version(ticket.version)
+    return ticket
+
+
+def _check_version(version: int) -> None:
+    if not are_compatible(version, PROTOCOL):
+        raise VersionMismatch(
+            f"The gateway uses protocol {version}, but the executor's host uses protocol "
+            f"{PROTOCOL}. Protocol versions may differ by at most 1. Upgrade the older process."
+        )
 
 
 def shard_database(shard_id: ShardId) -> str:

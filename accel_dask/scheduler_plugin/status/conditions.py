@@ -26,6 +26,8 @@ class Condition(Enum):
     GATEWAY_LOST = _WARNING, "A gateway has crashed or cannot be reached."
     GATEWAY_UNREGISTERED = _WARNING, "A gateway is running but has lost contact with the metastore."
     HOST_UNREACHABLE = _WARNING, "A gateway cannot reach the executors on a host."
+    HOST_DETACHED = _WARNING, "A host's Dask worker is not connected to the leader's scheduler."
+    INCOMPATIBLE_VERSION = _ERROR, "Two processes run versions that do not work together."
 
     # The metastore
     ETCD_NO_QUORUM = _WARNING, "etcd has no quorum, so nothing can be published or repaired."

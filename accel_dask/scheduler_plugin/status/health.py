@@ -47,6 +47,7 @@ from accel_dask.scheduler_plugin.status.evidence import (
     is_in_grace_period,
     serving_gateways,
 )
+from accel_dask.scheduler_plugin.status.members import check_detached_hosts, check_versions
 from accel_dask.scheduler_plugin.status.tables import age
 from accel_dask.scheduler_plugin.status.waiting import (
     describe_publish,
@@ -87,6 +88,7 @@ def problems(view: ClusterView, now_ns: int, probes: Probes = NO_PROBES) -> tupl
     findings = [
         *check_metastore(probes),
         *_check_cluster(view, gateways, has_unregistered_hosts=bool(in_grace)),
+        *check_detached_hosts(view, now_ns),
         *check_gateways(view, probes),
         *check_paths(gateways, routes),
     ]
@@ -410,6 +412,7 @@ def _check_mismatches(view: ClusterView) -> Iterator[Problem]:
 
 
 _CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
+    check_versions,
     above_budget,
     _check_cold_reads,
     _check_fallback_engines,

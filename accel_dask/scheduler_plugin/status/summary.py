@@ -29,6 +29,7 @@ from accel_dask.scheduler_plugin.status.evidence import (
     serving_gateways,
 )
 from accel_dask.scheduler_plugin.status.health import headline, missing_replicas, problems
+from accel_dask.scheduler_plugin.status.members import master_rows
 from accel_dask.scheduler_plugin.status.queries import (
     failure_rows,
     query_rows,
@@ -91,6 +92,7 @@ def summarize(
         revision=view.revision,
         leader=leader.master if leader else "",
         leader_address=leader.address if leader else "",
+        masters=master_rows(view),
         datasets=datasets,
         epochs=tuple(_epoch(view, epoch, now_ns) for epoch in view.records(Epoch)),
         requests=tuple(_request(view, request, now_ns) for request in view.records(PublishRequest)),
@@ -301,6 +303,7 @@ def _host(view: ClusterView, worker: Worker) -> HostRow:
         enforcement=worker.enforcement,
         isolation=worker.isolation,
         version=worker.version,
+        protocol=worker.protocol,
     )
 
 
@@ -309,6 +312,8 @@ def _gateway(gateway: Gateway, now_ns: int) -> GatewayRow:
         gateway=gateway.gateway,
         address=gateway.address,
         endpoints=gateway.endpoints or (gateway.address,),
+        version=gateway.version,
+        protocol=gateway.protocol,
         applied_revision=gateway.applied_revision,
         up_seconds=_age(gateway.started_ns, now_ns) if gateway.started_ns else None,
         queries=gateway.queries,

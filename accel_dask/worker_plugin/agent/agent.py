@@ -32,6 +32,7 @@ from accel_dask.executor.spec import HOOK_VARIABLE, ExecutorSecrets, ExecutorSpe
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker, unexpired
 from accel_dask.model.reachability import LastChange
@@ -159,6 +160,7 @@ class HostAgent:
             ConfigError: If the shard directory is unusable or belongs to another agent, or another
                 host has the same worker name.
             StoreError: If the metastore did not respond in time.
+            VersionMismatch: If the cluster runs an incompatible version.
         """
         self._shard_dir.create()
         self._directory_lock = _lock_directory(self._shard_dir.path, self.worker)
@@ -174,6 +176,7 @@ class HostAgent:
             self._shard_dir.path,
         )
         self._mirror.start(_START_SECONDS)
+        check_compatible(self._mirror.view)
         self._register_first(self._mirror.view)
         self._registered_at = time.monotonic()
         self._thread.start()

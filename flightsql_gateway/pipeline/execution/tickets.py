@@ -10,9 +10,9 @@ import pyarrow as pa
 
 from accel_dask.model.codec import encode
 from accel_dask.model.serving.ticket import Input, Piece, Source, Ticket, sign, tenant_key
+from accel_dask.model.versions import PROTOCOL
 from accel_dask.query_planner.plan import Fragment, Part, PartInput, QueryPlan
 
-TICKET_VERSION: Final = 1
 COUNTED_ROWS: Final = 5_000_000
 """The threshold for counting scanned rows, in rows per executor.
 
@@ -41,7 +41,7 @@ def ticket_of(
     """
     timeout_ms = max(int(remaining_seconds * 1000), 1)
     ticket = Ticket(
-        version=TICKET_VERSION,
+        version=PROTOCOL,
         query_id=context.query_id,
         tenant=plan.tenant,
         sql=fragment.sql,
