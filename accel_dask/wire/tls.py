@@ -129,8 +129,7 @@ class TlsSocket(socket.socket):
                 self._handshake()
                 return len(data)
             if not self._unsent:
-                data = _first_chunk(buffers)
-                self._unsent_covers = self._tls.write(data)
+                self._unsent_covers = self._tls.write(_first_chunk(buffers))
                 self._unsent = memoryview(self._outgoing.read())
             while self._unsent:
                 self._unsent = self._unsent[super().send(self._unsent, flags) :]
@@ -169,7 +168,7 @@ class TlsSocket(socket.socket):
         if self._is_established or self._handshake():
             with suppress(ssl.SSLWantReadError):
                 while count < len(view) and (incoming.pending or tls.pending()):
-                    read: Any = tls.read(len(view) - count, view[count:])  # type: ignore[arg-type]
+                    read: Any = tls.read(len(view) - count, view[count:])
                     if not read:
                         raise ssl.SSLError(errno.ECONNRESET, "the peer ended the TLS session")
                     count += read
