@@ -1,7 +1,8 @@
 """The error hierarchy. Every part of accel-dask raises only these errors.
 
 AccelError
-├─ ConfigError              MissingPart · AccessRefused · VersionMismatch
+├─ ConfigError              MissingPart · AccessRefused · VersionMismatch · InvalidFiles ·
+│                           ConcurrentChange
 ├─ StoreError               StoreUnavailable · OutcomeUnknown · CommitConflict ·
 │                           WatchCompacted · LeaseLost · StoreMismatch · WaitTimedOut
 ├─ IllegalTransition · InvariantViolated
@@ -124,6 +125,18 @@ class VersionMismatch(ConfigError):
         "Run `accel-dask status` to see each process's version. Upgrade the whole cluster one "
         "protocol version at a time."
     )
+
+
+class InvalidFiles(ConfigError):
+    """The YAML files that declare tenants, users and datasets contain errors."""
+
+    advice = "Correct each line that the message lists. The cluster was not changed."
+
+
+class ConcurrentChange(ConfigError):
+    """Another command changed a tenant after the differences from its files were computed."""
+
+    advice = "Review the differences with `accel-dask diff`, and apply the files again."
 
 
 class StoreError(AccelError):

@@ -16,6 +16,14 @@ from rich.text import Text
 
 from accel_dask import __version__
 from accel_dask.cli import terminal
+from accel_dask.cli.apply.commands import (
+    APPLY_EXAMPLES,
+    DIFF_EXAMPLES,
+    EXPORT_EXAMPLES,
+    apply,
+    diff,
+    export,
+)
 from accel_dask.cli.dataset.commands import datasets
 from accel_dask.cli.dataset.holds import rollback
 from accel_dask.cli.dataset.publishing import PUBLISH_EXAMPLES, publish
@@ -76,6 +84,9 @@ for command, epilog in (
     (serve, SERVE_EXAMPLES),
     (status, STATUS_EXAMPLES),
     (logs, LOGS_EXAMPLES),
+    (apply, APPLY_EXAMPLES),
+    (diff, DIFF_EXAMPLES),
+    (export, EXPORT_EXAMPLES),
     (publish, PUBLISH_EXAMPLES),
     (rollback, examples("accel-dask rollback acme.orders --because 'wrong currency'")),
     (query, QUERY_EXAMPLES),

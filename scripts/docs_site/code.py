@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import flightsql_gateway as gateway
 from accel_dask import errors
+from accel_dask.cli.apply.schema import json_schema
 from accel_dask.cli.dataset.settings import dataset_settings
 from accel_dask.cli.main import app
 from accel_dask.client import DataFrame, Options, Series, Session, connect, pandas

@@ -8,8 +8,9 @@ from typing import Any
 
 import duckdb
 
+from accel_dask.system.docstrings import attribute_docstrings
 from docs_site import code
-from docs_site.source import attribute_docstrings, constants
+from docs_site.source import constants
 from docs_site.text import entries, first_line, named, paragraph, sentence
 
 
