@@ -334,6 +334,52 @@ class WebSettings:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class LogSettings:
+    """The log that every process writes to standard error."""
+
+    format: str = "text"
+    """The format of the log: `text`, or `json` for one JSON object per line."""
+    level: str = "INFO"
+    """The lowest level that is logged: `DEBUG`, `INFO`, `WARNING` or `ERROR`. With `DEBUG`,
+    gateways log a line for each query.
+    """
+
+    def __post_init__(self) -> None:
+        if self.format not in {"text", "json"}:
+            raise ConfigError(f"log.format must be text or json, but is {self.format!r}.")
+        if self.level.upper() not in {"DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"}:
+            raise ConfigError(
+                f"log.level must be DEBUG, INFO, WARNING or ERROR, but is {self.level!r}."
+            )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TracingSettings:
+    """OpenTelemetry traces of queries, which gateways export. Requires the `otel` extra."""
+
+    endpoint: str = ""
+    """URL of an OTLP/HTTP collector, such as `http://collector:4318`. If not set, tracing is
+    disabled.
+    """
+    sample_ratio: float = 0.01
+    """Fraction of queries that are traced, from 0 to 1. If a query has a `traceparent`, the
+    client's sampling decision applies instead.
+    """
+    tenant_traces_per_second: int = 100
+    """Maximum number of one tenant's queries that a gateway traces per second."""
+    service_name: str = "accel-dask"
+    """Prefix of the service names, to which `-gateway` or `-executor` is appended."""
+
+    def __post_init__(self) -> None:
+        if self.endpoint and not self.endpoint.startswith(("http://", "https://")):
+            raise ConfigError("tracing.endpoint must begin with http:// or https://.")
+        if not 0 <= self.sample_ratio <= 1:
+            raise ConfigError(
+                f"tracing.sample_ratio must be between 0 and 1, but is {self.sample_ratio}."
+            )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
     """All settings, with one attribute per section of the settings file."""
 
@@ -343,6 +389,8 @@ class Settings:
     host: HostSettings = field(default_factory=HostSettings)
     gateway: GatewaySettings = field(default_factory=GatewaySettings)
     web: WebSettings = field(default_factory=WebSettings)
+    log: LogSettings = field(default_factory=LogSettings)
+    tracing: TracingSettings = field(default_factory=TracingSettings)
     dask: TlsFiles = field(default_factory=TlsFiles)
     """Certificates for Dask's connections. They are used by the processes that `accel-dask serve`
     starts, and by commands. If not set, Dask's own configuration applies.

@@ -21,7 +21,7 @@ from accel_dask.errors import AccelError
 from accel_dask.metastore.certificate_reports import CertificateReporter
 from accel_dask.metastore.connect import open_store
 from accel_dask.system.interruptible import wait_for_signal
-from accel_dask.system.logs import redact_logs
+from accel_dask.system.logs import configure_logging
 from accel_dask.system.reloading import reload_on_sighup
 from accel_dask.system.speedups import Speedup, is_on
 from flightsql_gateway.app import DRAIN_SECONDS, GatewayApp
@@ -64,19 +64,13 @@ def _parser() -> argparse.ArgumentParser:
         default=DRAIN_SECONDS,
         help="time that running queries get to finish at shutdown (default: %(default)s)",
     )
-    parser.add_argument("--log-level", default="INFO", help="log level (default: %(default)s)")
+    parser.add_argument("--log-level", help="log level (default: the setting log.level)")
     return parser
 
 
 def main(arguments: list[str] | None = None) -> int:
     """Run a gateway until it receives a signal. Return 1 if it cannot start."""
     options = _parser().parse_args(arguments)
-    redact_logs()
-    logging.basicConfig(
-        level=options.log_level.upper(),
-        format="%(asctime)s %(levelname)s %(name)s: %(message)s",
-    )
-    logging.getLogger("sqlglot").setLevel(logging.ERROR)
     # Flight sends the traceback of a handler's exception to the client, so suppress tracebacks.
     sys.tracebacklimit = 0
     if is_on(Speedup.SHORT_SWITCHES):
@@ -107,6 +101,8 @@ def _use_calling_threads() -> None:
 
 def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     settings = load_settings(options.config)
+    level = options.log_level or settings.log.level
+    configure_logging(replace(settings.log, level=level), "gateway")
     overrides = {
         name: value for name in _OVERRIDES if (value := getattr(options, name)) is not None
     }
@@ -126,6 +122,7 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
         process=options.process,
     )
     try:
+        app.trace(settings.tracing)
         CertificateReporter(store, f"gateway {app.start()}").start()
         collect_fully_less_often()
         if is_on(Speedup.FROZEN_OBJECTS):

@@ -10,7 +10,7 @@ import time
 from contextlib import ExitStack, closing
 from typing import Final
 
-from accel_dask.config import GatewaySettings, TlsFiles, WebSettings
+from accel_dask.config import GatewaySettings, TlsFiles, TracingSettings, WebSettings
 from accel_dask.errors import StoreError
 from accel_dask.metastore.base import StateStore
 from accel_dask.model.cluster import ClusterView
@@ -296,6 +296,17 @@ class GatewayApp:
         self._is_leaving = True
         time.sleep(self._settings.shutdown_delay_seconds)
 
+    def trace(self, settings: TracingSettings) -> None:
+        """Export traces of all later queries, if `settings` name a collector.
+
+        Raises:
+            MissingPart: If the `otel` extra is needed but not installed.
+        """
+        if settings.endpoint:
+            from flightsql_gateway.observability.tracing import QueryTracer
+
+            self._observations.tracer = QueryTracer(settings)
+
     def _cache_usage(self, tenant: TenantId) -> tuple[int, int, int]:
         return self.pipeline.results.usage(tenant)
 
@@ -364,6 +375,9 @@ class GatewayApp:
         if self._health_server is not None:
             self._health_server.close()
         self._watched.close()
+        if self._observations.tracer is not None:
+            self._observations.flush()
+            self._observations.tracer.close()
         return is_drained
 
     def _drain(self, seconds: float) -> bool:

@@ -29,7 +29,6 @@ from accel_dask.executor.confinement.limits import (
 from accel_dask.executor.control import LineBuffer, Message, to_line
 from accel_dask.executor.engine.cold_engine import ColdEngine, source_paths
 from accel_dask.executor.engine.engine import Engine
-from accel_dask.executor.log_format import log_as
 from accel_dask.executor.parts.gathered import input_memory_bytes
 from accel_dask.executor.spec import ExecutorSecrets, ExecutorSpec
 from accel_dask.executor.tickets.handler import LeaseStatus, TicketHandler
@@ -38,6 +37,7 @@ from accel_dask.model.codec import decode
 from accel_dask.model.serving.ticket import key_id
 from accel_dask.model.tenant import MIB
 from accel_dask.system.heap import trim_heap
+from accel_dask.system.logs import configure_logging, inherited_log_settings
 from accel_dask.system.speedups import Speedup, is_on
 from accel_dask.wire.frames import FrameKind
 from accel_dask.wire.tls import ExecutorTls
@@ -252,7 +252,8 @@ def _confine_file_access(spec: ExecutorSpec) -> None:
 
 
 def _name_process(spec: ExecutorSpec) -> None:
-    log_as(f"executor {spec.tenant}/{spec.generation}")
+    layout = f"%(asctime)s executor {spec.tenant}/{spec.generation} %(levelname)s %(message)s"
+    configure_logging(inherited_log_settings(), "executor", tenant=spec.tenant, text_format=layout)
     with open("/proc/self/comm", "w", encoding="ascii", errors="replace") as file:  # noqa: PTH123
         # Every user of the machine can read the process name, so it must not reveal the tenant.
         file.write(f"ad-{spec.incarnation}"[:15])

@@ -51,6 +51,7 @@ from accel_dask.model.rollup_files import are_rollups_settled
 from accel_dask.model.routing import build_routing
 from accel_dask.model.tenant import Quota
 from accel_dask.system.access import read_token
+from accel_dask.system.logs import inherited_log_settings, log_environment
 from accel_dask.system.supervisor import ProcessSpec, Supervisor
 
 if TYPE_CHECKING:
@@ -463,6 +464,7 @@ class LocalAccelCluster:
         return {
             **os.environ,
             **dask_environment(self.settings.dask),
+            **log_environment(inherited_log_settings()),
             "DASK_DISTRIBUTED__WORKER__HTTP__ROUTES": "[]",  # These routes are unused.
             "ACCEL_CONFIG": str(self.directory / "accel.toml"),
             "DASK_DISTRIBUTED__SCHEDULER__NO_WORKERS_TIMEOUT": "10s",

@@ -41,7 +41,7 @@ _set_up_pages()
 
 def dask_setup(scheduler: Any) -> None:
     """Install the plugin. Dask calls this once the scheduler is listening."""
-    configure_logging_in_dask()
+    configure_logging_in_dask(load_settings().log, "master")
     share_one_arena()
     try:
         check_guarded(scheduler)

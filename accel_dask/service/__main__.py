@@ -13,7 +13,7 @@ import sys
 
 from accel_dask.config import Role, load_settings
 from accel_dask.errors import AccelError
-from accel_dask.system.logs import redact_logs
+from accel_dask.system.logs import configure_logging
 
 log = logging.getLogger("accel_dask.service")
 
@@ -29,13 +29,12 @@ def main() -> int:
     parser.add_argument("roles", nargs="*", type=Role, help="default: [serve] roles")
     parser.add_argument("--process", help="run only this process, such as etcd or gateway-1")
     options = parser.parse_args()
-    redact_logs()
-    logging.basicConfig(level="INFO", format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     try:
+        settings = load_settings()
+        configure_logging(settings.log, "serve")
         from accel_dask.system import server_extra  # noqa: F401, I001 - must be imported first
         from accel_dask.service import launch
 
-        settings = load_settings()
         if options.process:
             launch.become(options.process, settings)
         launch.serve(options.roles or settings.serve.roles, settings)

@@ -117,9 +117,9 @@ async def set_up_nanny(nanny: HostNanny) -> None:
 
     If this fails, the process exits, because Dask would otherwise continue without the agent.
     """
-    configure_logging_in_dask()
     os.umask(0o077)  # Make files private to the host's user. Child processes inherit this.
     try:
+        configure_logging_in_dask(load_settings().log, "worker")
         reload_dask_certificates(nanny, "worker")
         host = _build_host(nanny)
         try:

@@ -15,7 +15,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
 
@@ -24,6 +24,7 @@ import pyarrow as pa
 from accel_dask.errors import AccelError, InvariantViolated, Unauthenticated
 from accel_dask.executor.engine.running import RunningQuery
 from accel_dask.executor.engine.threads import EngineThread, EngineThreads, Reservation
+from accel_dask.system.logs import logged_query, logging_query
 from accel_dask.wire.frames import (
     MAX_TICKET_BYTES,
     Frame,
@@ -81,6 +82,8 @@ class _Reply:
     """The batches that follow `pending` and have not been computed yet."""
     close: Callable[[], None]
     """Releases the query's resources once everything has been sent."""
+    query_in_log: tuple[str, str] | None = field(default_factory=logged_query.get)
+    """The query's ID and tenant for the log, because another thread may send the response."""
 
 
 Threads = Mapping[FrameKind, EngineThreads]
@@ -250,6 +253,8 @@ class TicketConnection:
                 raise
         except Exception as error:  # noqa: BLE001 - reported to the caller and logged
             return _Reply(error_frame(_client_error(error)), None, None, _nothing)
+        finally:
+            logged_query.set(None)
 
     def _has_ended(self) -> bool:
         return has_ended(self._connection)
@@ -258,7 +263,7 @@ class TicketConnection:
         """Compute and send the rest of `reply`, blocking while the caller reads."""
         query = reply.query
         deadline = query.deadline if query is not None else time.monotonic()
-        with closing(reply):
+        with closing(reply), logging_query(reply.query_in_log):
             try:
                 self._send(reply.pending, deadline)
                 if reply.rest is not None and query is not None:

@@ -20,6 +20,7 @@ from accel_dask.model.serving.ticket import (
     verify,
     verify_begun,
 )
+from accel_dask.system.logs import logged_query
 
 
 class LeaseStatus:
@@ -131,6 +132,7 @@ class TicketHandler:
                 "The query request (ticket) is meant for an executor that no longer listens at "
                 "this address."
             )
+        logged_query.set((ticket.query_id, self._engine.spec.tenant))  # The caller resets it.
         if ticket.expires_at_ms < time.time() * 1000:
             raise StaleEpoch(
                 "The gateway's signed request (ticket) expired before it reached the executor. "
