@@ -136,6 +136,19 @@ class MasterSettings:
     """Limits how fast shards in memory are replaced by more useful shards. The value is the
     fraction of a tenant's shard memory that may be replaced per hour.
     """
+    rebalance_seconds: float = 60.0
+    """Pause between two moves of replicas that even out the hosts or separate replicas by zone. A
+    new host receives replicas after it has been running for this long. With 0, replicas move only
+    to drain a host.
+    """
+    scale_in_seconds: float = 600.0
+    """Time limit for moving the replicas off a worker that Dask retires. If it is exceeded, the
+    worker is not retired.
+    """
+    target_utilization: float = 0.7
+    """Fraction of the hosts' memory and cores that autoscalers aim to use. It determines Dask's
+    adaptive target and the metric `accel_hosts_desired`.
+    """
     automatic_rollups: bool = True
     """Whether the master creates and drops rollups according to the queries that tenants run.
     Turning this off drops the existing automatic rollups.
@@ -149,6 +162,12 @@ class MasterSettings:
     as `s3://bucket/extracts`. The master needs write access to this location, and all hosts need
     read access. Do not share it between clusters. A local cluster sets this automatically.
     """
+
+    def __post_init__(self) -> None:
+        if not 0 < (value := self.target_utilization) <= 1:
+            raise ConfigError(
+                f"master.target_utilization must be greater than 0 and at most 1, but is {value}."
+            )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -185,6 +204,14 @@ class HostSettings:
     """HTTP port for `/healthz`, `/readyz` and Prometheus metrics. With 0, no port is opened."""
     lease_seconds: float = 10.0
     """A host is considered lost if it does not renew its lease for this long."""
+    zone: str = ""
+    """The host's failure domain, such as an availability zone or a rack. The replicas of a shard
+    are placed in different zones where possible.
+    """
+    shutdown_seconds: float = 120.0
+    """Time limit for moving the host's replicas to other hosts after SIGTERM. With 0, the host
+    stops without moving them.
+    """
     executor_grace_seconds: float = 300.0
     """How long an executor keeps serving queries after its lease was last renewed."""
     loader_memory_bytes: int = 1024 * 1024 * 1024

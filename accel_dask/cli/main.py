@@ -39,6 +39,7 @@ from accel_dask.cli.settings import configs
 from accel_dask.cli.status import STATUS_EXAMPLES, status
 from accel_dask.cli.tenants import tenants, users
 from accel_dask.cli.terminal import examples
+from accel_dask.cli.workers import workers
 from accel_dask.errors import AccelError
 from accel_dask.model.versions import PROTOCOL
 from accel_dask.system.logs import redact_logs
@@ -101,6 +102,7 @@ app.add_typer(tenants, name="tenant")
 app.add_typer(users, name="user")
 app.add_typer(datasets, name="dataset")
 app.add_typer(sources, name="source")
+app.add_typer(workers, name="worker")
 app.add_typer(drills, name="drill")
 app.add_typer(configs, name="config")
 

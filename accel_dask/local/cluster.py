@@ -184,7 +184,8 @@ class LocalAccelCluster:
                 key_file=tls.key_file,
             ),
             master=MasterSettings(extract_dir=str(self.directory / "extracts")),
-            host=HostSettings(memory_bytes=self._host_memory()),
+            # The hosts stop together, so moving replicas between them would only take time.
+            host=HostSettings(memory_bytes=self._host_memory(), shutdown_seconds=0),
             gateway=GatewaySettings(),
             web=WebSettings(token_file=str(self._web_token_file())),
             dask=tls,

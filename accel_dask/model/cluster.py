@@ -47,6 +47,7 @@ from accel_dask.model.member import (
 from accel_dask.model.serving.direct_loads import DirectLoads
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.merge import Merge
+from accel_dask.model.serving.move import Drain, Move
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.serving.rollups import EpochRollups, rollups_path
@@ -68,6 +69,7 @@ Record = (
     | ClusterMeta
     | Dataset
     | DirectLoads
+    | Drain
     | Epoch
     | EpochRollups
     | Executor
@@ -79,6 +81,7 @@ Record = (
     | LongHistory
     | Master
     | Merge
+    | Move
     | Placement
     | Polls
     | PublishRequest

@@ -124,6 +124,8 @@ class Worker:
     """Whether the shard directory is on an in-memory file system."""
     enforcement: str
     """A description of how quotas are enforced on this host."""
+    zone: str = ""
+    """The host's failure domain, or empty if it is unknown."""
     isolation: str = ""
     """A description of how executors are isolated from other tenants' files on this host."""
     version: str

@@ -53,6 +53,7 @@ from accel_dask.scheduler_plugin.epochs.requests import OpenSource, Publishing
 from accel_dask.scheduler_plugin.history import HistoryCheck
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.merges.merging import Merging
+from accel_dask.scheduler_plugin.moves.mover import Mover, Rebalancer
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.reconcile import Reconciler, fail_epoch
 from accel_dask.scheduler_plugin.round import Round
@@ -129,6 +130,8 @@ class Controller:
         self._events: deque[MasterEvent] = deque(maxlen=_MAX_EVENTS)
         self._change_times = ChangeTimes()
         self._reconciler = Reconciler()
+        self._mover = Mover()
+        self._rebalancer = Rebalancer()
         self._wanted = WantedLoads()
         self._disconnections = Disconnections()
         self._jobs = Jobs(self._wake.set)
@@ -279,7 +282,7 @@ class Controller:
         ages = self._change_times.observe(view, time.monotonic(), self._loads.busy_hosts())
         round_ = Round(view, time.time_ns(), self._settings.master, token, ages)
         written = [self._apply(commit) for commit in self._reconciler.commits(round_)]
-        if not any(written):
+        if not any(written) and not self._move_replicas(round_):
             for commit in self._publishing.commits(round_):
                 if self._apply(commit):
                     return
@@ -298,6 +301,12 @@ class Controller:
                 any(map(self._apply, self._advisor.commits(round_)))
             for commit in direct:
                 self._apply(commit)
+
+    def _move_replicas(self, round_: Round) -> bool:
+        """Apply the next step of a move of replicas, and return whether there was one."""
+        return any(
+            map(self._apply, self._mover.commits(round_) or self._rebalancer.commits(round_))
+        )
 
     def _makes_room(self, round_: Round, planned: PlannedPublish) -> bool:
         return self.balancer.makes_room(
@@ -335,6 +344,8 @@ class Controller:
         self._record_event("this master is no longer the leader")
         self._change_times = ChangeTimes()
         self._reconciler = Reconciler()
+        self._mover = Mover()
+        self._rebalancer = Rebalancer()
         self._wanted = WantedLoads()
         self._disconnections = Disconnections()
         self._publishing.end_term()

@@ -39,6 +39,7 @@ from accel_dask.model.versions import PROTOCOL
 from accel_dask.scheduler_plugin.candidacy import Candidacy
 from accel_dask.scheduler_plugin.controller import Controller
 from accel_dask.scheduler_plugin.loads import LoadDispatcher
+from accel_dask.scheduler_plugin.moves.dask_scaling import DaskScaling, removable_hosts
 from accel_dask.scheduler_plugin.placement.locality import ShardPlaces
 from accel_dask.scheduler_plugin.status.evidence import NO_PROBES
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
@@ -85,6 +86,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         self._loads: LoadDispatcher | None = None
         self._candidacy: Candidacy | None = None
         self._prober: Prober | None = None
+        self._scaling: DaskScaling | None = None
         self._places = ShardPlaces()
         self._certificates: CertificateReporter | None = None
         self.publish_token: Callable[[], str] = str
@@ -140,6 +142,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         self._certificates.start()
         self._prober = Prober(store, lambda: controller.view, lambda: controller.is_leader)
         self._prober.start()
+        self._scaling = DaskScaling(scheduler, store, settings.master, lambda: controller.view)
+        self._scaling.install()
         self._register_with(scheduler)
         logger.info(
             "Master %s is running with the metastore at %s.",
@@ -185,15 +189,16 @@ class AccelSchedulerPlugin(SchedulerPlugin):
     def valid_workers_downscaling(self, scheduler: Any, workers: list[Any]) -> list[Any]:
         """Return the workers that Dask may remove when it scales the cluster down.
 
-        Workers whose hosts store shards are excluded. They serve queries even though Dask sees no
-        tasks on them.
+        Workers whose hosts store shards serve queries even though Dask sees no tasks on them. See
+        `removable_hosts`.
         """
         del scheduler
         if self.controller is None:
             return []
         view = self.controller.view
-        in_use = {worker for worker, shards in view.wanted_shards.items() if shards}
-        return [worker for worker in workers if worker.name not in in_use]
+        needed = self._scaling.demand.hosts if self._scaling else len(view.workers)
+        removable = removable_hosts(view, [str(worker.name) for worker in workers], needed)
+        return [worker for worker in workers if str(worker.name) in removable]
 
     def update_graph(self, scheduler: Any, *, tasks: list[Any], **_: Any) -> None:
         """Schedule each user task on a host that has the task's shard in memory, where possible."""
@@ -210,6 +215,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         now_ns = time.time_ns()
         master = MasterStatus(
             is_leader=self.controller.is_leader,
+            desired_hosts=self._scaling.demand.hosts if self._scaling else 0,
             loads=tuple(load.name for load in self._loads.running()) if self._loads else (),
             story=tuple(
                 MasterEvent(
@@ -243,6 +249,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         if self.controller is not None:
             gateways = self.controller.view.records(Gateway)
             self.samples.append((time.time(), tenant_statistics(gateways)))
+        if self._scaling is not None:
+            self._scaling.sample()
 
     # RPC handlers. They take and return plain values, and their exceptions reach the caller.
 

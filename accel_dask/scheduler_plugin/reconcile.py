@@ -34,6 +34,7 @@ from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.datasets.snapshot import IdleDeletes
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
+from accel_dask.model.moves import open_hosts
 from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState, executor_path
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
@@ -599,7 +600,7 @@ def _keep_replicated(
     live = round_.view.workers
     alive = (sum(worker in live for worker in workers) for workers in placement.groups if workers)
     fewest = min(alive, default=epoch.replicas)
-    if fewest >= epoch.replicas or fewest >= len(live):
+    if fewest >= epoch.replicas or fewest >= len(open_hosts(round_.view, epoch.tenant)):
         return
     try:
         hosts = planned.place_again(epoch, placement)

@@ -384,6 +384,8 @@ class MasterStatus:
     """State that exists only in a master's process and not in the metastore."""
 
     is_leader: bool = False
+    desired_hosts: int = 0
+    """The number of hosts that the cluster needs for its datasets and queries."""
     loads: tuple[str, ...] = ()
     story: tuple[MasterEvent, ...] = ()
 

@@ -142,10 +142,13 @@ async def set_up_nanny(nanny: HostNanny) -> None:
 
 
 async def tear_down_nanny(nanny: HostNanny) -> None:
-    """Drain the host's executors and deregister the host."""
+    """Move the host's replicas to other hosts, drain its executors and deregister the host."""
     host = _HOSTS.pop(nanny, None)
     if host is not None:
-        await asyncio.to_thread(host.stop)
+        try:
+            await asyncio.to_thread(host.agent.hand_over)
+        finally:
+            await asyncio.to_thread(host.stop)
     # Dask waits for a worker to start before stopping it, which never happens without a scheduler.
     worker = nanny.process
     if worker is not None and worker.status == Status.starting and worker.process is not None:
@@ -193,6 +196,7 @@ def _worker_record(
         shard_dir=str(shard_dir.path),
         in_memory=is_memory_fs(shard_dir.path),
         enforcement=enforcement,
+        zone=settings.zone,
         isolation=describe_isolation(landlock_version()),
         version=__version__,
         protocol=PROTOCOL,

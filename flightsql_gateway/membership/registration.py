@@ -27,6 +27,7 @@ from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.ids import DatasetId, GatewayId, Revision
 from accel_dask.model.member import Gateway, Mismatch, WireProtocol
 from accel_dask.model.servable import unservable
+from accel_dask.model.serving.move import Move
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.versions import PROTOCOL
 from accel_dask.system.liveness import LivenessMarker
@@ -250,11 +251,12 @@ class Registration:
 def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:
     """Return the metastore revision that gateways must apply before the master can continue.
 
-    The master waits for the gateways whenever a dataset switches epochs or an epoch begins to
-    retire. The result is the revision of the latest such change between the cluster views `old` and
-    `view`. It is 0 if there was no such change.
+    The master waits for the gateways whenever a dataset switches epochs, an epoch begins to retire
+    or replicas move. The result is the revision of the latest such change between the cluster views
+    `old` and `view`. It is 0 if there was no such change.
     """
     revisions = [new.mod_revision for _, _, new in view.changes_since(old, Serving) if new]
+    revisions += [new.mod_revision for _, _, new in view.changes_since(old, Move) if new]
     revisions += [
         new.mod_revision
         for _, _, new in view.changes_since(old, Epoch)

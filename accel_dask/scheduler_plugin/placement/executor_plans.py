@@ -42,6 +42,7 @@ from accel_dask.scheduler_plugin.round import (
     Round,
     ShardsByEpoch,
     attachments_of,
+    cold_plans_of,
     executor_of,
     host_is_same,
     is_intact,
@@ -387,6 +388,11 @@ def _requirements(
         yield executor_path(worker, tenant, plan.generation)
     if kind is ExecutorKind.HOT:
         yield from replicas_unchanged(view, ((worker, a.shard_id) for a in sorted(desired)))
+    elif plans and not desired:
+        # Otherwise two hosts could each stop their cold executor in favor of the other's.
+        for other in cold_plans_of(view, tenant):
+            yield other.path
+            yield host_is_same(view, other.worker)
 
 
 def _describe(

@@ -49,6 +49,10 @@ class Condition(Enum):
     WRONG_RESULT = _WARNING, "A cached result or a rollup was wrong and has been disabled."
     ROLLUP_MISSING = _WARNING, "A declared rollup could not be built."
 
+    # Placement
+    DRAIN_BLOCKED = _WARNING, "The replicas of a draining host cannot move to other hosts."
+    REPLICAS_IN_ONE_ZONE = _WARNING, "All replicas of some shards of a dataset are in one zone."
+
     # Publishing
     NEVER_PUBLISHED = _WARNING, "A dataset was declared but never published."
     PUBLISH_FAILED = _WARNING, "The latest publish failed, so a dataset serves older data."

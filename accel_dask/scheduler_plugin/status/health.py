@@ -30,6 +30,7 @@ from accel_dask.model.guarantees import add_placement, shard_sizes
 from accel_dask.model.history import LONG_HISTORY_PATH, LongHistory
 from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Gateway
+from accel_dask.model.moves import open_hosts
 from accel_dask.model.routing import DatasetRoute, build_routing
 from accel_dask.model.serving.activity import DatasetFailure
 from accel_dask.model.serving.executor import Executor
@@ -48,6 +49,7 @@ from accel_dask.scheduler_plugin.status.evidence import (
     serving_gateways,
 )
 from accel_dask.scheduler_plugin.status.members import check_detached_hosts, check_versions
+from accel_dask.scheduler_plugin.status.placement_checks import check_drains, check_zones
 from accel_dask.scheduler_plugin.status.tables import age
 from accel_dask.scheduler_plugin.status.waiting import (
     describe_publish,
@@ -112,7 +114,8 @@ def missing_replicas(view: ClusterView, epoch: Epoch) -> int:
         return 0
     cold = placement.cold_shards.union(placement.warming)
     hot = [shard.shard_id for shard in epoch.shards if shard.shard_id not in cold]
-    wanted = max(1, len(view.workers) if epoch.replicas == EVERY_HOST else epoch.replicas)
+    hosts = len(open_hosts(view, epoch.tenant))
+    wanted = max(1, hosts if epoch.replicas == EVERY_HOST else epoch.replicas)
     return sum(max(0, wanted - len(view.ready_replicas(shard))) for shard in hot)
 
 
@@ -418,6 +421,8 @@ _CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
     _check_fallback_engines,
     _check_mismatches,
     check_certificates,
+    check_drains,
+    check_zones,
 )
 """The checks that need only the cluster view. See `conditions.py` for how to add one."""
 

@@ -57,6 +57,11 @@ class AccelCollector(Collector):
             "accel_publish_requests", "Number of pending publish requests", len(state.requests)
         )
         yield from _hosts(state.hosts)
+        yield _scalar(
+            "accel_hosts_desired",
+            "Number of hosts that the datasets and queries need, for autoscalers",
+            state.master.desired_hosts if state.master else 0,
+        )
         yield _gauge(
             "accel_executors",
             "Number of executors by state",

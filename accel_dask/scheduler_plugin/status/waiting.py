@@ -15,6 +15,7 @@ from accel_dask.model.datasets.dataset import ColdPolicy, PublishRequest
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.polls import POLLS_PATH, Polls
 from accel_dask.model.ids import DatasetId, ShardId
+from accel_dask.model.moves import without_incoming
 from accel_dask.model.rollup_files import awaited_shards
 from accel_dask.model.serving.executor import ExecutorState
 from accel_dask.model.serving.placement import Placement
@@ -50,6 +51,8 @@ def waiting_for(view: ClusterView, epoch: Epoch) -> str:
     placement = view.placement(epoch.dataset_id, epoch.number)
     if placement is None or epoch.state in {EpochState.FAILED, EpochState.RETAINED}:
         return ""
+    if epoch.state is EpochState.READY:  # Replicas that a move is adding are not missing.
+        placement = without_incoming(view, placement)
     reasons = []
     if epoch.state is EpochState.VALIDATING:
         reasons.append(_for_executors(view, epoch, placement))

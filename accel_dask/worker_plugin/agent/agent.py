@@ -37,11 +37,13 @@ from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker, unexpired
 from accel_dask.model.reachability import LastChange
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
+from accel_dask.model.serving.move import Drain, DrainCause
 from accel_dask.model.serving.ticket import tenant_key
 from accel_dask.system.health import ProcessHealth, why_stuck
 from accel_dask.system.pem import Pem
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
 from accel_dask.worker_plugin.agent.direct_loads import HostDirectLoads
+from accel_dask.worker_plugin.agent.hand_over import hand_over
 from accel_dask.worker_plugin.agent.loads import HostLoads
 from accel_dask.worker_plugin.agent.merges import HostMerges
 from accel_dask.worker_plugin.agent.registration import HostRegistration
@@ -180,6 +182,16 @@ class HostAgent:
         self._register_first(self._mirror.view)
         self._registered_at = time.monotonic()
         self._thread.start()
+
+    def hand_over(self) -> None:
+        """Keep serving until the master has moved this host's replicas, or cannot move them."""
+        hand_over(
+            self._store,
+            lambda: self._mirror.view,
+            self.worker,
+            self._settings.shutdown_seconds,
+            self.is_metastore_reachable,
+        )
 
     def stop(self) -> None:
         """Deregister the host, let its executors finish their queries, and stop the agent.
@@ -465,6 +477,9 @@ class HostAgent:
 
     def _register_first(self, view: ClusterView) -> None:
         stale = [e.path for e in view.records(Executor) if e.worker == self.worker]
+        # If the previous process was killed while it was draining, its lease is still valid.
+        drains = view.records(Drain, self.worker)
+        stale += [drain.path for drain in drains if drain.cause is not DrainCause.OPERATOR]
         deadline = time.monotonic() + self._settings.lease_seconds + _FRESH_SECONDS
         while True:
             try:

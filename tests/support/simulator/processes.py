@@ -34,6 +34,7 @@ from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.scheduler_plugin.ages import ChangeTimes
 from accel_dask.scheduler_plugin.epochs.opening import can_start, open_epoch, refuse
+from accel_dask.scheduler_plugin.moves.mover import Rebalancer
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.round import Round
 from accel_dask.worker_plugin import desired
@@ -43,7 +44,7 @@ from simulator.heat import HeatStore, VirtualBalancer
 from simulator.network import Network, Process
 from simulator.population import executor_for, replica_of
 
-SETTINGS = MasterSettings(residency_seconds=5, turnover_per_hour=100)
+SETTINGS = MasterSettings(residency_seconds=5, turnover_per_hour=100, rebalance_seconds=0)
 _BATCH = 200
 """The number of records that a host writes in one commit."""
 
@@ -59,6 +60,7 @@ class Master(Process):
         heat: HeatStore,
         *,
         is_checked: bool,
+        settings: MasterSettings,
     ) -> None:
         super().__init__(network)
         network.write(delete=[LEADER_PATH])
@@ -70,10 +72,11 @@ class Master(Process):
         self.opening_seconds: list[float] = []
         self.is_at_rest = False
         followers = Followers()
-        self._commits = followers.checked_commits if is_checked else followers.reconciler.commits
+        self._commits = followers.checked_commits if is_checked else followers.commits
         self._source, self._load = source, load
         self._change_times = ChangeTimes()
         self._balancer = VirtualBalancer(heat)
+        self._settings, self._rebalancer = settings, Rebalancer()
         self._wanted = WantedLoads()
         self._decided: dict[int, Commit] = {}
 
@@ -83,10 +86,12 @@ class Master(Process):
     def decide(self, view: ClusterView) -> Iterable[Commit]:
         now, started = self.network.clock.now, time.process_time()
         now_ns = int((1e9 + now + self.ahead_seconds) * SECOND)
-        round_ = Round(view, now_ns, SETTINGS, self.token, self._change_times.observe(view, now))
+        round_ = Round(
+            view, now_ns, self._settings, self.token, self._change_times.observe(view, now)
+        )
         commits = self._commits(round_)
         self.reconcile_seconds.append(time.process_time() - started)
-        commits = commits or self._answer(round_)
+        commits = commits or self._rebalancer.commits(round_) or self._answer(round_)
         loads = () if commits else self._wanted.of(view)
         for load in loads:
             self._load(load)
