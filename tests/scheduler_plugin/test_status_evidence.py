@@ -114,7 +114,7 @@ def test_hosts_without_etcd_are_a_warning_while_gateways_use_them(world: World) 
     others = (make_dataset(name="other").dataset_id,) * MAX_UNSERVABLE
     for gateway in (report(world), report(world, *HOSTS, lost=executors)):
         world.write(gateway)
-        assert verdict(world)[1] >= {"DATASET_LOST", "NO_HOST"}
+        assert verdict(world) == (2, {"DATASET_LOST", "NO_HOST"})
     world.write(replace(serving, unservable=others))
     assert verdict(world)[0] == 2, "the list may be incomplete"
 

@@ -150,14 +150,15 @@ def check_gateways(view: ClusterView, probes: Probes) -> Iterator[Problem]:
 
 
 def check_paths(
-    gateways: Sequence[Gateway], routes: Mapping[DatasetId, DatasetRoute]
+    view: ClusterView, gateways: Sequence[Gateway], routes: Mapping[DatasetId, DatasetRoute]
 ) -> Iterator[Problem]:
     """Yield a problem for each host that a gateway cannot reach, and for each dataset affected."""
     hosts: dict[WorkerId, set[str]] = {}
     datasets: dict[DatasetId, set[str]] = {}
     for gateway in gateways:
         for host in gateway.unreachable:
-            hosts.setdefault(host, set()).add(gateway.address)
+            if host in view.workers:  # A host that has stopped is reported through its datasets.
+                hosts.setdefault(host, set()).add(gateway.address)
         for key in (gateway.unservable or ()) if gateway.unreachable or gateway.unreached else ():
             if key in routes and not routes[key].missing_because:  # It is otherwise DATASET_LOST.
                 datasets.setdefault(key, set()).add(gateway.address)

@@ -92,7 +92,7 @@ def problems(view: ClusterView, now_ns: int, probes: Probes = NO_PROBES) -> tupl
         *_check_cluster(view, gateways, has_unregistered_hosts=bool(in_grace)),
         *check_detached_hosts(view, now_ns),
         *check_gateways(view, probes),
-        *check_paths(gateways, routes),
+        *check_paths(view, gateways, routes),
     ]
     for dataset in view.records(Dataset):
         key = dataset.dataset_id
