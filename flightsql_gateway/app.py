@@ -58,7 +58,7 @@ from flightsql_gateway.pipeline.pipeline import Pipeline, PipelineParts
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.certificate import GatewayCertificate
-from flightsql_gateway.protocols.flight_sql import server as flight_sql
+from flightsql_gateway.protocols.flight_sql.endpoint import FlightEndpoint
 from flightsql_gateway.protocols.tcp.listener import Endpoint, Listener
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.prober import Prober
@@ -169,7 +169,7 @@ class GatewayApp:
         self._metrics.registry.register(HealthCollector(self._health))
         self._report_token = secrets.token_urlsafe()
         self._health_server: HealthServer | None = None
-        self._flight: flight_sql.FlightSqlServer | None = None
+        self._flight: FlightEndpoint | None = None
         self._listener: Listener | None = None
         self._has_started = self._is_leaving = False
         self.urls: Final[dict[WireProtocol, str]] = {}
@@ -214,7 +214,7 @@ class GatewayApp:
             )
         if endpoints:
             self._listener = Listener(parts, endpoints)
-        self._flight = flight_sql.serve(parts)
+        self._flight = FlightEndpoint(parts)
         self.urls[WireProtocol.FLIGHT_SQL] = self._flight.url
         self.urls.update(self._listener.urls if self._listener else {})
         self._registration = Registration(

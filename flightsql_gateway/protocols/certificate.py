@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from collections.abc import Callable
 
 from accel_dask.config import GatewaySettings, TlsFiles
 from accel_dask.errors import ConfigError
@@ -13,9 +14,8 @@ from accel_dask.system.reloading import watch_tls
 class GatewayCertificate:
     """The files `gateway.tls_cert_file` and `tls_key_file`, which are watched until `close`.
 
-    The PostgreSQL and MySQL protocols switch to new files. Flight SQL cannot, because pyarrow
-    accepts a certificate only when a server is created, and a second server cannot share the port.
-    Its certificate is watched separately, so that `status` shows the one that is really in use.
+    Flight SQL can fail to switch to files that the other protocols accept. Its certificate is
+    therefore watched separately, so that `status` shows the one that is really in use.
     """
 
     def __init__(self, settings: GatewaySettings) -> None:
@@ -23,7 +23,9 @@ class GatewayCertificate:
         self.context: ssl.SSLContext | None = None
         """The context for new PostgreSQL and MySQL connections, or None if TLS is not used."""
         self.for_flight = Pem()
-        """The certificate and key for the Flight SQL server. They are empty if TLS is not used."""
+        """The first certificate and key for Flight SQL. They are empty if TLS is not used."""
+        self.use_in_flight: Callable[[Pem], None] | None = None
+        """Switches the Flight SQL server to a later certificate. It is set once it runs."""
         files = TlsFiles(cert_file=settings.tls_cert_file, key_file=settings.tls_key_file)
         if files.key_file and not files.cert_file:
             raise ConfigError("gateway.tls_key_file is set, so tls_cert_file must be set too.")
@@ -43,9 +45,9 @@ class GatewayCertificate:
 
     def _use_in_flight(self, pem: Pem) -> None:
         pem.load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
-        if self.for_flight.cert:
-            raise ConfigError(
-                "Flight SQL cannot change its certificate while it is running. Restart the "
-                "gateways, one at a time."
-            )
-        self.for_flight = pem
+        if not self.for_flight.cert:
+            self.for_flight = pem
+        elif self.use_in_flight is not None:
+            self.use_in_flight(pem)
+        else:
+            raise ConfigError("The gateway is still starting, and will use the files afterward.")

@@ -126,17 +126,18 @@ class Prober:
             reply = self._reply_of(target.executor.address)
             if reply is None and not target.is_unreachable:
                 self._closing.wait(max(started + _RETRY_SECONDS - time.monotonic(), 0))
-                reply = self._reply_of(target.executor.address)
+                reply = self._reply_of(target.executor.address, logging.INFO)
         except Exception:
             log.exception("Failed to probe the executor at %s.", target.executor.address)
         with self._lock:
             self._paths.record(target, reply)
         self._wake.set()
 
-    def _reply_of(self, address: str) -> ProbeReply | None:
+    def _reply_of(self, address: str, level: int = logging.DEBUG) -> ProbeReply | None:
         """Probe the executor at `address`, and return None if it does not respond.
 
         The probe uses a new connection, because a firewall may let only existing connections pass.
+        The reason for a failure, such as an untrusted certificate, is logged at `level`.
         """
         try:
             with closing(self._connections.connect(address)) as call:
@@ -149,7 +150,7 @@ class Prober:
                     raise read_error(found.payload)
                 return decode(bytes(found.payload) or b"{}", ProbeReply)
         except AccelError as error:
-            log.debug("The probe of the executor at %s failed: %s", address, error)
+            log.log(level, "The probe of the executor at %s failed: %s", address, error)
             return None
 
 

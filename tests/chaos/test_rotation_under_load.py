@@ -56,8 +56,9 @@ def write_cluster_certificate(directory: Path, pem: Pem) -> None:
 
 def presents(address: str, pem: Pem) -> bool:
     """Return whether the server at `address` presents the certificate in `pem`."""
-    host, _, port = address.removeprefix("tls://").rpartition(":")
+    host, _, port = address.rpartition("//")[2].rpartition(":")
     context = pem.load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    context.set_alpn_protocols(["h2"])
     with (
         socket.create_connection((host, int(port)), SECONDS) as raw,
         context.wrap_socket(raw, server_hostname=host) as secured,
@@ -80,12 +81,13 @@ def page_accepts(cluster: LocalAccelCluster, token: str) -> bool:
 
 
 @contextmanager
-def checked_queries(url: str, token: str) -> Iterator[None]:
+def checked_queries(url: str, token: str, ca: bytes) -> Iterator[None]:
     """Run distributed queries in one ADBC session, which never logs in again."""
     stop, outcomes = threading.Event(), []
 
     def run() -> None:
         login = {"username": "acme", "password": token}
+        login["adbc.flight.sql.client_option.tls_root_certs"] = ca.decode()
         with dbapi.connect(url, db_kwargs=login, autocommit=True) as connection:
             while not stop.wait(0.02):
                 try:
@@ -119,6 +121,9 @@ def test_everything_is_rotated_without_a_failed_query_or_a_restart(
     for name in ("ca_file", "cert_file", "key_file"):
         monkeypatch.setenv(f"ACCEL_EXECUTOR_TLS_{name.upper()}", getattr(files, name))
     monkeypatch.setenv("ACCEL_HOST_EXECUTOR_PORTS", f"{PORTS[0]}-{PORTS[-1]}")
+    public = write_pem(tmp_path / "gateway", control.issue())
+    monkeypatch.setenv("ACCEL_GATEWAY_TLS_CERT_FILE", public.cert_file)
+    monkeypatch.setenv("ACCEL_GATEWAY_TLS_KEY_FILE", public.key_file)
     monkeypatch.setenv("ACCEL_GATEWAY_RESULT_CACHE", "false")
     (source := tmp_path / "facts").mkdir()
     for start in range(0, ROWS, 1000):
@@ -133,7 +138,8 @@ def test_everything_is_rotated_without_a_failed_query_or_a_restart(
     )
     with LocalAccelCluster(LocalOptions(workers=2, directory=tmp_path / "cluster")) as cluster:
         quota = Quota(executor_memory_bytes=128 * MIB, memory_bytes_per_host=192 * MIB)
-        token, url = cluster.create_tenant("acme", quota), cluster.gateway_urls[0]
+        token = cluster.create_tenant("acme", quota)
+        url = cluster.gateway_urls[0].replace("grpc:", "grpc+tls:")
         publish_all(cluster, [facts])
         assert len(hosts_of(cluster, "acme", "facts")) == 2
         addresses = {one.address for one in cluster.view.records(Executor)}
@@ -142,7 +148,10 @@ def test_everything_is_rotated_without_a_failed_query_or_a_restart(
             query_executor(min(addresses), b"ticket")
         pids = cluster.pids()
 
-        with checked_queries(url, token), cluster.dask_client(set_as_default=False) as dask:
+        with (
+            checked_queries(url, token, control.ca),
+            cluster.dask_client(set_as_default=False) as dask,
+        ):
             worker_pids = dask.run(os.getpid)
             for pid in (*pids.values(), *worker_pids.values()):
                 os.kill(pid, signal.SIGHUP)
@@ -162,8 +171,9 @@ def test_everything_is_rotated_without_a_failed_query_or_a_restart(
 
             renewed = control.issue("localhost", 900)
             write_cluster_certificate(tmp_path / "cluster" / "tls", renewed)
+            write_pem(tmp_path / "gateway", renewed)
             nannies = [one["nanny"] for one in dask.scheduler_info()["workers"].values()]
-            servers = [cluster.scheduler_address, *worker_pids, *nannies]
+            servers = [url, cluster.scheduler_address, *worker_pids, *nannies]
             wait_until(lambda: all(presents(one, renewed) for one in servers), SECONDS)
 
             token_file = Path(cluster.settings.web.token_file)
@@ -185,13 +195,16 @@ def test_everything_is_rotated_without_a_failed_query_or_a_restart(
             assert executors_accept(cluster, both) == {True}
             assert executors_accept(cluster, replace(old, ca=new.ca)) == {False}
 
-            # New executors, new connections and direct reads all use the new files.
+            # New executors and new connections use the new files.
             publish_all(cluster, [replace(facts, name="more", sort_by=("id",))])
-            with connect(url, user="acme", token=token) as session:
+
+        with cluster.dask_client(set_as_default=False) as dask:
+            with connect(url, user="acme", token=token, tls_ca_file=public.ca_file) as session:
                 partitions = session.table("more").to_dask_dataframe()
                 assert dask.compute(partitions["id"].sum()).result() == TOTAL
-                receipts = session._transport.action("accel.receipts", {"last": 1000})
-            reads = [one for one in receipts if "more" in one["sql"] and one["rows"] == 1000]
-            assert len(reads) < 4, "at least one shard was read without the gateway"
+                receipts = session._transport.action("accel.receipts", {"last": 20})
+            reads = [one["reason"] for one in receipts if "narrowed to the shard" in one["reason"]]
+            tickets = [reason for reason in reads if "ticket" in reason]
+            assert len(tickets) > len(reads) - len(tickets), "shards are read without the gateway"
             assert dask.run(os.getpid) == worker_pids
         assert cluster.pids() == pids

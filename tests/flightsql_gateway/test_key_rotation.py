@@ -6,7 +6,7 @@ import socket
 import ssl
 import struct
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -27,7 +27,7 @@ from accel_dask.system.pem import Pem
 from accel_dask.system.reloading import watched_files
 from flightsql_gateway.authentication.session_tokens import SessionTokens
 from flightsql_gateway.membership import registration
-from flightsql_gateway.protocols.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import endpoint, messages, shared_port
 
 HOUR = 3600
 BEHIND = {
@@ -134,7 +134,7 @@ def test_sessions_and_prepared_statements_last_as_long_as_the_old_key(
                 describe(renewed, handle)
 
 
-def test_new_certificate_is_served_to_postgres_and_reported_for_flight(tmp_path: Path) -> None:
+def test_new_certificate_is_served_to_postgres(tmp_path: Path) -> None:
     authority = Authority()
     old, new = authority.issue("old"), authority.issue("new")
     files = write_pem(tmp_path, old)
@@ -156,5 +156,57 @@ def test_new_certificate_is_served_to_postgres_and_reported_for_flight(tmp_path:
             return {watched.name for watched in own if watched.failure}
 
         assert serves(replace(new, key=new.key[:99]), "old") == {"gateway", "flight_sql"}
-        assert serves(new, "new") == {"flight_sql"}
+        assert serves(new, "new") == set()
     assert not set(own) & set(watched_files())
+
+
+def test_flight_switches_certificates_and_keeps_open_connections_and_sessions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(endpoint, "MAX_SERVERS", 2)
+    pems = [Authority(f"CA {number}").issue() for number in range(4)]
+    files = write_pem(tmp_path, pems[0])
+    settings = GatewaySettings(port=0, tls_cert_file=files.cert_file, tls_key_file=files.key_file)
+    with closing(World(settings=settings)) as world, ExitStack() as clients:
+        token, url = world.tenant("acme"), world.start()
+        (watched,) = (one for one in watched_files() if files.cert_file in one.files.values())
+
+        def switch(pem: Pem) -> str:
+            write_pem(tmp_path, pem)
+            watched.check(is_forced=True)
+            return watched.failure
+
+        def connect(pem: Pem) -> flight.FlightClient:
+            own = [("grpc.use_local_subchannel_pool", 1)]
+            client = flight.FlightClient(url, tls_root_certs=pem.ca, generic_options=own)
+            return clients.enter_context(client)
+
+        def run(client: flight.FlightClient, sql: str) -> None:
+            command = messages.wrap(messages.new("CommandStatementQuery", query=sql))
+            client.do_get(flight.Ticket(command), options).read_all()
+
+        def session_options(client: flight.FlightClient) -> bytes:
+            (result,) = client.do_action(flight.Action("GetSessionOptions", b""), options)
+            return result.body.to_pybytes()
+
+        first = connect(pems[0])
+        options = flight.FlightCallOptions(headers=[first.authenticate_basic_token("acme", token)])
+        default = session_options(first)
+        request = messages.new("SetSessionOptionsRequest")
+        request.session_options.add(key="accel.rollups").value.string_value = "off"
+        action = flight.Action("SetSessionOptions", request.SerializeToString())
+        list(first.do_action(action, options))
+        assert not switch(pems[1])
+        assert session_options(connect(pems[1])) == session_options(first) != default
+        with pytest.raises(flight.FlightUnavailableError):
+            run(connect(pems[0]), "SELECT 1")
+
+        assert not switch(pems[2])
+        world.app._flight._stopping[0].join()  # type: ignore[union-attr]
+        run(connect(pems[2]), "SELECT 1")  # The first server's shutdown has left the port open.
+
+        monkeypatch.setattr(shared_port, "_registrations", lambda *_, **__: ())
+        assert switch(pems[3])
+        run(connect(pems[2]), "SELECT 1")
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.1", world.port))

@@ -4,6 +4,8 @@ That takes the socket option SO_REUSEPORT, but Arrow turns the option off and ha
 socket from its caller. The server therefore starts on a temporary port, and its listening socket
 is then exchanged for a shared one. gRPC notices nothing, because the new socket gets the same file
 descriptor and the same registration in gRPC's epoll instance.
+
+In the same way, `hand_over` passes a listening socket from one server of a process to another.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from accel_dask.system.syscall import LIBC
 
 TEMPORARY_HOST: Final = "127.0.0.1"
 _EPOLL_CTL_ADD: Final = 1
+_EPOLL_CTL_DEL: Final = 2
 _EVENT: Final = struct.Struct("=IQ" if platform.machine() == "x86_64" else "@IQ")
 """Linux's `struct epoll_event`, which has no padding on x86-64."""
 _ENTRY: Final = re.compile(r"^tfd: *(\d+) events: *(\w+) data: *(\w+) .*\bino:(\w+)", re.MULTILINE)
@@ -47,30 +50,59 @@ def share_port(temporary_port: int, host: str, port: int) -> None:
             "this build of pyarrow or this kernel does not allow processes to share a Flight "
             "port; set gateway.processes to 1"
         )
-    epoll, descriptor, event = found[0]
+    (registration,) = found
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.create_server(
         (host, port), family=family, backlog=socket.SOMAXCONN, reuse_port=True
     ) as shared:
         shared.setblocking(False)
         shared.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Connections inherit this.
-        os.dup2(shared.fileno(), descriptor, inheritable=False)
-    if LIBC.epoll_ctl(epoll, _EPOLL_CTL_ADD, descriptor, event) != 0:
+        os.dup2(shared.fileno(), registration.descriptor, inheritable=False)
+    _control(_EPOLL_CTL_ADD, registration)
+
+
+def hand_over(port: int, temporary_port: int) -> None:
+    """Make the gRPC server on `temporary_port` accept the connections to `port`.
+
+    The server that accepted them so far accepts no more connections. The socket itself stays open,
+    so no connection is refused or lost.
+
+    Raises:
+        OSError: If gRPC's sockets cannot be found.
+    """
+    found = [list(_registrations(port, is_temporary=False)), list(_registrations(temporary_port))]
+    if [len(one) for one in found] != [1, 1]:
+        raise OSError(f"gRPC does not listen on port {port} with exactly one known socket")
+    (old,), (new,) = found
+    with socket.fromfd(old.descriptor, socket.AF_INET6, socket.SOCK_STREAM) as listening:
+        for registration in (old, new):
+            _control(_EPOLL_CTL_DEL, registration)
+        os.dup2(new.descriptor, old.descriptor, inheritable=False)
+        os.dup2(listening.fileno(), new.descriptor, inheritable=False)
+    _control(_EPOLL_CTL_ADD, new)
+
+
+def _control(operation: int, registration: _Registration) -> None:
+    epoll, descriptor, event = registration
+    if LIBC.epoll_ctl(epoll, operation, descriptor, event) != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
 
 
-def _registrations(port: int) -> Iterator[_Registration]:
-    """Yield the epoll registrations of this process's sockets that listen on the temporary port."""
+def _registrations(port: int, *, is_temporary: bool = True) -> Iterator[_Registration]:
+    """Yield the epoll registrations of this process's sockets that listen on `port`.
+
+    If `is_temporary` is set, only sockets on `TEMPORARY_HOST` count.
+    """
     for file in Path("/proc/self/fdinfo").iterdir():
         with suppress(OSError):  # Other threads open and close descriptors meanwhile.
             for descriptor, events, data, inode in _ENTRY.findall(file.read_text()):
-                if _listens_on(int(descriptor), int(inode, 16), port):
+                if _listens_on(int(descriptor), int(inode, 16), port, is_temporary):
                     event = _EVENT.pack(int(events, 16), int(data, 16))
                     yield _Registration(int(file.name), int(descriptor), event)
 
 
-def _listens_on(descriptor: int, inode: int, port: int) -> bool:
+def _listens_on(descriptor: int, inode: int, port: int, is_temporary: bool) -> bool:
     with suppress(OSError):
         # The inode in an epoll entry identifies a socket, because sockets share one file system.
         if Path(f"/proc/self/fd/{descriptor}").readlink() == Path(f"socket:[{inode}]"):
@@ -78,8 +110,6 @@ def _listens_on(descriptor: int, inode: int, port: int) -> bool:
             with socket.fromfd(descriptor, socket.AF_INET6, socket.SOCK_STREAM) as copy:
                 is_listening = copy.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
                 address = copy.getsockname()
-            return bool(is_listening) and address[:2] in {
-                (TEMPORARY_HOST, port),
-                (f"::ffff:{TEMPORARY_HOST}", port),
-            }
+            is_local = address[:1] in {(TEMPORARY_HOST,), (f"::ffff:{TEMPORARY_HOST}",)}
+            return bool(is_listening) and address[1:2] == (port,) and (is_local or not is_temporary)
     return False
