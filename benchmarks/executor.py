@@ -106,6 +106,12 @@ def timed(work: Callable[[], object], times: int) -> list[float]:
     return taken
 
 
+def cpu_ms_of_both(executor: RunningExecutor) -> float:
+    """Return the total CPU time of this process and `executor`."""
+    clock = ~executor.pid << 3 | 2  # See clock_getcpuclockid(3), which Python does not wrap.
+    return (time.process_time() + time.clock_gettime(clock)) * 1000
+
+
 class Bench:
     def __init__(self, directory: Path, rows: int, repeat: int) -> None:
         self.repeat = repeat
@@ -196,14 +202,18 @@ class Bench:
             ("1 000 000 rows", f"SELECT * FROM {self.table} LIMIT 1000000", 2),
         ):
             taken: dict[str, list[float]] = {way: [] for way in ways}
+            cpu: dict[str, list[float]] = {way: [] for way in ways}
             for _ in range(self.repeat * times):
                 for way, (pool, executor) in ways.items():
                     if "new" in name:
                         pool.forget(executor.address)
                     ticket = signed(make_ticket(sql, self.shard))
+                    before = cpu_ms_of_both(executor)
                     taken[way] += timed(partial(pool.read_all, executor.address, ticket, 60), 1)
+                    cpu[way].append(cpu_ms_of_both(executor) - before)
             for way, values in taken.items():
                 self.report.line(f"{name}, {way}", values)
+                self.report.line(f"{name}, {way}: CPU of both ends", cpu[way])
         plain.kill()
         secure.kill()
 

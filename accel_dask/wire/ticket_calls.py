@@ -38,7 +38,7 @@ from accel_dask.wire.frames import (
     set_send_seconds,
 )
 from accel_dask.wire.results import Incoming
-from accel_dask.wire.tls import ExecutorTls, TlsFailed
+from accel_dask.wire.tls import ExecutorTls, TlsFailed, TlsSocket
 
 log = logging.getLogger(__name__)
 
@@ -144,7 +144,11 @@ class TicketCall:
             found = self._reader.poll()
         except InvariantViolated as error:
             raise ExecutorUnavailable(f"Cannot read the executor's response: {error}") from error
-        if found is not None and found.kind in (FrameKind.END, FrameKind.ERROR):
+        if found is not None and (
+            found.kind in (FrameKind.END, FrameKind.ERROR)
+            # Without TLS, an executor soon closes a connection that has sent only pings.
+            or (found.kind is FrameKind.PING and isinstance(self._socket, TlsSocket))
+        ):
             self._is_complete = self._reader.is_between_frames
         return found
 

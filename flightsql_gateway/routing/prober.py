@@ -17,8 +17,8 @@ from accel_dask.model.ids import ExecutorId, Revision
 from accel_dask.model.reachability import ProbeReply
 from accel_dask.model.serving.executor import Executor
 from accel_dask.wire.frames import FrameKind, read_error
-from accel_dask.wire.ticket_calls import LOST_SECONDS, Connections
-from flightsql_gateway.routing.paths import PathReport, Paths, Target
+from accel_dask.wire.ticket_calls import LOST_SECONDS, Connections, TicketCall
+from flightsql_gateway.routing.paths import PathReport, Paths, PathState, Target
 
 log = logging.getLogger(__name__)
 
@@ -123,7 +123,8 @@ class Prober:
     def _probe(self, target: Target) -> None:
         reply, started = None, time.monotonic()
         try:
-            reply = self._reply_of(target.executor.address)
+            is_routine = target.state is PathState.REACHED
+            reply = self._reply_of(target.executor.address, may_reuse=is_routine)
             if reply is None and not target.is_unreachable:
                 self._closing.wait(max(started + _RETRY_SECONDS - time.monotonic(), 0))
                 reply = self._reply_of(target.executor.address, logging.INFO)
@@ -133,14 +134,15 @@ class Prober:
             self._paths.record(target, reply)
         self._wake.set()
 
-    def _reply_of(self, address: str, level: int = logging.DEBUG) -> ProbeReply | None:
+    def _reply_of(
+        self, address: str, level: int = logging.DEBUG, *, may_reuse: bool = False
+    ) -> ProbeReply | None:
         """Probe the executor at `address`, and return None if it does not respond.
 
-        The probe uses a new connection, because a firewall may let only existing connections pass.
         The reason for a failure, such as an untrusted certificate, is logged at `level`.
         """
         try:
-            with closing(self._connections.connect(address)) as call:
+            with closing(self._open(address, may_reuse)) as call:
                 call.send_now(FrameKind.PING, b"")
                 deadline = time.monotonic() + LOST_SECONDS
                 while (found := call.poll()) is None:
@@ -152,6 +154,20 @@ class Prober:
         except AccelError as error:
             log.log(level, "The probe of the executor at %s failed: %s", address, error)
             return None
+
+    def _open(self, address: str, may_reuse: bool) -> TicketCall:
+        """Return the connection for a probe.
+
+        Every probe connects, because a firewall may let only existing connections pass. A TLS
+        handshake takes milliseconds of CPU time, however. If `may_reuse` is set, the new connection
+        is therefore closed before its handshake, and an encrypted one from the pool is returned.
+        """
+        connections = self._connections
+        call = connections.connect(address)
+        if may_reuse and connections.tls is not None and (pooled := connections.idle(address)):
+            call.close()
+            return pooled
+        return call
 
 
 def _log_changes(before: frozenset[ExecutorId], after: frozenset[ExecutorId]) -> None:

@@ -25,6 +25,7 @@ from accel_dask.wire.frames import FrameKind, frame
 from accel_dask.wire.ticket_calls import Connections
 from accel_dask.wire.tls import HANDSHAKE_BYTE, ExecutorTls, watch_executor_tls
 from accel_dask.worker_plugin.agent.executor_tls import HostTls
+from flightsql_gateway.routing import prober as probing
 
 DEADLINE = 30.0
 AUTHORITY = Authority()
@@ -81,6 +82,7 @@ def serving(tls: ExecutorTls | None = TLS, batches: int = 1) -> Iterator[EchoSer
 @pytest.fixture(autouse=True)
 def _no_short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tickets_server, "AUTHENTICATION_SECONDS", 2 * DEADLINE)
+    monkeypatch.setattr(probing, "LOST_SECONDS", DEADLINE)
     for name in ("PING_SECONDS", "CONNECT_SECONDS", "_SEND_SECONDS"):
         monkeypatch.setattr(ticket_calls, name, DEADLINE)
 
@@ -144,6 +146,7 @@ def test_untrusted_end_exchanges_nothing_and_the_error_names_the_setting(
         with pytest.raises(ExecutorUnavailable, match="executor_tls" if has_reason else None):
             here.echo(pool)
         assert here.is_gone == []
+        pool.forget(here.address)  # The server may not have closed the connection yet.
         assert not (has_reason and pool.is_responsive(here.address))
 
 
@@ -207,6 +210,20 @@ def test_cancellation_wakes_the_reader_and_reaches_the_executor() -> None:
             assert here.is_gone[0]()
         release.set()
         assert here.echo(pool) == [b"ticket"] * 2
+
+
+def test_routine_probes_need_no_handshake_but_still_need_a_new_connection() -> None:
+    with serving() as here, closing(Connections(TLS)) as pool:
+        prober = probing.Prober(pool, lambda _: None)
+        assert prober._reply_of(here.address) is not None
+        assert not here.server._unauthenticated, "the connection is not closed after a time"
+        here.server.tls = ExecutorTls(FOREIGN)  # Any further handshake fails.
+        assert prober._reply_of(here.address, may_reuse=True) is not None
+        assert prober._reply_of(here.address) is None
+        here.server._is_closed = True
+        here.server._listener.shutdown(socket.SHUT_RDWR)
+        assert prober._reply_of(here.address, may_reuse=True) is None
+        assert here.echo(pool), "only new connections are refused"
 
 
 def test_new_certificate_applies_to_new_connections_only() -> None:

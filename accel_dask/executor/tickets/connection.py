@@ -40,6 +40,7 @@ from accel_dask.wire.frames import (
     send_now,
     set_send_seconds,
 )
+from accel_dask.wire.tls import TlsSocket
 
 log = logging.getLogger(__name__)
 
@@ -64,7 +65,7 @@ class ConnectionTracker(Protocol):
     """The server's record of which connections are authenticated and which are busy."""
 
     def mark_authenticated(self, connection: socket.socket) -> None:
-        """Record that a validly signed ticket arrived on the connection."""
+        """Record that the caller has sent a validly signed ticket or a trusted certificate."""
 
     def try_mark_busy(self, connection: socket.socket) -> bool: ...
 
@@ -129,6 +130,8 @@ class TicketConnection:
         while True:
             received, self._unread = self._unread or self._reader.read(), None
             if received.kind is FrameKind.PING:
+                if isinstance(self._connection, TlsSocket):  # The caller has a certificate.
+                    self._tracker.mark_authenticated(self._connection)
                 self._respond_to_ping()
                 continue
             threads = self._threads.get(received.kind)

@@ -28,7 +28,7 @@ connection for each concurrent query. Another executor needs one for each partia
 """
 MAX_UNAUTHENTICATED: Final = 64
 """The maximum number of unauthenticated connections. A connection becomes authenticated when it
-sends a validly signed ticket.
+sends a validly signed ticket, or a ping over mutual TLS.
 """
 AUTHENTICATION_SECONDS: Final = 5.0
 """The time within which a new connection must send a validly signed request. It can be short,
@@ -165,7 +165,7 @@ class TicketServer:
             self._forget(connection)
 
     def mark_authenticated(self, connection: socket.socket) -> None:
-        """Record that a validly signed ticket arrived on the connection."""
+        """Record that the caller has sent a validly signed ticket or a trusted certificate."""
         with self._lock:
             self._unauthenticated.pop(connection, None)
 
