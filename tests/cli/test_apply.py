@@ -408,7 +408,7 @@ tenants:
     quota:
       memory_bytes_per_host: lots
       threads: 0
-      concurency: 4
+      concurrencyy: 4
     users:
       ann: {token_env: UNSET_TOKEN}
     datasets:
@@ -428,7 +428,7 @@ tenants:
       2nd: {source: {connector: parquet, path: /a}}
 """)
     assert reported(done) == [
-        (5, "memory_bytes_per_host"), (6, "threads"), (7, "concurency"), (9, "token_env"),
+        (5, "memory_bytes_per_host"), (6, "threads"), (7, "concurrencyy"), (9, "token_env"),
         (12, "source"), (14, "paht"), (15, "replicas"), (16, "poll"), (17, "hot_shards"),
         (18, "spread"), (20, "daily"), (21, "fallback"), (22, "replicas"), (23, "lines"),
         (24, "2nd"),

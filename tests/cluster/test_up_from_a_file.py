@@ -45,9 +45,10 @@ def test_from_nothing_to_served_data(tmp_path: Path) -> None:
         environ["ACCEL_TRACING_ENDPOINT"] = receiver.url
         try:
             run("up", "--detach", "--gateway-port", 0, "--dashboard-port", 0, "-f", file)
+            # Without --csv, the command rewrites a statement and retries it after an error.
             comment = f"/*traceparent='00-{TRACE}-00f067aa0ba902b7-01'*/"
             assert "Porto" in run("query", "--csv", f"SELECT max(city) FROM orders {comment}")
-            run("query", "SELECT sum(city::INTEGER) FROM orders", code=1)
+            run("query", "--csv", "SELECT sum(city::INTEGER) FROM orders", code=1)
             assert run("apply", "-f", file) == "No changes.\n"
             file.write_text(FILE + "        row_filter: city = 'Lyon'\n")
             run("apply", "-f", file)

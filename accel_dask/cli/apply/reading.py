@@ -182,9 +182,12 @@ class Reader(Walker):
             installed = ", ".join(connector_names())
             self.report(value.place, f"The field 'connector' is required. Use one of {installed}.")
             return None
-        with self.reporting(named.place):
-            return self._source_of(load_connector(named.text()), value.place, fields)
-        return None
+        try:
+            connector = load_connector(named.text())
+        except ConfigError as error:
+            self.report(named.place, error)
+            return None
+        return self._source_of(connector, value.place, fields)
 
     def _source_of(
         self, connector: Connector, place: Place, fields: Mapping[str, Value]
