@@ -100,8 +100,7 @@ def query(
     from accel_dask.client.transport import FlightTransport, reuse_headers
     from accel_dask.wire.flight_client import trusted_certificates
 
-    trusted = trusted_certificates(tls_ca_file or connection.gateway_ca_file(config))
-    transport = FlightTransport(url, user, token, trusted)
+    transport = FlightTransport(url, user, token, trusted_certificates(tls_ca_file))
     headers = reuse_headers(result_cache=not no_cache, rollups=not no_rollups)
     try:
         if explain:
@@ -252,8 +251,7 @@ def suggest(
             f"user of tenant {wanted}."
         )
     dataset = parse_dataset_id(target) if name else None
-    ca_file = connection.gateway_ca_file(config)
-    suggestions = fetch_suggestions(view, tenant, (user, token), dataset, ca_file)
+    suggestions = fetch_suggestions(view, tenant, (user, token), dataset)
     full = [
         full_dataset
         for full_dataset in full_datasets(view, tenant)

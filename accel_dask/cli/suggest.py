@@ -70,11 +70,7 @@ class Suggestion:
 
 
 def fetch_suggestions(
-    view: ClusterView,
-    tenant: TenantId,
-    credentials: tuple[str, str],
-    dataset: DatasetId | None,
-    ca_file: str | None = None,
+    view: ClusterView, tenant: TenantId, credentials: tuple[str, str], dataset: DatasetId | None
 ) -> tuple[Suggestion, ...]:
     """Return suggestions based on the query history of all gateways in `view`.
 
@@ -84,10 +80,9 @@ def fetch_suggestions(
     user, token = credentials
     with ExitStack() as stack:
         gateways = []
-        # Processes that share an address cannot be told apart, so one of them serves as a sample.
-        for address in sorted({gateway.address for gateway in view.records(Gateway)}):
+        for gateway in view.records(Gateway):
             try:
-                transport = FlightTransport(address, user, token, trusted_certificates(ca_file))
+                transport = FlightTransport(gateway.address, user, token, trusted_certificates())
             except ExecutorUnavailable as error:
                 log.warning("Skipping the history of an unreachable gateway: %s", error)
                 continue

@@ -74,11 +74,6 @@ def quotas_unchanged(view: ClusterView) -> Requirement:
     return UnchangedUnder((Tenant.KIND,), view.revision)
 
 
-def promises_unchanged(view: ClusterView) -> tuple[Requirement, ...]:
-    """Return preconditions that no host's reservations have grown since `view` was read."""
-    return tuple(UnchangedUnder((kind,), view.revision) for kind in _PROMISES)
-
-
 def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
     """Return the commit that creates `tenant` or changes its quota.
 
@@ -86,7 +81,7 @@ def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
         QuotaExceeded: If a host of the tenant cannot reserve the new quota.
     """
     commit = Commit(
-        requirements=promises_unchanged(view),
+        requirements=tuple(UnchangedUnder((kind,), view.revision) for kind in _PROMISES),
         changes=(Put(tenant),),
         because=f"the quota of tenant {tenant.tenant} was changed",
     )

@@ -1,6 +1,6 @@
 """Runs child processes and restarts them when they exit.
 
-`accel-dask serve`, local clusters, the embedded etcd server and the demo use this module.
+Local clusters, the embedded etcd server and the demo use this module.
 """
 
 from __future__ import annotations
@@ -13,10 +13,9 @@ import subprocess
 import threading
 import time
 from collections.abc import Mapping
-from contextlib import nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
 from accel_dask.errors import ConfigError
 from accel_dask.system.launch import dying_with_parent
@@ -68,17 +67,15 @@ class Supervisor:
     """Keeps processes running until it is closed.
 
     Each process writes its output to `<log_dir>/<name>.log`. Only the current user can read that
-    file, or any other file that the process creates. If `log_dir` is None, the processes inherit
-    the standard output and error of this process.
+    file, or any other file that the process creates.
 
     A single thread starts all processes. The kernel kills them when that thread exits
     (PR_SET_PDEATHSIG), so none of them outlives this process.
     """
 
-    def __init__(self, log_dir: Path | None) -> None:
+    def __init__(self, log_dir: Path) -> None:
         self._log_dir = log_dir
-        if log_dir is not None:
-            log_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        log_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         # Acquire this lock directly: Ctrl-C could interrupt the Condition's Python wrapper.
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
@@ -95,10 +92,9 @@ class Supervisor:
             ConfigError: If the program cannot be started.
         """
         child = _Child(spec)
+        log = self.log_file(spec.name)
         with self._lock:
-            if self._log_dir is not None:
-                log = self.log_file(spec.name)
-                self._log_starts[spec.name] = log.stat().st_size if log.exists() else 0
+            self._log_starts[spec.name] = log.stat().st_size if log.exists() else 0
             self._children[spec.name] = child
             self._changed.notify_all()
             self._changed.wait_for(lambda: child.process or child.error)
@@ -163,7 +159,6 @@ class Supervisor:
         return self._children[name].start_at == math.inf
 
     def log_file(self, name: str) -> Path:
-        assert self._log_dir is not None, "The processes have no log files."
         return self._log_dir / f"{name}.log"
 
     def log_tail(self, name: str) -> str:
@@ -223,26 +218,22 @@ class Supervisor:
             child.exit_code,
             count,
             "not restarted" if delay == math.inf else f"restarted in {delay:g} s",
-            self.log_file(child.spec.name) if self._log_dir else "its output above",
+            self.log_file(child.spec.name),
         )
 
-    def _open_log(self, name: str) -> IO[bytes]:
-        log_file = self.log_file(name)
-        log_file.touch(mode=0o600)
-        if log_file.stat().st_size > _MAX_LOG_BYTES:
-            log_file.replace(log_file.with_suffix(".log.old"))
-            log_file.touch(mode=0o600)
-            self._log_starts[name] = 0
-        return log_file.open("ab")
-
     def _spawn(self, child: _Child) -> None:
-        spec = child.spec
+        spec, log_file = child.spec, self.log_file(child.spec.name)
         if shutil.which(spec.argv[0]) is None:
             raise ConfigError(
                 f"Cannot start {spec.name}, because the program {spec.argv[0]} was not found. "
                 "Check that it is installed."
             )
-        with self._open_log(spec.name) if self._log_dir else nullcontext() as log:
+        log_file.touch(mode=0o600)
+        if log_file.stat().st_size > _MAX_LOG_BYTES:
+            log_file.replace(log_file.with_suffix(".log.old"))
+            log_file.touch(mode=0o600)
+            self._log_starts[spec.name] = 0
+        with log_file.open("ab") as log:
             try:
                 process = subprocess.Popen(
                     dying_with_parent(spec.argv),

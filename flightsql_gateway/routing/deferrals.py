@@ -74,11 +74,10 @@ def affects_watched(deferral: Deferral, latest: RoutingTable) -> bool:
 
 
 def executors_of(table: RoutingTable, tenant: TenantId) -> set[tuple[str, str]]:
-    """Return the address and incarnation of each reachable executor of the tenant in `table`."""
+    """Return the address and incarnation of each executor to which `table` routes the tenant."""
     replaced = (route for routes in table.replaced.of(tenant).values() for route in routes.values())
     routes = (*table.datasets.of(tenant).values(), *replaced)
-    executors = (one for route in routes for one in route.executors)
-    return {(one.address, one.incarnation) for one in executors if not one.is_unreachable}
+    return {(one.address, one.incarnation) for route in routes for one in route.executors}
 
 
 def _contents(route: DatasetRoute) -> DatasetRoute:

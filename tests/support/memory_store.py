@@ -28,7 +28,6 @@ from accel_dask.metastore.base import (
     Event,
     KeyValue,
     Listing,
-    MemberHealth,
     ModRevisionIs,
     NoneNewerUnder,
     NotNewer,
@@ -114,12 +113,6 @@ class MemoryStore:
                 self._lease_thread.start()
             self._changed.notify_all()
             return lease
-
-    def probe_members(self) -> tuple[MemberHealth, ...]:
-        return ()
-
-    def read_member(self, address: str, prefix: str) -> Listing:
-        return self.read(prefix)
 
     def has_revision(self, revision: int) -> bool:
         with self._changed:

@@ -24,14 +24,7 @@ _SOURCE = SimpleNamespace(
     pinned_labels=lambda _: (),
     close=lambda: None,
 )
-
-
-class _EveryHost:
-    def __contains__(self, _: object) -> bool:
-        return True
-
-
-_NO_LOADS = SimpleNamespace(want=lambda _: None, busy_hosts=frozenset, connected_hosts=_EveryHost)
+_NO_LOADS = SimpleNamespace(want=lambda _: None, busy_hosts=frozenset)
 
 
 def store_at_rest(store: StateStore, shape: Shape) -> None:

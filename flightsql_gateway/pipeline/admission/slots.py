@@ -56,7 +56,7 @@ class Slot:
     __slots__ = (
         "_admission",
         "is_held",
-        "is_typical",
+        "is_spare",
         "line",
         "predicted_seconds",
         "queue_ms",
@@ -76,10 +76,8 @@ class Slot:
         self.predicted_seconds: Final = predicted_seconds
         self.taken_at: Final = taken_at
         self.is_held = True
-        self.is_typical = True
-        """Whether the query's duration is used to predict waits. That is not the case for
-        background queries, and for queries that were delayed by a failure.
-        """
+        self.is_spare = False
+        """Whether a background query holds the slot."""
         self._admission = admission
 
     def release(self) -> None:
@@ -155,7 +153,7 @@ class AdmissionController:
             if free <= 1 or (predicted := queue.enter(line)) is None:
                 return None
             slot = Slot(self, line, predicted, time.monotonic(), 0.0)
-            slot.is_typical = False
+            slot.is_spare = True
             return slot
 
     def share(self, tenant: TenantId, quota: Quota) -> int:
@@ -247,7 +245,7 @@ class AdmissionController:
             if slot.is_held:
                 slot.is_held = False
                 self._queue.end(
-                    slot.line, slot.predicted_seconds, seconds, is_typical=slot.is_typical
+                    slot.line, slot.predicted_seconds, seconds, is_typical=not slot.is_spare
                 )
                 self._admit_waiting()
 
