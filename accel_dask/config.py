@@ -1,7 +1,8 @@
 """Immutable settings, loaded once per process from a TOML file and the environment.
 
 `ACCEL_CONFIG` names the file. `ACCEL_<SECTION>_<FIELD>` overrides a single value, for example
-`ACCEL_STORE_ENDPOINTS=10.0.0.1:2379,10.0.0.2:2379`.
+`ACCEL_STORE_ENDPOINTS=10.0.0.1:2379,10.0.0.2:2379`. A relative path in the file is relative
+to the file's directory.
 """
 
 from __future__ import annotations
@@ -10,12 +11,29 @@ import os
 import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from accel_dask.errors import ConfigError
+
+
+class Role(StrEnum):
+    """A part of the cluster that a machine can run."""
+
+    MASTER = "master"
+    WORKER = "worker"
+    GATEWAY = "gateway"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServeSettings:
+    """The `accel-dask serve` command."""
+
+    roles: tuple[Role, ...] = ()
+    """Roles that the command runs if it names none: `master`, `worker` and `gateway`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,9 +74,30 @@ class StoreSettings:
 class MasterSettings:
     """The master, which decides which shards are loaded on which hosts."""
 
+    host: str = "127.0.0.1"
+    """Name or IP address on which `accel-dask serve` starts the master and its etcd member. With
+    0.0.0.0, workers connect to the address from which this machine reaches etcd.
+    """
+    port: int = 8786
+    """Port of the master's Dask scheduler."""
+    http_port: int = 8787
+    """HTTP port for the status pages, metrics, health checks and the publish webhook."""
+    etcd_peers: tuple[str, ...] = ()
+    """The `host:port` address at which each etcd member accepts connections from the other members.
+    If set, `accel-dask serve` runs this machine's member, with the certificate from `[store]`.
+    """
+    etcd_port: int = 2379
+    """Port on which this master's etcd member accepts clients."""
+    etcd_join: bool = False
+    """Whether this master's etcd member joins a running etcd instead of founding one. Set this
+    to replace a member whose data was lost. It has no effect on a member that has data.
+    """
+    data_dir: str = "/var/lib/accel-dask"
+    """Directory on a persistent disk in which this master's etcd member stores its data."""
     lease_seconds: float = 5.0
-    """How long it takes another master to take over after the leader exits. If the leader hangs
-    instead of exiting, the takeover takes 30 seconds longer.
+    """How long it takes another master to take over after the leader exits, is frozen or loses
+    its connection to the metastore. If the leader's process keeps running but makes no progress,
+    the takeover takes 10 seconds longer.
     """
     tick_seconds: float = 1.0
     """Maximum interval between runs of the control loop. The loop also runs after every change."""
@@ -73,6 +112,10 @@ class MasterSettings:
     fails. Database sources use their own `seconds` option instead."""
     validate_seconds: float = 60.0
     """An epoch fails if its executors do not start within this time."""
+    reach_seconds: float = 10.0
+    """An epoch fails if more than half of the gateways cannot reach its executors for this long.
+    With 0, the master does not check whether gateways can reach new executors.
+    """
     retire_grace_seconds: float = 0.0
     """Minimum time that a replaced epoch stays loaded after all gateways have switched to the new
     epoch.
@@ -93,6 +136,19 @@ class MasterSettings:
     """Limits how fast shards in memory are replaced by more useful shards. The value is the
     fraction of a tenant's shard memory that may be replaced per hour.
     """
+    rebalance_seconds: float = 60.0
+    """Pause between two moves of replicas that even out the hosts or separate replicas by zone. A
+    new host receives replicas after it has been running for this long. With 0, replicas move only
+    to drain a host.
+    """
+    scale_in_seconds: float = 600.0
+    """Time limit for moving the replicas off a worker that Dask retires. If it is exceeded, the
+    worker is not retired.
+    """
+    target_utilization: float = 0.7
+    """Fraction of the hosts' memory and cores that autoscalers aim to use. It determines Dask's
+    adaptive target and the metric `accel_hosts_desired`.
+    """
     automatic_rollups: bool = True
     """Whether the master creates and drops rollups according to the queries that tenants run.
     Turning this off drops the existing automatic rollups.
@@ -107,11 +163,27 @@ class MasterSettings:
     read access. Do not share it between clusters. A local cluster sets this automatically.
     """
 
+    def __post_init__(self) -> None:
+        if not 0 < (value := self.target_utilization) <= 1:
+            raise ConfigError(
+                f"master.target_utilization must be greater than 0 and at most 1, but is {value}."
+            )
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostSettings:
     """A worker host, which stores shards and runs executors."""
 
+    name: str = ""
+    """Name of the host, which must be unique in the cluster and the same after a restart. If empty,
+    `accel-dask serve` uses the machine's host name.
+    """
+    dask_ports: str = "8790-8799"
+    """Range from which `accel-dask serve` takes the two ports of the Dask worker and its nanny. If
+    empty, any free ports are used.
+    """
+    concurrent_loads: int = 2
+    """Number of shards that the host loads at the same time under `accel-dask serve`."""
     shard_dir: str = ""
     """Directory for shard files. If empty, a directory under /dev/shm is used. If that is not
     possible, the host uses a directory on disk and issues a warning.
@@ -121,9 +193,25 @@ class HostSettings:
     memory_bytes: int = 0
     """Total memory for shard files and executors. With 0, half of the machine's memory is used."""
     host: str = "127.0.0.1"
-    """Address that executors listen on. Gateways must be able to reach it."""
+    """Name or IP address that executors listen on. Gateways must be able to reach it. With 0.0.0.0,
+    `accel-dask serve` uses the address from which this machine reaches etcd.
+    """
+    executor_ports: str = ""
+    """Range of ports that executors listen on, such as `31400-31655`. Allow four ports for each
+    tenant. If empty, the operating system chooses any free port.
+    """
+    http_port: int = 0
+    """HTTP port for `/healthz`, `/readyz` and Prometheus metrics. With 0, no port is opened."""
     lease_seconds: float = 10.0
     """A host is considered lost if it does not renew its lease for this long."""
+    zone: str = ""
+    """The host's failure domain, such as an availability zone or a rack. The replicas of a shard
+    are placed in different zones where possible.
+    """
+    shutdown_seconds: float = 120.0
+    """Time limit for moving the host's replicas to other hosts after SIGTERM. With 0, the host
+    stops without moving them.
+    """
     executor_grace_seconds: float = 300.0
     """How long an executor keeps serving queries after its lease was last renewed."""
     loader_memory_bytes: int = 1024 * 1024 * 1024
@@ -148,6 +236,9 @@ class HostSettings:
     the cgroup that it runs in.
     """
 
+    def __post_init__(self) -> None:
+        port_range(self.executor_ports, "host.executor_ports")
+
 
 MAX_WARM_SECONDS: Final = 2.0
 
@@ -158,6 +249,18 @@ class GatewaySettings:
 
     host: str = "127.0.0.1"
     """Address that the gateway listens on."""
+    advertised_host: str = ""
+    """Name or IP address under which the gateway registers itself, if it differs from `host`. If
+    `host` is 0.0.0.0, `accel-dask serve` defaults to the address from which it reaches etcd.
+    """
+    public_url: str = ""
+    """Flight SQL URL that `accel-dask query` connects to, such as that of a load balancer. If
+    empty, the command picks one of the registered gateways.
+    """
+    processes: int = 1
+    """Number of gateway processes that `accel-dask serve` runs on the same ports. One process uses
+    about one core. The limits and caches in this section apply to each process.
+    """
     port: int = 31337
     """Port for Flight SQL, which every gateway serves."""
     postgres: bool = False
@@ -175,7 +278,7 @@ class GatewaySettings:
     login_seconds: float = 20.0
     """Time limit for a PostgreSQL or MySQL client to log in after connecting."""
     metrics_port: int = 0
-    """HTTP port for Prometheus metrics. With 0, the metrics endpoint is disabled."""
+    """HTTP port for `/healthz`, `/readyz` and Prometheus metrics. With 0, no port is opened."""
     lease_seconds: float = 10.0
     """A gateway is considered lost if it does not renew its lease for this long."""
     concurrency: int = 64
@@ -210,16 +313,30 @@ class GatewaySettings:
     Drivers log in only once per connection, so a connection must be reopened if it is idle for
     longer than this lifetime. With 0, a session lasts as long as the user's token.
     """
+    shutdown_delay_seconds: float = 0.0
+    """How long a gateway keeps accepting connections after SIGTERM, while it reports that it is not
+    ready. Set this to the time that the load balancer needs to notice a failed readiness check.
+    """
     frozen_serving_seconds: float = 3600.0
-    """How long the gateway keeps using its last routing table while the metastore is unreachable.
+    """Maximum time for which the gateway keeps using its last routing table while the metastore is
+    unreachable. The gateway stops earlier if hosts report that the table is out of date.
     """
     tls_cert_file: str = ""
     """TLS certificate that the gateway presents to clients. If set, all protocols require TLS."""
     tls_key_file: str = ""
     """Private key for `tls_cert_file`."""
+    tls_ca_file: str = ""
+    """CA certificate with which commands such as `accel-dask query` verify a gateway. If empty, the
+    system's trust store is used.
+    """
 
     def __post_init__(self) -> None:
-        for name in ("cache_entries_per_tenant", "cache_bytes_per_tenant", "compile_cpu_percent"):
+        for name in (
+            "processes",
+            "cache_entries_per_tenant",
+            "cache_bytes_per_tenant",
+            "compile_cpu_percent",
+        ):
             if not (value := getattr(self, name)) > 0:
                 raise ConfigError(f"gateway.{name} must be greater than 0, but is {value}.")
         for name, limit in (("warm_seconds", MAX_WARM_SECONDS), ("verify_cpu_percent", 100)):
@@ -231,7 +348,7 @@ class GatewaySettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WebSettings:
-    """Access control for the scheduler's HTTP pages, scheduler metrics and gateway metrics."""
+    """Access control for the scheduler's HTTP pages, and for the metrics of all processes."""
 
     token_file: str = ""
     """File that contains the token required for pages and metrics. If not set, only requests from
@@ -244,17 +361,71 @@ class WebSettings:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class LogSettings:
+    """The log that every process writes to standard error."""
+
+    format: str = "text"
+    """The format of the log: `text`, or `json` for one JSON object per line."""
+    level: str = "INFO"
+    """The lowest level that is logged: `DEBUG`, `INFO`, `WARNING` or `ERROR`. With `DEBUG`,
+    gateways log a line for each query.
+    """
+
+    def __post_init__(self) -> None:
+        if self.format not in {"text", "json"}:
+            raise ConfigError(f"log.format must be text or json, but is {self.format!r}.")
+        if self.level.upper() not in {"DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"}:
+            raise ConfigError(
+                f"log.level must be DEBUG, INFO, WARNING or ERROR, but is {self.level!r}."
+            )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TracingSettings:
+    """OpenTelemetry traces of queries, which gateways export. Requires the `otel` extra."""
+
+    endpoint: str = ""
+    """URL of an OTLP/HTTP collector, such as `http://collector:4318`. If not set, tracing is
+    disabled.
+    """
+    sample_ratio: float = 0.01
+    """Fraction of queries that are traced, from 0 to 1. If a query has a `traceparent`, the
+    client's sampling decision applies instead.
+    """
+    tenant_traces_per_second: int = 100
+    """Maximum number of one tenant's queries that a gateway traces per second."""
+    service_name: str = "accel-dask"
+    """Prefix of the service names, to which `-gateway` or `-executor` is appended."""
+
+    def __post_init__(self) -> None:
+        if self.endpoint and not self.endpoint.startswith(("http://", "https://")):
+            raise ConfigError("tracing.endpoint must begin with http:// or https://.")
+        if not 0 <= self.sample_ratio <= 1:
+            raise ConfigError(
+                f"tracing.sample_ratio must be between 0 and 1, but is {self.sample_ratio}."
+            )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
     """All settings, with one attribute per section of the settings file."""
 
+    serve: ServeSettings = field(default_factory=ServeSettings)
     store: StoreSettings = field(default_factory=StoreSettings)
     master: MasterSettings = field(default_factory=MasterSettings)
     host: HostSettings = field(default_factory=HostSettings)
     gateway: GatewaySettings = field(default_factory=GatewaySettings)
     web: WebSettings = field(default_factory=WebSettings)
+    log: LogSettings = field(default_factory=LogSettings)
+    tracing: TracingSettings = field(default_factory=TracingSettings)
     dask: TlsFiles = field(default_factory=TlsFiles)
-    """Certificates that commands use to connect to the Dask scheduler. If not set, Dask's own
-    configuration applies.
+    """Certificates for Dask's connections. They are used by the processes that `accel-dask serve`
+    starts, and by commands. If not set, Dask's own configuration applies.
+    """
+    executor_tls: TlsFiles = field(default_factory=TlsFiles)
+    """Certificates for mutual TLS on connections to executors, from gateways and from other
+    executors. The certificate must be valid for the name `accel-dask-executor`, and must come from
+    a CA that Dask and etcd do not trust. If not set, the connections are not encrypted.
     """
 
 
@@ -274,17 +445,40 @@ def load_settings(
             values = tomllib.loads(Path(file).read_text(encoding="utf-8"))
         except (OSError, tomllib.TOMLDecodeError) as error:
             raise ConfigError(f"Cannot read settings from {file}: {error}") from error
+        _reject_unknown(values, file)
+        _resolve_paths(values, Path(file).absolute().parent)
+    defaults = Settings()
     for section in (f.name for f in _fields(Settings)):
         for name in _field_names(section):
             value = environ.get(f"ACCEL_{section}_{name}".upper())
             if value is not None:
-                parsed: Any = value.split(",") if name == "endpoints" else value
+                is_list = isinstance(getattr(getattr(defaults, section), name), tuple)
+                parsed: Any = [item for item in value.split(",") if item] if is_list else value
                 values.setdefault(section, {})[name] = parsed
-    _reject_unknown(values, file)
     try:
         return msgspec.convert(values, Settings, strict=False)
     except msgspec.ValidationError as error:
         raise ConfigError(f"Invalid setting in {file or 'the environment'}: {error}") from error
+
+
+def port_range(text: str, name: str) -> range:
+    """Parse the setting `name`, which is one port or a range such as `31400-31655`.
+
+    The result is empty if `text` is empty.
+
+    Raises:
+        ConfigError: If `text` is not a valid range of ports.
+    """
+    if not text:
+        return range(0)
+    first, dash, last = text.partition("-")
+    last = last if dash else first
+    if not (first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) < 2**16):
+        raise ConfigError(
+            f"{name} must be a range of ports between 1 and 65535, such as 31400-31655, but is "
+            f"{text!r}."
+        )
+    return range(int(first), int(last) + 1)
 
 
 def read_file_bytes(file: str, description: str) -> bytes:
@@ -313,14 +507,28 @@ def read_file_text(file: str, description: str) -> str:
 
 def settings_to_toml(settings: Settings) -> str:
     """Return `settings` as TOML that `load_settings` can read. It may contain a password."""
+    return sections_to_toml(msgspec.to_builtins(settings))
+
+
+def sections_to_toml(sections: Mapping[str, Mapping[str, Any]]) -> str:
+    """Return the values of some settings, grouped by section, as TOML."""
     lines = []
-    for section, values in msgspec.to_builtins(settings).items():
+    for section, values in sections.items():
         lines.append(f"[{section}]")
         for name, value in values.items():
             # JSON strings, numbers, booleans and lists are also valid TOML.
             lines.append(f"{name} = {msgspec.json.encode(value).decode()}")
         lines.append("")
     return "\n".join(lines)
+
+
+def _resolve_paths(values: Mapping[str, dict[str, Any]], directory: Path) -> None:
+    """Make the relative paths in `values` relative to `directory`."""
+    for section in values.values():
+        for name, value in section.items():
+            is_path = name.endswith(("_file", "_dir")) and isinstance(value, str)
+            if is_path and value and "://" not in value and not Path(value).is_absolute():
+                section[name] = str(directory / value)
 
 
 def _fields(cls: type) -> tuple[msgspec.inspect.Field, ...]:

@@ -1,7 +1,8 @@
 """The error hierarchy. Every part of accel-dask raises only these errors.
 
 AccelError
-├─ ConfigError              MissingPart · AccessRefused
+├─ ConfigError              MissingPart · AccessRefused · VersionMismatch · InvalidFiles ·
+│                           ConcurrentChange
 ├─ StoreError               StoreUnavailable · OutcomeUnknown · CommitConflict ·
 │                           WatchCompacted · LeaseLost · StoreMismatch · WaitTimedOut
 ├─ IllegalTransition · InvariantViolated
@@ -15,7 +16,7 @@ AccelError
 │  └─ LimitExceeded         RowLimit · ByteLimit · ScanLimit · CpuLimit · MemoryLimit ·
 │                           DeadlineExceeded · TextLimit
 ├─ RoutingError             NotResident · StaleEpoch · EpochRetired ·
-│  │                        ExecutorUnavailable
+│  │                        ExecutorUnavailable · GatewayShuttingDown
 │  └─ ColdReadFailed        ColdStoreUnavailable
 ├─ FallbackError            NotPortable · EngineUnavailable · EngineFailed ·
 │                           EngineDisagrees
@@ -115,6 +116,27 @@ class AccessRefused(ConfigError):
         "Give valid credentials to the process that reads the source. `accel-dask source test` "
         "shows which credentials each machine uses."
     )
+
+
+class VersionMismatch(ConfigError):
+    """Two processes of one cluster run versions of accel-dask that do not work together."""
+
+    advice = (
+        "Run `accel-dask status` to see each process's version. Upgrade the whole cluster one "
+        "protocol version at a time."
+    )
+
+
+class InvalidFiles(ConfigError):
+    """The YAML files that declare tenants, users and datasets contain errors."""
+
+    advice = "Correct each line that the message lists. The cluster was not changed."
+
+
+class ConcurrentChange(ConfigError):
+    """Another command changed a tenant after the differences from its files were computed."""
+
+    advice = "Review the differences with `accel-dask diff`, and apply the files again."
 
 
 class StoreError(AccelError):
@@ -447,6 +469,13 @@ class ExecutorUnavailable(RoutingError):
     )
     retryable = True
     falls_back = True
+
+
+class GatewayShuttingDown(RoutingError):
+    """The gateway closed the session because it is shutting down. The statement was not run."""
+
+    advice = "Reconnect and send the statement again. A load balancer chooses another gateway."
+    retryable = True
 
 
 class ColdReadFailed(RoutingError):

@@ -19,12 +19,15 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import duckdb
 import pyarrow as pa
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "support"))
+from authorities import Authority
 from executor_builders import (
     make_input,
     make_shard,
@@ -40,6 +43,7 @@ from accel_dask.model.ids import ShardId
 from accel_dask.model.serving.ticket import Ticket, shard_relation
 from accel_dask.model.tenant import MIB, Quota
 from accel_dask.wire.ticket_calls import Connections
+from accel_dask.wire.tls import ExecutorTls
 from accel_dask.worker_plugin.executors.pool import ExecutorHost
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 
@@ -102,6 +106,12 @@ def timed(work: Callable[[], object], times: int) -> list[float]:
     return taken
 
 
+def cpu_ms_of_both(executor: RunningExecutor) -> float:
+    """Return the total CPU time of this process and `executor`."""
+    clock = ~executor.pid << 3 | 2  # See clock_getcpuclockid(3), which Python does not wrap.
+    return (time.process_time() + time.clock_gettime(clock)) * 1000
+
+
 class Bench:
     def __init__(self, directory: Path, rows: int, repeat: int) -> None:
         self.repeat = repeat
@@ -119,6 +129,7 @@ class Bench:
             self.launches()
             executor = self.launch()
             self.queries(executor)
+            self.encryption()
             self.lookups()
             self.distributed()
             self.deadlines(executor)
@@ -176,6 +187,35 @@ class Bench:
                 self.report.line(f"plain DuckDB: {name}", timed(plain, times))
                 self.report.line(f"executor: {name}", timed(query, times))
         self.many_clients(executor)
+
+    def encryption(self) -> None:
+        """Compare queries with and without TLS, in alternation so that both meet the same load."""
+        tls = ExecutorTls(Authority().issue())
+        spec = make_spec(self.shard_dir, self.shard, quota=Quota())
+        plain = self.launch()
+        secure = self.host.launch(replace(spec, secrets=replace(spec.secrets, tls=tls.pem)))
+        ways = {"plain": (self.connections, plain), "TLS": (Connections(tls), secure)}
+        lookup = f"SELECT * FROM {self.table} WHERE id = 5"
+        for name, sql, times in (
+            ("lookup", lookup, 100),
+            ("lookup on a new connection", lookup, 10),
+            ("1 000 000 rows", f"SELECT * FROM {self.table} LIMIT 1000000", 2),
+        ):
+            taken: dict[str, list[float]] = {way: [] for way in ways}
+            cpu: dict[str, list[float]] = {way: [] for way in ways}
+            for _ in range(self.repeat * times):
+                for way, (pool, executor) in ways.items():
+                    if "new" in name:
+                        pool.forget(executor.address)
+                    ticket = signed(make_ticket(sql, self.shard))
+                    before = cpu_ms_of_both(executor)
+                    taken[way] += timed(partial(pool.read_all, executor.address, ticket, 60), 1)
+                    cpu[way].append(cpu_ms_of_both(executor) - before)
+            for way, values in taken.items():
+                self.report.line(f"{name}, {way}", values)
+                self.report.line(f"{name}, {way}: CPU of both ends", cpu[way])
+        plain.kill()
+        secure.kill()
 
     def lookups(self) -> None:
         """Time a lookup in 10,000 rows, with a new number and a new string each time."""

@@ -18,9 +18,11 @@ from dataclasses import replace
 
 from accel_dask.config import load_settings
 from accel_dask.errors import AccelError
+from accel_dask.metastore.certificate_reports import CertificateReporter
 from accel_dask.metastore.connect import open_store
 from accel_dask.system.interruptible import wait_for_signal
-from accel_dask.system.logs import redact_logs
+from accel_dask.system.logs import configure_logging
+from accel_dask.system.reloading import reload_on_sighup
 from accel_dask.system.speedups import Speedup, is_on
 from flightsql_gateway.app import DRAIN_SECONDS, GatewayApp
 from flightsql_gateway.pipeline.requests.interpreter import collect_fully_less_often
@@ -48,26 +50,27 @@ def _parser() -> argparse.ArgumentParser:
         parser.add_argument(
             f"{flag}-port", type=int, help=f"{name} port, which implies {flag}; 0 picks a free port"
         )
-    parser.add_argument("--metrics-port", type=int, help="Prometheus port; 0 disables metrics")
+    parser.add_argument(
+        "--metrics-port", type=int, help="port for health checks and metrics; 0 disables both"
+    )
+    parser.add_argument(
+        "--process",
+        type=int,
+        help="index of this process among the gateway.processes that share the ports",
+    )
     parser.add_argument(
         "--drain-seconds",
         type=float,
         default=DRAIN_SECONDS,
         help="time that running queries get to finish at shutdown (default: %(default)s)",
     )
-    parser.add_argument("--log-level", default="INFO", help="log level (default: %(default)s)")
+    parser.add_argument("--log-level", help="log level (default: the setting log.level)")
     return parser
 
 
 def main(arguments: list[str] | None = None) -> int:
     """Run a gateway until it receives a signal. Return 1 if it cannot start."""
     options = _parser().parse_args(arguments)
-    redact_logs()
-    logging.basicConfig(
-        level=options.log_level.upper(),
-        format="%(asctime)s %(levelname)s %(name)s: %(message)s",
-    )
-    logging.getLogger("sqlglot").setLevel(logging.ERROR)
     # Flight sends the traceback of a handler's exception to the client, so suppress tracebacks.
     sys.tracebacklimit = 0
     if is_on(Speedup.SHORT_SWITCHES):
@@ -76,6 +79,7 @@ def main(arguments: list[str] | None = None) -> int:
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
+    reload_on_sighup()
     try:
         return _serve(options, stop)
     except AccelError as error:
@@ -97,6 +101,8 @@ def _use_calling_threads() -> None:
 
 def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     settings = load_settings(options.config)
+    level = options.log_level or settings.log.level
+    configure_logging(replace(settings.log, level=level), "gateway")
     overrides = {
         name: value for name in _OVERRIDES if (value := getattr(options, name)) is not None
     }
@@ -108,9 +114,16 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
         _use_calling_threads()
     if is_on(Speedup.THREAD_STATES):
         thread_state.allow_pinning()
-    app = GatewayApp(replace(settings.gateway, **overrides), store, settings.web)
+    app = GatewayApp(
+        replace(settings.gateway, **overrides),
+        store,
+        settings.web,
+        settings.executor_tls,
+        process=options.process,
+    )
     try:
-        app.start()
+        app.trace(settings.tracing)
+        CertificateReporter(store, f"gateway {app.start()}").start()
         collect_fully_less_often()
         if is_on(Speedup.FROZEN_OBJECTS):
             # Objects created during startup are permanent. A full garbage collection that scans
@@ -119,6 +132,7 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
             gc.freeze()
         print("READY", *app.urls.values(), flush=True)  # noqa: T201 - the parent waits for this
         wait_for_signal(stop)
+        app.leave_balancer()
         log.info("Waiting up to %.0f s for running queries.", options.drain_seconds)
     finally:
         is_drained = app.close(options.drain_seconds)

@@ -4,28 +4,44 @@ from __future__ import annotations
 
 import importlib
 import logging
+import secrets
 import threading
 import time
+from contextlib import ExitStack, closing
 from typing import Final
 
-from accel_dask.config import GatewaySettings, WebSettings
+from accel_dask.config import GatewaySettings, TlsFiles, TracingSettings, WebSettings
 from accel_dask.errors import StoreError
 from accel_dask.metastore.base import StateStore
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.ids import TenantId
+from accel_dask.model.codec import encode
+from accel_dask.model.compatibility import check_compatible
+from accel_dask.model.gateway_reports import REPORT_PATH, GatewayReport
+from accel_dask.model.ids import ExecutorId, Revision, TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Tenant
 from accel_dask.query_planner.pipeline import warm_up
 from accel_dask.sql_text.cache import CacheBudget
-from accel_dask.system.access import read_token
+from accel_dask.system.addresses import join_address, split_address
+from accel_dask.system.certificate_expiry import CertificateCollector
+from accel_dask.system.health import HealthCollector, ProcessHealth
+from accel_dask.system.health_server import Document, HealthServer
+from accel_dask.system.reloading import WatchedToken
+from accel_dask.wire.tls import watch_executor_tls
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.membership.dead_gateways import forget_dead_gateways
+from flightsql_gateway.membership.readiness import has_better_peer
 from flightsql_gateway.membership.registration import Registration
 from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.metrics import Metrics
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.receipts import Receipt, Receipts
+from flightsql_gateway.observability.shared_health import (
+    combined_health,
+    combined_metrics,
+    share_documents,
+)
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
@@ -41,9 +57,12 @@ from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.pipeline.pipeline import Pipeline, PipelineParts
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 from flightsql_gateway.protocols.base import GatewayParts
-from flightsql_gateway.protocols.flight_sql import server as flight_sql
+from flightsql_gateway.protocols.certificate import GatewayCertificate
+from flightsql_gateway.protocols.flight_sql.endpoint import FlightEndpoint
 from flightsql_gateway.protocols.tcp.listener import Endpoint, Listener
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.routing.prober import Prober
+from flightsql_gateway.siblings import Siblings
 from flightsql_gateway.tenant_state import TenantStates
 
 log = logging.getLogger(__name__)
@@ -51,6 +70,8 @@ log = logging.getLogger(__name__)
 DRAIN_SECONDS: Final = 10.0
 _SHARES_SECONDS: Final = 5.0
 """How long a gateway waits at startup for its share of each tenant's concurrency limit."""
+_PROBE_SECONDS: Final = 5.0
+"""How long a gateway waits at startup for the results of its first probes."""
 
 
 class GatewayApp:
@@ -60,10 +81,24 @@ class GatewayApp:
     """
 
     def __init__(
-        self, settings: GatewaySettings, store: StateStore, web: WebSettings | None = None
+        self,
+        settings: GatewaySettings,
+        store: StateStore,
+        web: WebSettings | None = None,
+        executor_tls: TlsFiles | None = None,
+        *,
+        process: int | None = None,
     ) -> None:
+        """Create the gateway without opening its ports.
+
+        `process` is this gateway's index among the `settings.processes` that share the ports. With
+        None, the gateway has its ports to itself.
+        """
+        self._siblings = Siblings(settings, process)
         self._settings = settings
         self._web = web or WebSettings()
+        self._executor_tls = executor_tls or TlsFiles()
+        self._watched = ExitStack()
         self._store = store
         self._tenants = tenants = TenantStates()
         self._observations = Observations((self._observe,), tenants)
@@ -81,6 +116,7 @@ class GatewayApp:
         self._watch = CancelMonitor(self._observations.flush)
         self._catalogs = Catalogs()
         self._clients = ExecutorClients()
+        self._prober = Prober(self._clients, self._paths_changed)
         self._registration: Registration | None = None
         self._view = ClusterView(0, {})
         self._deleted: dict[TenantId, float] = {}
@@ -94,9 +130,10 @@ class GatewayApp:
             lease_seconds=settings.lease_seconds,
             on_applied=self._applied,
             on_deferral_end=self._report_now,
+            why_unsafe=self._why_unsafe,
         )
         self._execution = Execution(
-            self.routing, self._clients, self._shares.store_unreachable, settings.retry_seconds
+            self.routing, self._clients, self._prober.suspect, settings.retry_seconds
         )
         budget = CacheBudget(settings.cache_entries_per_tenant, settings.cache_bytes_per_tenant)
         self.pipeline: Final = Pipeline(
@@ -117,13 +154,24 @@ class GatewayApp:
             )
         )
         self._metrics.registry.register(ResultCacheCollector(self.pipeline.results))
+        self._metrics.registry.register(CertificateCollector())
         self.routing.preparation = self.pipeline.warmer
         self._metrics.registry.register(
             UpkeepCollector(self.pipeline.warmer, self.pipeline.verifier)
         )
         self._authenticator = Authenticator(self.routing, settings.token_seconds, tenants=tenants)
-        self._flight: flight_sql.FlightSqlServer | None = None
+        self._health = ProcessHealth(
+            role="gateway",
+            why_not_alive=self._why_not_alive,
+            why_not_ready=self.why_not_ready,
+            last_contact=self.routing.last_contact,
+        )
+        self._metrics.registry.register(HealthCollector(self._health))
+        self._report_token = secrets.token_urlsafe()
+        self._health_server: HealthServer | None = None
+        self._flight: FlightEndpoint | None = None
         self._listener: Listener | None = None
+        self._has_started = self._is_leaving = False
         self.urls: Final[dict[WireProtocol, str]] = {}
         """The URL of each enabled protocol, Flight SQL first. Set by `start`."""
 
@@ -136,19 +184,28 @@ class GatewayApp:
 
         Raises:
             StoreUnavailable: If the metastore does not respond in time.
+            VersionMismatch: If the cluster runs an incompatible version.
             ConfigError: If a port cannot be bound, a certificate cannot be read, or an enabled
                 protocol needs a package that is not installed.
         """
+        watch = self._watched.enter_context
+        watch(closing(watch_executor_tls(self._executor_tls, self._clients.use_tls)))
         parts = GatewayParts(
             settings=self._settings,
             authenticator=self._authenticator,
             pipeline=self.pipeline,
             routing=self.routing,
             receipts=self._receipts,
+            certificate=watch(closing(GatewayCertificate(self._settings))),
+            siblings=self._siblings,
         )
         endpoints = _tcp_endpoints(parts)
+        self._serve_health()
+        self._siblings.start()
         warm_up()
         self.routing.start(store_timeout_seconds)
+        check_compatible(self.routing.view)
+        self._prober.start(_PROBE_SECONDS)
         try:
             forget_dead_gateways(self._store, self.routing.view)
         except StoreError as error:
@@ -157,12 +214,9 @@ class GatewayApp:
             )
         if endpoints:
             self._listener = Listener(parts, endpoints)
-        self._flight = flight_sql.serve(parts)
+        self._flight = FlightEndpoint(parts)
         self.urls[WireProtocol.FLIGHT_SQL] = self._flight.url
         self.urls.update(self._listener.urls if self._listener else {})
-        if self._settings.metrics_port:
-            token = read_token(self._web.token_file)
-            self._metrics.serve(self._settings.metrics_port, self._settings.host, token)
         self._registration = Registration(
             self._store,
             self._statistics,
@@ -172,9 +226,12 @@ class GatewayApp:
             self.pipeline.transactions,
             heat=self._observations.heat,
             needs=self._observations.needs,
-            urls=self.urls,
+            urls=_advertised(self.urls, self._settings.advertised_host),
+            http_port=self._settings.metrics_port,
+            report_token=self._report_token,
             lease_seconds=self._settings.lease_seconds,
             routing=self.routing,
+            paths=self._prober.report,
             mismatches=self.pipeline.verifier.mismatches,
         )
         self._registration.applied(self.routing.view)
@@ -182,13 +239,87 @@ class GatewayApp:
         self._shares.serve(self._registration.gateway, self._admission)
         self._shares.start(_SHARES_SECONDS)
         self.pipeline.verifier.start()
+        self._has_started = True
         log.info("%s is listening on %s", self._registration.gateway, ", ".join(self.urls.values()))
         return self._flight.url
+
+    def _serve_health(self) -> None:
+        if port := self._settings.metrics_port:
+            token = WatchedToken("web.token_file", self._web.token_file)
+            self._watched.callback(token.close)
+            self._health_server = HealthServer(
+                combined_health(self._health, self._siblings),
+                combined_metrics(self._metrics.registry, self._siblings),
+                token,
+                {REPORT_PATH: Document(self._report_token, self._report)},
+            )
+            share_documents(self._health_server, self._siblings)
+            self._health_server.start(
+                self._settings.host,
+                port,
+                "gateway.metrics_port",
+                reuse_port=self._siblings.share_ports,
+            )
+
+    def _report(self) -> bytes:
+        """Return the response to a probe from `accel-dask status` or a master."""
+        reason = self._why_not_alive() or self.why_not_ready()
+        record = self._registration.record() if self._registration and not reason else None
+        return encode(GatewayReport(why_not_ready=reason, record=record))
+
+    def _why_not_alive(self) -> str:
+        return "" if self.routing.is_progressing() else "The routing table has stopped updating."
+
+    def why_not_ready(self) -> str:
+        """Return why a load balancer should not send clients here, or "" if the gateway is ready.
+
+        The reason is one line that names no tenant or dataset. This method does not block, and any
+        thread may call it at any time.
+        """
+        if self._is_leaving:
+            return "The gateway is shutting down."
+        if not self._has_started:
+            return "The gateway is starting."
+        try:
+            table = self.routing.current()
+        except StoreError as error:
+            return str(error)
+        if has_better_peer(self.routing.view, table, self.routing.unreachable):
+            return "The gateway cannot reach data that another gateway can reach."
+        return ""
+
+    def leave_balancer(self) -> None:
+        """Report that the gateway is not ready, and keep serving for `shutdown_delay_seconds`.
+
+        Call this before `close`, so that load balancers stop sending new connections first.
+        """
+        self._is_leaving = True
+        time.sleep(self._settings.shutdown_delay_seconds)
+
+    def trace(self, settings: TracingSettings) -> None:
+        """Export traces of all later queries, if `settings` name a collector.
+
+        Raises:
+            MissingPart: If the `otel` extra is needed but not installed.
+        """
+        if settings.endpoint:
+            from flightsql_gateway.observability.tracing import QueryTracer
+
+            self._observations.tracer = QueryTracer(settings)
 
     def _cache_usage(self, tenant: TenantId) -> tuple[int, int, int]:
         return self.pipeline.results.usage(tenant)
 
+    def _why_unsafe(self, revision: Revision) -> str:
+        # While the gateway's lease is valid, the master keeps the gateway's epochs available.
+        return self._prober.why_unconfirmed(revision) if self._shares.store_unreachable() else ""
+
+    def _paths_changed(self, unreachable: frozenset[ExecutorId]) -> None:
+        self.routing.avoid(unreachable)
+        self._report_now()
+
     def _applied(self, view: ClusterView) -> None:
+        self._prober.follow(view, self.routing.lost())
         if self._registration is not None:
             self._registration.applied(view)
         self._shares.applied(view)
@@ -228,9 +359,11 @@ class GatewayApp:
         Return False if requests are still running after `drain_seconds`. The caller should then
         exit the process.
         """
+        self._is_leaving = True
         is_drained = self._drain(drain_seconds)
         self.pipeline.verifier.close()
         self._shares.close()
+        self._prober.close()
         if self._registration is not None:
             self._registration.close()
         self.routing.close()
@@ -238,6 +371,13 @@ class GatewayApp:
         self._fallback.close()
         self._catalogs.close()
         self._clients.close()
+        self._siblings.close()
+        if self._health_server is not None:
+            self._health_server.close()
+        self._watched.close()
+        if self._observations.tracer is not None:
+            self._observations.flush()
+            self._observations.tracer.close()
         return is_drained
 
     def _drain(self, seconds: float) -> bool:
@@ -253,6 +393,16 @@ class GatewayApp:
         for thread in threads:
             thread.join(max(deadline - time.monotonic(), 0))
         return not any(thread.is_alive() for thread in threads)
+
+
+def _advertised(urls: dict[WireProtocol, str], host: str) -> dict[WireProtocol, str]:
+    """Return `urls` with their host replaced by `host`, unless `host` is empty."""
+    if not host:
+        return urls
+    return {
+        protocol: f"{url.partition('://')[0]}://{join_address(host, split_address(url)[1])}"
+        for protocol, url in urls.items()
+    }
 
 
 def _tcp_endpoints(parts: GatewayParts) -> dict[WireProtocol, Endpoint]:

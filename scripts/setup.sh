@@ -99,6 +99,12 @@ if has_extra test; then
     fi
     has_postgres || report_missing PostgreSQL "On Debian: apt install postgresql"
 
+    # The package for promtool also contains the server, which the tests do not need.
+    if ! has_program promtool && apt_install prometheus; then
+        systemctl disable --now prometheus >/dev/null 2>&1 || true
+    fi
+    has_program promtool || report_missing promtool "On Debian: apt install prometheus"
+
     has_program actionlint || conda_install actionlint actionlint ||
         report_missing actionlint "Install it, or install micromamba and run this again."
 fi

@@ -24,6 +24,7 @@ os.environ[RETENTION_VARIABLE] = "1s"
 os.environ["ACCEL_GATEWAY_RESULT_CACHE"] = "false"
 os.environ["ACCEL_GATEWAY_VERIFY_CPU_PERCENT"] = "0"
 os.environ["ACCEL_MASTER_AUTOMATIC_ROLLUPS"] = "false"
+os.environ["ACCEL_MASTER_REBALANCE_SECONDS"] = "0"
 
 # A machine stall must not fail a Hypothesis example.
 settings.register_profile("without deadlines", deadline=None)

@@ -1,4 +1,4 @@
-"""Administrative operations on tenants, users, datasets and publishes.
+"""Administrative operations on tenants, users, datasets, publishes and worker hosts.
 
 Each operation only writes records to the metastore, and the master then acts on those records. The
 command line and `LocalAccelCluster` are built on this package.
@@ -19,6 +19,7 @@ from accel_dask.admin.datasets import (
     release_dataset,
     with_rollups,
 )
+from accel_dask.admin.keys import rotate_key
 from accel_dask.admin.publishing import (
     Published,
     publish,
@@ -37,6 +38,7 @@ from accel_dask.admin.tenants import (
     holdings,
     rotate_token,
 )
+from accel_dask.admin.workers import drain_workers, resume_workers
 from accel_dask.metastore.notices import Requested
 
 __all__ = [
@@ -55,13 +57,16 @@ __all__ = [
     "delete_dataset",
     "delete_tenant",
     "delete_user",
+    "drain_workers",
     "find_dataset",
     "hold_dataset",
     "holdings",
     "publish",
     "publish_result",
     "release_dataset",
+    "resume_workers",
     "roll_back",
+    "rotate_key",
     "rotate_token",
     "wait_published",
     "wait_switched",

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeVar
 
-from accel_dask.errors import CommitConflict, ConfigError
+from accel_dask.errors import AccelError, CommitConflict, ConfigError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import commit_records, read_view
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Put, Requirement
+from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.ids import Revision
 
 T = TypeVar("T")
@@ -18,6 +19,10 @@ T = TypeVar("T")
 COMMIT_SECONDS: Final = 30.0
 Decided = tuple[Record, tuple[Requirement, ...]]
 """A record to write, and the preconditions of the write."""
+FieldError = tuple[tuple[str, ...], AccelError]
+"""The path of an invalid field within a record, and the error. An empty path means the record."""
+Check = tuple[tuple[str, ...], Callable[[], object]]
+"""The path of a field within a record, and a function that raises an error if it is invalid."""
 
 
 def change(store: StateStore, because: str, decide: Callable[[ClusterView], Decided]) -> Revision:
@@ -39,14 +44,28 @@ def retry_on_conflict(store: StateStore, attempt: Callable[[ClusterView], T]) ->
     """Call `attempt` with the latest cluster view, and retry if it raises `CommitConflict`.
 
     Retries stop after `COMMIT_SECONDS`, and the last conflict is raised.
+
+    Raises:
+        VersionMismatch: If the cluster runs a version that this one must not modify.
     """
     deadline = time.monotonic() + COMMIT_SECONDS
     while True:
+        view = read_view(store)
+        check_compatible(view)
         try:
-            return attempt(read_view(store))
+            return attempt(view)
         except CommitConflict:
             if time.monotonic() > deadline:
                 raise
+
+
+def failures(checks: Iterable[Check]) -> Iterator[FieldError]:
+    """Run all `checks`, and yield the field and the error of each one that fails."""
+    for field, check in checks:
+        try:
+            check()
+        except AccelError as error:
+            yield field, error
 
 
 def check_name(kind: str, name: str) -> None:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
-from accel_dask.admin.changes import Decided, change, check_name
+from accel_dask.admin.changes import Check, Decided, FieldError, change, check_name, failures
+from accel_dask.admin.tenants import require_tenant
 from accel_dask.connectors.declaration import check_source
 from accel_dask.connectors.registry import capabilities_of
 from accel_dask.errors import ConfigError
@@ -26,7 +28,7 @@ from accel_dask.model.datasets.dataset import (
     dataset_path,
 )
 from accel_dask.model.datasets.fallback import FallbackSpec
-from accel_dask.model.datasets.rollup import MAX_ROLLUPS, check_rollups
+from accel_dask.model.datasets.rollup import MAX_ROLLUPS, check_rollup, check_rollup_names
 from accel_dask.model.datasets.set_switch import MAX_SET_MEMBERS
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
@@ -65,7 +67,7 @@ def declare_dataset(
 
     def checked(view: ClusterView) -> Decided:
         previous = view.dataset(name)
-        result[:] = [_with_automatic_rollups(decide(previous), previous)]
+        result[:] = [with_automatic_rollups(decide(previous), previous)]
         check_dataset(view, result[0])
         others = UnchangedUnder((Dataset.KIND, name.tenant), view.revision)
         paths = (tenant_path(name.tenant), dataset_path(name))
@@ -75,7 +77,7 @@ def declare_dataset(
     return result[0]
 
 
-def _with_automatic_rollups(dataset: Dataset, previous: Dataset | None) -> Dataset:
+def with_automatic_rollups(dataset: Dataset, previous: Dataset | None) -> Dataset:
     """Copy the automatic rollups from the previous declaration into a copy of `dataset`.
 
     An automatic rollup is dropped if a declared rollup has the same name, or if the dataset would
@@ -108,18 +110,49 @@ def check_dataset(view: ClusterView, dataset: Dataset) -> None:
     Raises:
         ConfigError: If the tenant does not exist or a field is invalid.
     """
-    check_name("dataset", dataset.name)
-    if view.tenant(dataset.tenant) is None:
-        raise ConfigError(
-            f"Tenant {dataset.tenant} does not exist. Create it with `accel-dask tenant create "
-            f"{dataset.tenant}`."
-        )
-    for field, value in (
-        ("replicas", dataset.replicas),
-        ("shard_target_bytes", dataset.shard_target_bytes),
-    ):
-        if value < 1:
-            raise ConfigError(f"Dataset {dataset.dataset_id}: {field} must be at least 1.")
+    for _, error in dataset_errors(view, dataset):
+        raise error
+
+
+def dataset_errors(view: ClusterView, dataset: Dataset) -> Iterator[FieldError]:
+    """Validate a declaration like `check_dataset`, and yield every error with its field."""
+    return failures(_checks(view, dataset))
+
+
+def _checks(view: ClusterView, dataset: Dataset) -> Iterator[Check]:
+    previous = view.dataset(dataset.dataset_id)
+    yield (), partial(check_name, "dataset", dataset.name)
+    yield (), partial(require_tenant, view, dataset.tenant)
+    for field in ("replicas", "shard_target_bytes"):
+        yield (field,), partial(_check_positive, dataset, field)
+    yield ("hot_shards",), partial(_check_hot_shards, dataset)
+    yield ("poll_seconds",), partial(_check_poll, dataset)
+    yield ("max_staleness_seconds",), partial(_check_staleness, dataset)
+    # Validate the source only if it changed. An unchanged source may have become invalid since it
+    # was declared, and that must not block other changes, such as releasing a hold.
+    if previous is None or previous.source != dataset.source:
+        yield ("source",), partial(check_source, dataset)
+    yield ("fallback",), partial(_check_fallback, dataset)
+    retention = "retain_epochs" if dataset.retain_epochs else "retain_seconds"
+    yield (retention,), partial(_check_retention, dataset)
+    yield ("epoch_set",), partial(_check_set, view, dataset)
+    residency = "pin_where" if dataset.pin_where else "guaranteed_bytes"
+    yield (residency,), partial(_check_residency, view, dataset, previous)
+    if dataset.guaranteed_bytes > (previous.guaranteed_bytes if previous else 0):
+        yield ("guaranteed_bytes",), partial(_check_guarantees, view, dataset)
+    yield ("row_filter",), partial(_check_row_filter, dataset)
+    yield ("rollups",), partial(check_rollup_names, dataset.dataset_id, dataset.rollups)
+    for rollup in dataset.rollups:
+        yield ("rollups", rollup.name), partial(check_rollup, dataset.dataset_id, rollup)
+    yield (), partial(_check_collision, view, dataset)
+
+
+def _check_positive(dataset: Dataset, field: str) -> None:
+    if getattr(dataset, field) < 1:
+        raise ConfigError(f"Dataset {dataset.dataset_id}: {field} must be at least 1.")
+
+
+def _check_hot_shards(dataset: Dataset) -> None:
     if dataset.hot_shards is not None and dataset.cold is ColdPolicy.REFUSE:
         raise ConfigError(
             f"Dataset {dataset.dataset_id}: hot_shards requires cold reads, because it keeps "
@@ -127,34 +160,31 @@ def check_dataset(view: ClusterView, dataset: Dataset) -> None:
         )
     if dataset.hot_shards is not None and dataset.hot_shards < 0:
         raise ConfigError(f"Dataset {dataset.dataset_id}: hot_shards must be 0 or more.")
-    _check_times(dataset)
-    previous = view.dataset(dataset.dataset_id)
-    # Validate the source only if it changed. An unchanged source may have become invalid since it
-    # was declared, and that must not block other changes, such as releasing a hold.
-    if previous is None or previous.source != dataset.source:
-        check_source(dataset)
-    _check_fallback(dataset)
-    _check_retention(dataset)
-    _check_set(view, dataset)
-    _check_residency(view, dataset, previous)
+
+
+def _check_row_filter(dataset: Dataset) -> None:
     problem = row_filter.refusal(str(dataset.dataset_id), dataset.row_filter)
     if problem is not None:
         raise ConfigError(f"Dataset {problem}")
-    check_rollups(dataset.dataset_id, dataset.rollups)
-    for other in view.records(Dataset):
-        collides = other.name != dataset.name and folded(other.name) == folded(dataset.name)
-        if other.tenant == dataset.tenant and collides:
+
+
+def _check_collision(view: ClusterView, dataset: Dataset) -> None:
+    for name in view.names(Dataset, dataset.tenant):
+        if name != dataset.name and folded(name) == folded(dataset.name):
             raise ConfigError(
-                f"Dataset {dataset.dataset_id} conflicts with {other.dataset_id} because names "
-                "in SQL are case-insensitive. Choose another name."
+                f"Dataset {dataset.dataset_id} conflicts with {dataset.tenant}.{name} because "
+                "names in SQL are case-insensitive. Choose another name."
             )
 
 
-def _check_times(dataset: Dataset) -> None:
+def _check_poll(dataset: Dataset) -> None:
     if not 0 <= dataset.poll_seconds < math.inf:
         raise ConfigError(
             f"Dataset {dataset.dataset_id}: poll_seconds must be positive, or 0 to disable polling."
         )
+
+
+def _check_staleness(dataset: Dataset) -> None:
     if not 0 < dataset.max_staleness_seconds < math.inf:
         raise ConfigError(
             f"Dataset {dataset.dataset_id}: max_staleness must be a positive duration such as "
@@ -207,15 +237,11 @@ def _check_residency(view: ClusterView, dataset: Dataset, previous: Dataset | No
 
         serving = view.serving_epoch(dataset.dataset_id)
         pin_condition(dataset, serving.columns if serving else ())
-    if dataset.guaranteed_bytes > (previous.guaranteed_bytes if previous else 0):
-        _check_guarantees(view, dataset)
 
 
 def _check_guarantees(view: ClusterView, dataset: Dataset) -> None:
     """Check that the memory guarantees of the tenant's datasets add up to at most its quota."""
-    tenant = view.tenant(dataset.tenant)
-    assert tenant is not None
-    hosts, quota = max(1, len(view.workers)), tenant.quota
+    hosts, quota = max(1, len(view.workers)), require_tenant(view, dataset.tenant).quota
     own = [dataset, *(d for d in view.records(Dataset, dataset.tenant) if d.name != dataset.name)]
     on_one = sum(d.guaranteed_bytes for d in own if d.spread is not Spread.SPREAD)
     on_all = sum(d.guaranteed_bytes * min(d.wanted_replicas, hosts) for d in own)

@@ -4,11 +4,20 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from dataclasses import fields as dataclass_fields
+from functools import partial
 
-from accel_dask.admin.changes import COMMIT_SECONDS, Decided, change, check_name
+from accel_dask.admin.changes import (
+    COMMIT_SECONDS,
+    Check,
+    Decided,
+    FieldError,
+    change,
+    check_name,
+    failures,
+)
 from accel_dask.errors import CommitConflict, ConfigError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import commit_records, delete_record, read_view
@@ -43,11 +52,7 @@ def create_tenant(
             False.
         QuotaExceeded: If the quota does not fit on one of the tenant's hosts, or on any host.
     """
-    check_name("tenant", tenant)
-    if tenant.lower() in {"information_schema", "pg_catalog"}:
-        raise ConfigError(
-            f"{tenant!r} is reserved for a system schema. Choose another tenant name."
-        )
+    check_tenant_name(tenant)
     changed: dict[str, tuple[int, int]] = {}
 
     def decide(view: ClusterView) -> Quota:
@@ -62,6 +67,25 @@ def create_tenant(
 
     _commit_quota(store, TenantId(tenant), decide)
     return changed
+
+
+def check_tenant_name(tenant: str) -> None:
+    """Raise `ConfigError` if a tenant cannot have the name `tenant`."""
+    check_name("tenant", tenant)
+    if tenant.lower() in {"information_schema", "pg_catalog"}:
+        raise ConfigError(
+            f"{tenant!r} is reserved for a system schema. Choose another tenant name."
+        )
+
+
+def require_tenant(view: ClusterView, tenant: str) -> Tenant:
+    """Return the record of `tenant`, or raise `ConfigError` if the tenant does not exist."""
+    declared = view.tenant(TenantId(tenant))
+    if declared is None:
+        raise ConfigError(
+            f"Tenant {tenant} does not exist. Create it with `accel-dask tenant create {tenant}`."
+        )
+    return declared
 
 
 def _differences(previous: Quota, now: Quota) -> dict[str, tuple[int, int]]:
@@ -98,13 +122,7 @@ def change_quota(store: StateStore, tenant: str, **changes: int) -> Quota:
         )
 
     def changed(view: ClusterView) -> Quota:
-        declared = view.tenant(TenantId(tenant))
-        if declared is None:
-            raise ConfigError(
-                f"Tenant {tenant} does not exist. Create it with `accel-dask tenant create "
-                f"{tenant}`."
-            )
-        return replace(declared.quota, **changes)
+        return replace(require_tenant(view, tenant).quota, **changes)
 
     return _commit_quota(store, TenantId(tenant), changed)
 
@@ -120,8 +138,8 @@ def _commit_quota(
     while True:
         view = read_view(store)
         quota = compute_quota(view)
-        _check_quota(tenant, quota)
-        check_possible(view, Tenant(tenant=tenant, quota=quota))
+        for _, error in quota_errors(view, Tenant(tenant=tenant, quota=quota)):
+            raise error
         commit = quota_commit(view, Tenant(tenant=tenant, quota=quota))
         try:
             commit_records(store, commit, idempotent=True)
@@ -132,15 +150,28 @@ def _commit_quota(
             return quota
 
 
-def _check_quota(tenant: TenantId, quota: Quota) -> None:
-    for name, value in asdict(quota).items():
-        minimum = 0 if name in _MAY_BE_ZERO else 1
-        if value < minimum:
-            raise ConfigError(f"Tenant {tenant}: {name} must be at least {minimum}, not {value}.")
-    if quota.cpu_weight > MAX_CPU_WEIGHT:
+def quota_errors(view: ClusterView, tenant: Tenant) -> Iterator[FieldError]:
+    """Yield an error for each limit of the tenant that is invalid or exceeds every host."""
+    checks: list[Check] = [
+        (("quota", name), partial(_check_limit, tenant.tenant, name, value))
+        for name, value in asdict(tenant.quota).items()
+    ]
+    checks.append((("quota",), partial(_check_memory, tenant.tenant, tenant.quota)))
+    checks.append((("quota",), partial(check_possible, view, tenant)))
+    return failures(checks)
+
+
+def _check_limit(tenant: TenantId, name: str, value: int) -> None:
+    minimum = 0 if name in _MAY_BE_ZERO else 1
+    if value < minimum:
+        raise ConfigError(f"Tenant {tenant}: {name} must be at least {minimum}, not {value}.")
+    if name == "cpu_weight" and value > MAX_CPU_WEIGHT:
         raise ConfigError(
-            f"Tenant {tenant}: cpu_weight must be at most {MAX_CPU_WEIGHT}, not {quota.cpu_weight}."
+            f"Tenant {tenant}: cpu_weight must be at most {MAX_CPU_WEIGHT}, not {value}."
         )
+
+
+def _check_memory(tenant: TenantId, quota: Quota) -> None:
     if quota.shard_bytes_per_host <= 0:
         raise ConfigError(
             f"Tenant {tenant}: the quota leaves no memory for data. executor_memory_bytes "
@@ -148,6 +179,19 @@ def _check_quota(tenant: TenantId, quota: Quota) -> None:
             f"memory_bytes_per_host ({quota.memory_bytes_per_host / MIB:,.1f} MiB). Lower "
             "executor_memory_bytes or raise memory_bytes_per_host."
         )
+
+
+def new_token() -> str:
+    """Return a random token of 32 characters."""
+    return secrets.token_urlsafe(24)
+
+
+def check_user(view: ClusterView, user: User) -> None:
+    """Raise `ConfigError` if the user's tenant is missing, or another tenant uses the name."""
+    require_tenant(view, user.tenant)
+    existing = view.find(User, user.path)
+    if existing is not None and existing.tenant != user.tenant:
+        raise ConfigError(f"User {user.name} belongs to another tenant. Choose another name.")
 
 
 def create_user(
@@ -163,19 +207,12 @@ def create_user(
         ConfigError: If the tenant does not exist, the name belongs to a user of another tenant, or
             the user exists and `may_replace` is False.
     """
-    token = secrets.token_urlsafe(24)
+    token = new_token()
     new_user = User.with_token(name, TenantId(tenant), token)
 
     def decide(view: ClusterView) -> Decided:
-        if view.tenant(new_user.tenant) is None:
-            raise ConfigError(
-                f"Tenant {tenant} does not exist. Create it with `accel-dask tenant create "
-                f"{tenant}`."
-            )
-        existing = view.find(User, user_path(name))
-        if existing is not None and existing.tenant != tenant:
-            raise ConfigError(f"User {name} belongs to another tenant. Choose another name.")
-        if existing is not None and not may_replace:
+        check_user(view, new_user)
+        if view.get(new_user.path) is not None and not may_replace:
             raise ConfigError(
                 f"User {name} already exists. To issue a new token, run `accel-dask user "
                 f"rotate-token {name}`."
@@ -198,7 +235,7 @@ def rotate_token(store: StateStore, name: str, *, keep_old_seconds: float = 0) -
     Raises:
         ConfigError: If the user does not exist.
     """
-    token = secrets.token_urlsafe(24)
+    token = new_token()
 
     def decide(view: ClusterView) -> Decided:
         user = view.find(User, user_path(name))

@@ -54,6 +54,16 @@ def cluster_settings(config: Path | None) -> Settings:
     return load_settings(settings_file(config) or require_current().config_file)
 
 
+def gateway_ca_file(config: Path | None) -> str | None:
+    """Return the CA certificate file that the selected cluster's settings name for its gateways.
+
+    Return None if `ACCEL_TLS_CA_FILE` is set, because the variable takes precedence.
+    """
+    if is_local(config) or os.environ.get("ACCEL_TLS_CA_FILE"):
+        return None
+    return cluster_settings(config).gateway.tls_ca_file or None
+
+
 def find_gateway(config: Path | None) -> str:
     """Return the Flight SQL URL of one of the selected cluster's gateways.
 
@@ -69,6 +79,8 @@ def find_gateway(config: Path | None) -> str:
                 "ACCEL_USER and ACCEL_TOKEN."
             )
         return current.gateways[0]
+    if url := cluster_settings(config).gateway.public_url:
+        return url
     from accel_dask.metastore.records import read_view
     from accel_dask.model.member import Gateway
 

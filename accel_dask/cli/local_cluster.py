@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from accel_dask.cli import connection
+from accel_dask.cli.apply.commands import apply, check_files
 from accel_dask.cli.local_tokens import read_tokens
 from accel_dask.cli.options import YesOption
 from accel_dask.cli.terminal import (
@@ -57,9 +59,12 @@ if TYPE_CHECKING:
 _EXAMPLE_QUERY: Final = "query --user skyways 'SELECT count(*) FROM flights'"
 _PORT_HELP: Final = "(default: the previous port, or {} if it is free). 0 picks a free port."
 _LAST_HELP: Final = "(default: the previous value, or {})."
+_DETACHED_VARIABLE: Final = "ACCEL_UP_IS_DETACHED"
+"""Set for the background process of `up --detach`, which leaves `--file` to the foreground."""
 _DEFAULTS: Final = GatewaySettings()
 UP_EXAMPLES = examples(
     "accel-dask up --detach",
+    "accel-dask up --detach -f tenants.yaml",
     "accel-dask up --detach --postgres --mysql",
     "accel-dask up --detach --workers 2 --directory /data/accel",
 )
@@ -86,7 +91,7 @@ def demo(
         ),
     ] = Data.STORE,
     masters: Annotated[
-        int, typer.Option(help="Number of etcd members: 1, or 3 to tolerate a failure.")
+        int, typer.Option(help="Number of masters: 1, or 3 to tolerate a failure.")
     ] = 1,
     workers: Annotated[int, typer.Option(help="Number of worker hosts.")] = 1,
 ) -> None:
@@ -143,7 +148,7 @@ def up(
         int | None, typer.Option(help=f"Number of worker hosts {_LAST_HELP.format(1)}")
     ] = None,
     masters: Annotated[
-        int | None, typer.Option(help=f"Number of etcd members, 1 or 3 {_LAST_HELP.format(1)}")
+        int | None, typer.Option(help=f"Number of masters, 1 or 3 {_LAST_HELP.format(1)}")
     ] = None,
     gateways: Annotated[
         int | None, typer.Option(help=f"Number of gateways {_LAST_HELP.format(1)}")
@@ -177,6 +182,15 @@ def up(
     detach: Annotated[
         bool, typer.Option("--detach", help="Run the cluster in the background.")
     ] = False,
+    files: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--file",
+            "-f",
+            help="Apply this YAML file or directory after the start, as `accel-dask apply` does. "
+            "Can be repeated.",
+        ),
+    ] = None,
 ) -> None:
     """Start a cluster on this machine.
 
@@ -205,8 +219,14 @@ def up(
     }
     last_options = load_options(directory)
     used = last_options.updated(given, os.environ)
+    if os.environ.pop(_DETACHED_VARIABLE, ""):
+        files = None
+    if files:
+        check_files(files)
     if detach:
         _detach()
+        if files:
+            _apply(files)
         _print_up(require_current(), requested, last, used, last_options)
         return
     from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
@@ -231,6 +251,11 @@ def up(
             save_options(directory, used)
             cluster.wait_served()
             remember(cluster, *read_tokens(cluster.directory))
+            if files:
+                try:
+                    _apply(files)
+                except AccelError as error:  # Keep running, so that the user can correct the files.
+                    console.print(str(error), style="bold red")
             _print_up(require_current(), requested, last, used, last_options)
             console.print("The cluster is running. Press Ctrl-C to stop it.", style="bold")
             is_up = True
@@ -239,6 +264,17 @@ def up(
             _stop(cluster)
     if not is_up:
         raise typer.Exit(INTERRUPTED)
+
+
+def _apply(files: Sequence[Path]) -> None:
+    """Apply `files` to the local cluster, whatever `ACCEL_CONFIG` names, and publish the data."""
+    try:
+        apply(list(files), config=Path(require_current().config_file))
+    except AccelError as error:
+        raise type(error)(
+            f"{error}\nThe cluster is running. Correct the problem, and then run: accel-dask "
+            f"apply {' '.join(f'-f {file}' for file in files)}"
+        ) from error
 
 
 def down(
@@ -328,6 +364,7 @@ def _detach() -> None:
             stdout=output,
             stderr=output,
             start_new_session=True,
+            env={**os.environ, _DETACHED_VARIABLE: "1"},
         )
     with console.status("Starting"):
         while find_current() is None:

@@ -16,6 +16,14 @@ from rich.text import Text
 
 from accel_dask import __version__
 from accel_dask.cli import terminal
+from accel_dask.cli.apply.commands import (
+    APPLY_EXAMPLES,
+    DIFF_EXAMPLES,
+    EXPORT_EXAMPLES,
+    apply,
+    diff,
+    export,
+)
 from accel_dask.cli.dataset.commands import datasets
 from accel_dask.cli.dataset.holds import rollback
 from accel_dask.cli.dataset.publishing import PUBLISH_EXAMPLES, publish
@@ -25,11 +33,15 @@ from accel_dask.cli.local_cluster import UP_EXAMPLES, demo, down, up
 from accel_dask.cli.logs import LOGS_EXAMPLES, logs
 from accel_dask.cli.queries import QUERY_EXAMPLES, query, suggest
 from accel_dask.cli.residency import RESIDENCY_EXAMPLES, residency
+from accel_dask.cli.restored import restored
+from accel_dask.cli.serve import SERVE_EXAMPLES, clusters, serve
 from accel_dask.cli.settings import configs
 from accel_dask.cli.status import STATUS_EXAMPLES, status
 from accel_dask.cli.tenants import tenants, users
 from accel_dask.cli.terminal import examples
+from accel_dask.cli.workers import workers
 from accel_dask.errors import AccelError
+from accel_dask.model.versions import PROTOCOL
 from accel_dask.system.logs import redact_logs
 
 app = typer.Typer(
@@ -43,7 +55,7 @@ app = typer.Typer(
 
 def _show_version(is_requested: bool) -> None:
     if is_requested:
-        terminal.console.print(f"accel-dask {__version__}")
+        terminal.console.print(f"accel-dask {__version__} (protocol {PROTOCOL})")
         raise typer.Exit
 
 
@@ -70,20 +82,27 @@ def options(
 for command, epilog in (
     (up, UP_EXAMPLES),
     (down, examples("accel-dask down", "accel-dask down --delete --yes")),
+    (serve, SERVE_EXAMPLES),
     (status, STATUS_EXAMPLES),
     (logs, LOGS_EXAMPLES),
+    (apply, APPLY_EXAMPLES),
+    (diff, DIFF_EXAMPLES),
+    (export, EXPORT_EXAMPLES),
     (publish, PUBLISH_EXAMPLES),
     (rollback, examples("accel-dask rollback acme.orders --because 'wrong currency'")),
     (query, QUERY_EXAMPLES),
     (suggest, examples("accel-dask suggest", "accel-dask suggest acme.orders")),
     (residency, RESIDENCY_EXAMPLES),
+    (restored, examples("accel-dask restored --config /etc/accel-dask/accel.toml")),
     (demo, examples("accel-dask demo", "accel-dask demo --once --data local")),
 ):
     app.command(epilog=epilog)(command)
+app.add_typer(clusters, name="cluster")
 app.add_typer(tenants, name="tenant")
 app.add_typer(users, name="user")
 app.add_typer(datasets, name="dataset")
 app.add_typer(sources, name="source")
+app.add_typer(workers, name="worker")
 app.add_typer(drills, name="drill")
 app.add_typer(configs, name="config")
 

@@ -114,6 +114,23 @@ def parse_size(field: str, text: str, default_unit: int = 1) -> int:
     return int(Decimal(match[1]) * (_UNITS | {"": default_unit})[unit])
 
 
+def is_size(field: str) -> bool:
+    """Return whether the setting or quota field called `field` is a number of bytes."""
+    return "bytes" in field.split("_")
+
+
+def parse_limit(field: str, text: str) -> int:
+    """Parse the value of a quota field, or raise ConfigError.
+
+    Sizes accept units such as 2GiB, and times accept units such as 500ms or 30s.
+    """
+    if is_size(field):
+        return parse_size(field, text)
+    if field.endswith("_ms") and text.endswith(("s", "m", "h", "d")) and not text.endswith("ms"):
+        return 1000 * parse_duration(field, text)
+    return parse_integer(field, text.removesuffix("ms") if field.endswith("_ms") else text)
+
+
 def parse_duration(option: str, text: str) -> int:
     """Parse a duration such as 90s, 30m, 24h or 7d into seconds, or raise ConfigError."""
     units = {"s": 1, "m": 60, "h": 3600, "d": 86400}

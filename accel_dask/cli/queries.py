@@ -100,7 +100,8 @@ def query(
     from accel_dask.client.transport import FlightTransport, reuse_headers
     from accel_dask.wire.flight_client import trusted_certificates
 
-    transport = FlightTransport(url, user, token, trusted_certificates(tls_ca_file))
+    trusted = trusted_certificates(tls_ca_file or connection.gateway_ca_file(config))
+    transport = FlightTransport(url, user, token, trusted)
     headers = reuse_headers(result_cache=not no_cache, rollups=not no_rollups)
     try:
         if explain:
@@ -251,7 +252,8 @@ def suggest(
             f"user of tenant {wanted}."
         )
     dataset = parse_dataset_id(target) if name else None
-    suggestions = fetch_suggestions(view, tenant, (user, token), dataset)
+    ca_file = connection.gateway_ca_file(config)
+    suggestions = fetch_suggestions(view, tenant, (user, token), dataset, ca_file)
     full = [
         full_dataset
         for full_dataset in full_datasets(view, tenant)

@@ -1,4 +1,4 @@
-"""The `config show` command."""
+"""The `config show` and `config schema` commands."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import typer
 from accel_dask.cli import connection
 from accel_dask.cli.dataset.settings import masked
 from accel_dask.cli.options import ConfigOption
-from accel_dask.cli.terminal import console
+from accel_dask.cli.terminal import console, examples, print_json
 from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, load_settings, settings_to_toml
 
@@ -29,6 +29,14 @@ def config_show(config: ConfigOption = None) -> None:
     origin = f"Settings of {named or 'the local cluster'}" if named or local else "Default settings"
     console.print(f"# {origin}, including ACCEL_<SECTION>_<FIELD> overrides from this environment")
     console.print(settings_to_toml(_without_secrets(load_settings(named or local))), end="")
+
+
+@configs.command("schema", epilog=examples("accel-dask config schema > tenants.schema.json"))
+def config_schema() -> None:
+    """Print the JSON Schema of the YAML files that `accel-dask apply` reads."""
+    from accel_dask.cli.apply.schema import json_schema
+
+    print_json(json_schema())
 
 
 def _without_secrets(settings: Settings) -> Settings:

@@ -38,8 +38,8 @@ def status(
         bool,
         typer.Option(
             "--check",
-            help="Print only problems. Exit with 0 if the cluster is healthy, 1 for warnings "
-            "and 2 for errors.",
+            help="Print only problems. Exit with 0 if the cluster is healthy, 1 for warnings, "
+            "and 2 if some queries cannot be served or no etcd member responds.",
         ),
     ] = False,
     as_json: JsonOption = False,
@@ -71,14 +71,14 @@ def status(
 
 def _read_state(config: Path | None) -> Summary:
     from accel_dask.metastore.heat import read_ledgers
-    from accel_dask.metastore.records import read_view
     from accel_dask.scheduler_plugin.benefit.explain import explain
+    from accel_dask.scheduler_plugin.status.probes import observe
     from accel_dask.scheduler_plugin.status.summary import summarize
 
     with connection.cluster_store(config) as store:
-        view = read_view(store)
-        residency = explain(read_ledgers(store), time.time_ns())
-    return summarize(view, time.time_ns(), residency)
+        view, probes = observe(store)
+        residency = explain(read_ledgers(store), time.time_ns()) if probes.has_quorum else None
+    return summarize(view, time.time_ns(), residency, probes=probes)
 
 
 def _print_problems(state: Summary) -> None:

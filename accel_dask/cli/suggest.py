@@ -70,7 +70,11 @@ class Suggestion:
 
 
 def fetch_suggestions(
-    view: ClusterView, tenant: TenantId, credentials: tuple[str, str], dataset: DatasetId | None
+    view: ClusterView,
+    tenant: TenantId,
+    credentials: tuple[str, str],
+    dataset: DatasetId | None,
+    ca_file: str | None = None,
 ) -> tuple[Suggestion, ...]:
     """Return suggestions based on the query history of all gateways in `view`.
 
@@ -80,9 +84,10 @@ def fetch_suggestions(
     user, token = credentials
     with ExitStack() as stack:
         gateways = []
-        for gateway in view.records(Gateway):
+        # Processes that share an address cannot be told apart, so one of them serves as a sample.
+        for address in sorted({gateway.address for gateway in view.records(Gateway)}):
             try:
-                transport = FlightTransport(gateway.address, user, token, trusted_certificates())
+                transport = FlightTransport(address, user, token, trusted_certificates(ca_file))
             except ExecutorUnavailable as error:
                 log.warning("Skipping the history of an unreachable gateway: %s", error)
                 continue

@@ -19,9 +19,10 @@ from accel_dask.cli.options import (
     ConfigOption,
     JsonOption,
     YesOption,
+    is_size,
     parse_duration,
-    parse_integer,
     parse_key_value,
+    parse_limit,
     parse_size,
 )
 from accel_dask.cli.terminal import confirm, console, examples, listed, print_json
@@ -120,7 +121,7 @@ def tenant_create(
             console.print(f"Replaced the quota of tenant {name}.")
             for field, (old, new) in changed.items():
                 console.print(f"  {field}: {old:,} -> {new:,}")
-            _warn_if_over_budget(read_view(store), name)
+            warn_if_over_budget(read_view(store), name)
             return
         token = admin.create_user(store, name, name, may_replace=False)
     console.print(f"Created tenant {name} and user {name}, token {token}")
@@ -174,8 +175,8 @@ def tenant_quota(
     changes: Annotated[
         list[str] | None,
         typer.Argument(
-            help="Changes as FIELD=NUMBER, such as cpu_weight=300. Sizes accept units, such as "
-            "2GiB."
+            help="Changes as FIELD=NUMBER, such as cpu_weight=300. Sizes and times accept units, "
+            "such as 2GiB or 30s."
         ),
     ] = None,
     config: ConfigOption = None,
@@ -185,28 +186,23 @@ def tenant_quota(
     Changes take effect immediately.
     """
     wanted = {
-        field: parse_size(field, value) if _is_size(field) else parse_integer(field, value)
-        for field, value in map(parse_key_value, changes or [])
+        field: parse_limit(field, value) for field, value in map(parse_key_value, changes or [])
     }
     with connection.cluster_store(config) as store:
         quota = admin.change_quota(store, name, **wanted)
         view = read_view(store)
     table = Table("field", "value")
     for field, value in asdict(quota).items():
-        message = f"{value:,}" + (f" ({mib(value)})" if _is_size(field) else "")
+        message = f"{value:,}" + (f" ({mib(value)})" if is_size(field) else "")
         table.add_row(field, Text(message, "bold" if field in wanted else ""))
     console.print(table)
-    _warn_if_over_budget(view, name)
+    warn_if_over_budget(view, name)
 
 
-def _warn_if_over_budget(view: ClusterView, tenant: str) -> None:
+def warn_if_over_budget(view: ClusterView, tenant: str) -> None:
     for problem in above_budget(view):
         if problem.subject == f"tenant {tenant}":
             console.print(f"{problem} -> {problem.advice}", style="yellow")
-
-
-def _is_size(field: str) -> bool:
-    return "bytes" in field.split("_")
 
 
 @tenants.command("delete")

@@ -16,6 +16,7 @@ from accel_dask.connectors.secret_options import (
     ENV_SUFFIX,
     FILE_SUFFIX,
     VARIABLE_PREFIX,
+    base_name,
     looks_secret,
 )
 from accel_dask.errors import ConfigError
@@ -40,6 +41,16 @@ def detect_connector(location: str, options: Mapping[str, str]) -> Connector:
         "Cannot determine the kind of source. Use --parquet, --delta, --catalog-uri or --engine, "
         f"or --connector with --location. Installed connectors: {', '.join(connector_names())}."
     )
+
+
+def check_required(connector: Connector, options: Mapping[str, str]) -> None:
+    """Raise `ConfigError` if a required option is set neither directly nor by reference."""
+    missing = connector.missing_options({**options, **{base_name(k): options[k] for k in options}})
+    if missing:
+        raise ConfigError(
+            f"The {connector.name} connector requires the option {missing[0]!r}. To list its "
+            f"options, run: accel-dask source connectors {connector.name}"
+        )
 
 
 def source_spec(connector: str, options: Mapping[str, str]) -> SourceSpec:

@@ -29,16 +29,18 @@ from accel_dask.executor.confinement.limits import (
 from accel_dask.executor.control import LineBuffer, Message, to_line
 from accel_dask.executor.engine.cold_engine import ColdEngine, source_paths
 from accel_dask.executor.engine.engine import Engine
-from accel_dask.executor.log_format import log_as
 from accel_dask.executor.parts.gathered import input_memory_bytes
-from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.executor.spec import ExecutorSecrets, ExecutorSpec
 from accel_dask.executor.tickets.handler import LeaseStatus, TicketHandler
 from accel_dask.executor.tickets.server import TicketServer
 from accel_dask.model.codec import decode
+from accel_dask.model.serving.ticket import key_id
 from accel_dask.model.tenant import MIB
 from accel_dask.system.heap import trim_heap
+from accel_dask.system.logs import configure_logging, inherited_log_settings
 from accel_dask.system.speedups import Speedup, is_on
 from accel_dask.wire.frames import FrameKind
+from accel_dask.wire.tls import ExecutorTls
 
 log = logging.getLogger(__name__)
 
@@ -58,6 +60,7 @@ class ExecutorProcess:
         self._inbox: list[Message] = []
         self._engine: Engine | None = None
         self._handler: TicketHandler | None = None
+        self._server: TicketServer | None = None
         self._lease_status = LeaseStatus(time.monotonic(), 0.0)
         self._drain_deadline: float | None = None
         self._send_lock = threading.Lock()
@@ -99,11 +102,15 @@ class ExecutorProcess:
         inspected = self._engine.inspect() if isinstance(self._engine, ColdEngine) else ()
         set_stack_size(CONNECTION_STACK_BYTES)
         handler = self._handler = TicketHandler(self._engine, self._lease_status)
-        tickets = TicketServer(
+        tls = self._engine.peers.connections.tls = _tls_of(spec.secrets)
+        tickets = self._server = TicketServer(
             spec.host,
             handler.start_query,
             {FrameKind.TICKET: self._engine.threads, FrameKind.PART: self._engine.part_threads},
             handler.check,
+            port=spec.port,
+            tls=tls,
+            probe_reply=self._lease_status.probe_reply,
         )
         limits = apply_limits(
             spec.quota.executor_memory_bytes + input_memory_bytes(spec.quota),
@@ -162,18 +169,30 @@ class ExecutorProcess:
                 self._check_address_space()
             case {"lease": float() | int() as deadline}:
                 self._lease_status.extend(deadline)
+                self._lease_status.last_change = command.get("last_change", 0)
             case {"drain": float() | int() as seconds}:
                 self._lease_status.is_draining = True
                 self._drain_deadline = time.monotonic() + seconds
             case {"link": [str() as location, str() as url]}:
                 if isinstance(self._engine, ColdEngine) and self._engine.links is not None:
                     self._engine.links.update(location, url)
+            case {"secrets": str() as secrets}:
+                self._use_secrets(decode(secrets.encode(), ExecutorSecrets))
             case {"stop": _}:
                 os._exit(EXIT_OK)
             case _:
                 raise InvariantViolated(
                     f"The executor received an unknown command from its host: {command}."
                 )
+
+    def _use_secrets(self, secrets: ExecutorSecrets) -> None:
+        """Switch to new keys, and confirm this to the host. Open connections are not affected."""
+        assert self._engine is not None
+        assert self._server is not None
+        peers = self._engine.peers
+        peers.keys = secrets.decoded_keys()
+        self._server.tls = peers.connections.tls = _tls_of(secrets)
+        self._send({"key_ids": [key_id(key) for key in peers.keys]})
 
     def _check_address_space(self) -> None:
         """Exit if the address space stays nearly exhausted while the executor is idle.
@@ -216,19 +235,25 @@ class ExecutorProcess:
             os._exit(EXIT_OK)  # The host has exited.
 
 
+def _tls_of(secrets: ExecutorSecrets) -> ExecutorTls | None:
+    return None if secrets.tls is None else ExecutorTls(secrets.tls)
+
+
 def _confine_file_access(spec: ExecutorSpec) -> None:
     """Restrict the executor to reading its own data files, using Landlock.
 
     Call this before any thread starts, because Landlock does not apply to existing threads.
     """
     if spec.cold is not None:
-        restrict_file_access(*source_paths(spec.cold))
+        restrict_file_access(*source_paths(spec.cold), port=spec.port)
     else:
-        restrict_file_access(f"{spec.shard_dir}/{a.shard_id}.duckdb" for a in spec.attachments)
+        files = (f"{spec.shard_dir}/{a.shard_id}.duckdb" for a in spec.attachments)
+        restrict_file_access(files, port=spec.port)
 
 
 def _name_process(spec: ExecutorSpec) -> None:
-    log_as(f"executor {spec.tenant}/{spec.generation}")
+    layout = f"%(asctime)s executor {spec.tenant}/{spec.generation} %(levelname)s %(message)s"
+    configure_logging(inherited_log_settings(), "executor", tenant=spec.tenant, text_format=layout)
     with open("/proc/self/comm", "w", encoding="ascii", errors="replace") as file:  # noqa: PTH123
         # Every user of the machine can read the process name, so it must not reveal the tenant.
         file.write(f"ad-{spec.incarnation}"[:15])

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.ids import EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import Attachment
 from accel_dask.model.tenant import MIB, Quota
+from accel_dask.system.pem import Pem
 
 HOOK_VARIABLE = "ACCEL_EXECUTOR_HOOK"
 """The name of the environment variable that sets `ExecutorSpec.statement_hook` on a host. The hook
@@ -47,6 +48,19 @@ class Inspection:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ExecutorSecrets:
+    """The keys of an executor. Its host sends them again whenever they change."""
+
+    ticket_keys: tuple[str, ...] = field(repr=False)
+    """The tenant's keys for verifying ticket signatures, in hexadecimal."""
+    tls: Pem | None = None
+    """The contents of the files in `[executor_tls]`, or None if connections are not encrypted."""
+
+    def decoded_keys(self) -> tuple[bytes, ...]:
+        return tuple(map(bytes.fromhex, self.ticket_keys))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ExecutorSpec:
     """The tenant, shards and limits of one executor."""
 
@@ -70,10 +84,11 @@ class ExecutorSpec:
     inspections: tuple[Inspection, ...] = ()
     quota: Quota
     """The tenant's quota. For a cold executor, this is the result of `Quota.for_cold`."""
-    ticket_key: str
-    """The tenant's key for verifying ticket signatures, in hexadecimal."""
+    secrets: ExecutorSecrets
     host: str = "127.0.0.1"
-    """The address to listen on. The operating system chooses the port."""
+    """The address to listen on."""
+    port: int = 0
+    """The port to listen on. With 0, the operating system chooses the port."""
     grace_seconds: float = 300.0
     """How long the executor keeps serving after the host's lease has expired.
 

@@ -22,7 +22,7 @@ from typing import NoReturn
 from accel_dask.executor import main as executor_main
 from accel_dask.executor.confinement.life_line import die_with
 from accel_dask.executor.control import LineBuffer, Message, to_line
-from accel_dask.executor.log_format import log_as
+from accel_dask.system.logs import configure_logging, inherited_log_settings
 
 log = logging.getLogger(__name__)
 
@@ -119,7 +119,8 @@ def main() -> NoReturn:
     requests_fd, life_line = int(sys.argv[1]), int(sys.argv[2])
     own_life_line = die_with(life_line)
     os.umask(0o077)
-    log_as("zygote")
+    layout = "%(asctime)s zygote %(levelname)s %(message)s"
+    configure_logging(inherited_log_settings(), "zygote", text_format=layout)
     faulthandler.enable()
     gc.collect()
     gc.freeze()  # Otherwise, garbage collection in a child would copy all shared pages.

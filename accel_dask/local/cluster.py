@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
 from accel_dask import admin
+from accel_dask.admin.restore import mark_restored
 from accel_dask.config import (
     GatewaySettings,
     HostSettings,
@@ -28,8 +29,10 @@ from accel_dask.errors import AccelError, ConfigError, WaitTimedOut
 from accel_dask.local.dask_security import connect_dask, dask_environment
 from accel_dask.local.directories import (
     CLUSTER_NAME,
+    is_copy,
     make_cluster_directory,
     make_shard_root,
+    mark_original,
     temporary_directory,
 )
 from accel_dask.local.ports import Ports, RequestedPorts, ReservedPorts, load_ports, save_ports
@@ -43,11 +46,12 @@ from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.model.member import Gateway, WireProtocol, Worker
+from accel_dask.model.member import Gateway, Master, WireProtocol, Worker
 from accel_dask.model.rollup_files import are_rollups_settled
 from accel_dask.model.routing import build_routing
 from accel_dask.model.tenant import Quota
 from accel_dask.system.access import read_token
+from accel_dask.system.logs import inherited_log_settings, log_environment
 from accel_dask.system.supervisor import ProcessSpec, Supervisor
 
 if TYPE_CHECKING:
@@ -63,7 +67,7 @@ class LocalOptions:
     workers: int = 1
     """Number of worker hosts. Each has its own shard directory and executors."""
     masters: int = 1
-    """Number of etcd members: 1, or 3 to tolerate a failure."""
+    """Number of masters: 1, or 3 to tolerate a failure. Each has a scheduler and an etcd member."""
     gateways: int = 1
     gateway_port: int | None = None
     """Flight SQL port of the first gateway. None reuses the previous port. With 0, the default port
@@ -88,7 +92,7 @@ class LocalOptions:
 
 
 class LocalAccelCluster:
-    """Runs and supervises etcd, a Dask scheduler with the master, worker hosts and gateways.
+    """Runs and supervises etcd, Dask schedulers with their masters, worker hosts and gateways.
 
     All processes listen only on 127.0.0.1. etcd and Dask require the certificate in the cluster's
     directory, which only its owner can read.
@@ -123,7 +127,8 @@ class LocalAccelCluster:
         self.protocol_urls: dict[str, str] = {}
         """The first gateway's `postgres` and `mysql` URLs, if those protocols are enabled."""
         self.dashboard_url = ""
-        self.scheduler_address = ""
+        self._schedulers: dict[str, str] = {}
+        """The process name of each master, by the address of its scheduler."""
 
     # Lifecycle
 
@@ -179,7 +184,8 @@ class LocalAccelCluster:
                 key_file=tls.key_file,
             ),
             master=MasterSettings(extract_dir=str(self.directory / "extracts")),
-            host=HostSettings(memory_bytes=self._host_memory()),
+            # The hosts stop together, so moving replicas between them would only take time.
+            host=HostSettings(memory_bytes=self._host_memory(), shutdown_seconds=0),
             gateway=GatewaySettings(),
             web=WebSettings(token_file=str(self._web_token_file())),
             dask=tls,
@@ -187,6 +193,9 @@ class LocalAccelCluster:
         self._store = open_store(self.settings.store)
         ensure_meta(self._store)
         forget_members(self._store)
+        if is_copy(self.directory):
+            mark_restored(self._store)
+        mark_original(self.directory)
         self._mirror = Mirror(self._store)
         self._mirror.start()
         config_file = self.directory / "accel.toml"
@@ -197,13 +206,17 @@ class LocalAccelCluster:
         )
         self._supervisor = Supervisor(self.directory / "logs")
         progress("Starting the Dask scheduler and the master")
-        self._start_scheduler()
+        self._schedulers.clear()
+        self._start_scheduler("scheduler", self._ports.scheduler, self._ports.dashboard)
+        token = read_token(self.settings.web.token_file)
+        self.dashboard_url = f"http://127.0.0.1:{self._ports.dashboard}/accel?token={token}"
         progress(f"Starting {counted(self.options.workers, 'worker host')}")
         for index in range(self.options.workers):
             self.start_worker(index)
         progress(f"Starting {counted(self.options.gateways, 'gateway')}")
         self._start_gateways()
         self._wait("The master", lambda view: view.leader is not None, "scheduler")
+        self._start_standbys()
         self._wait(
             "A worker host",
             lambda view: len(list(view.records(Worker))) >= self.options.workers,
@@ -260,6 +273,12 @@ class LocalAccelCluster:
     def view(self) -> ClusterView:
         return self.mirror.view
 
+    @property
+    def scheduler_address(self) -> str:
+        """The address of the leader's Dask scheduler, or of the first one if there is no leader."""
+        leader = self._mirror.view.leader if self._mirror else None
+        return leader.address if leader else next(iter(self._schedulers), "")
+
     def create_tenant(self, tenant: str, quota: Quota | None = None) -> str:
         """Create a tenant and a user with the same name, and return the user's token."""
         admin.create_tenant(self.store, tenant, quota)
@@ -287,7 +306,7 @@ class LocalAccelCluster:
         return published
 
     def dask_client(self, **options: Any) -> Client:
-        """Connect to the cluster's Dask scheduler. `options` are passed to `distributed.Client`."""
+        """Connect to the leader's Dask scheduler. `options` are passed to `distributed.Client`."""
         return connect_dask(self.scheduler_address, self.settings.dask, **options)
 
     def wait_routed(self, timeout_seconds: float = 30.0) -> None:
@@ -330,10 +349,16 @@ class LocalAccelCluster:
     def pids(self) -> dict[str, int]:
         """Return the process ID of each of the cluster's processes, by name.
 
-        The names are `scheduler`, `worker-<i>` and `gateway-<i>`. A worker's ID is that of its Dask
-        nanny.
+        The names are `scheduler`, `worker-<i>` and `gateway-<i>`. Further masters are named
+        `scheduler-1` and `scheduler-2`. A worker's ID is that of its Dask nanny.
         """
         return self._running().pids()
+
+    def leader_process(self) -> str:
+        """Return the process name of the leading master. If there is none, wait for an election."""
+        leader = self.mirror.wait_for(lambda view: view.leader is not None, 60, "a leader").leader
+        assert leader is not None
+        return self._schedulers[leader.address]
 
     @property
     def etcd(self) -> EmbeddedEtcd:
@@ -388,14 +413,21 @@ class LocalAccelCluster:
             )
         )
 
-    def _start_scheduler(self) -> None:
-        port, dashboard = self._ports.scheduler, self._ports.dashboard
-        self.scheduler_address = f"tls://127.0.0.1:{port}"
-        token = read_token(self.settings.web.token_file)
-        self.dashboard_url = f"http://127.0.0.1:{dashboard}/accel?token={token}"
+    def _start_standbys(self) -> None:
+        """Start the other masters. They start late, so that the dashboard shows the leader."""
+        if self.options.masters == 1:
+            return
+        for index in range(1, self.options.masters):
+            port, dashboard = self._reserved.reserve_any(), self._reserved.reserve_any()
+            self._start_scheduler(f"scheduler-{index}", port, dashboard)
+        masters = self.options.masters
+        self._wait("A standby master", lambda view: len(view.of(Master)) >= masters, "scheduler-1")
+
+    def _start_scheduler(self, name: str, port: int, dashboard: int) -> None:
+        self._schedulers[f"tls://127.0.0.1:{port}"] = name
         self._running().start(
             ProcessSpec(
-                name="scheduler",
+                name=name,
                 argv=(
                     sys.executable,
                     "-m",
@@ -433,6 +465,7 @@ class LocalAccelCluster:
         return {
             **os.environ,
             **dask_environment(self.settings.dask),
+            **log_environment(inherited_log_settings()),
             "DASK_DISTRIBUTED__WORKER__HTTP__ROUTES": "[]",  # These routes are unused.
             "ACCEL_CONFIG": str(self.directory / "accel.toml"),
             "DASK_DISTRIBUTED__SCHEDULER__NO_WORKERS_TIMEOUT": "10s",

@@ -14,6 +14,8 @@ from accel_dask.local.dask_security import connect_dask
 from accel_dask.system.process_start import start_ticks
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from distributed import Client
 
     from accel_dask.local.cluster import LocalAccelCluster
@@ -73,13 +75,23 @@ def require_current() -> Current:
     return current
 
 
-def dask_client(**options: Any) -> Client:
-    """Connect to the local cluster's Dask scheduler, using the cluster's certificate.
+def dask_client(config: str | Path | None = None, **options: Any) -> Client:
+    """Connect to the Dask scheduler of the leading master, using the cluster's certificate.
 
-    `options` are passed to `distributed.Client`.
+    `config` is the cluster's settings file. By default, the local cluster is used. `options` are
+    passed to `distributed.Client`. If the leader changes, call this function again.
 
     Raises:
-        ConfigError: If no local cluster is running.
+        ConfigError: If no local cluster is running, or the cluster has no leading master.
+        StoreError: If the metastore is unreachable.
     """
-    current = require_current()
-    return connect_dask(current.scheduler, load_settings(current.config_file).dask, **options)
+    from accel_dask.metastore.connect import open_store
+    from accel_dask.metastore.records import get_record
+    from accel_dask.model.member import LEADER_PATH, Leader
+
+    settings = load_settings(config or require_current().config_file)
+    with open_store(settings.store) as store:
+        found = get_record(store, LEADER_PATH)
+    if found is None or not isinstance(found.record, Leader):
+        raise ConfigError("The cluster has no leading master. Run `accel-dask status` for details.")
+    return connect_dask(found.record.address, settings.dask, **options)

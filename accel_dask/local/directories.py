@@ -21,6 +21,7 @@ _SHM = Path("/dev/shm")  # noqa: S108 - a memory file system is required
 _PREFIX: Final = "accel-dask-"
 CLUSTER_NAME: Final = "cluster-name"
 """The name of the marker file that the first start creates in a cluster's directory."""
+_ORIGINAL: Final = "original"
 
 
 def temporary_directory() -> Path:
@@ -42,6 +43,27 @@ def make_cluster_directory(directory: Path) -> None:
             f"directory, such as {directory / 'accel-dask'}"
         )
     make_own_directory(directory.resolve())
+
+
+def is_copy(directory: Path) -> bool:
+    """Return whether the cluster's directory is a copy, such as a backup, that has not yet run.
+
+    A marker file contains the inode number and change time of a file that is never modified. Both
+    differ in a copy.
+    """
+    marker = directory / _ORIGINAL
+    return marker.exists() and marker.read_text(encoding="ascii") != _identity(directory)
+
+
+def mark_original(directory: Path) -> None:
+    """Record that the cluster runs in `directory`, so that `is_copy` recognizes later copies."""
+    (directory / _ORIGINAL).write_text(_identity(directory), encoding="ascii")
+
+
+def _identity(directory: Path) -> str:
+    # A deleted file's inode number may be reused, but no program can copy a file's change time.
+    found = (directory / CLUSTER_NAME).stat()
+    return f"{found.st_ino} {found.st_ctime_ns}"
 
 
 def make_shard_root(cluster_name: str, directory: Path, *, is_temporary: bool) -> Path:

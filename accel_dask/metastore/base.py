@@ -135,6 +135,17 @@ class Transaction:
     """
 
 
+@dataclass(frozen=True, slots=True)
+class MemberHealth:
+    """The result of probing one member of the metastore."""
+
+    address: str
+    revision: int
+    """The revision of the member's own copy of the data, or 0 if the member did not respond."""
+    failure: str = ""
+    """Why a linearizable read on the member failed, or empty if it succeeded."""
+
+
 class Lease(Protocol):
     """A lease that a background thread keeps renewing until `close` is called."""
 
@@ -223,6 +234,15 @@ class StateStore(Protocol):
         Args:
             may_renew: A health check. Renewals continue only while this function returns True.
                 If the lease holder gets stuck, the lease therefore expires.
+        """
+
+    def probe_members(self) -> tuple[MemberHealth, ...]:
+        """Probe each member of the metastore. This takes several seconds if one of them is down."""
+
+    def read_member(self, address: str, prefix: str) -> Listing:
+        """Read all keys under `prefix` from one member's own copy, which needs no quorum.
+
+        The result may be out of date. Use it only for reports, and never for decisions.
         """
 
     def has_revision(self, revision: int) -> bool:

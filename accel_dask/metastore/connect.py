@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from accel_dask.config import StoreSettings
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.etcd.store import EtcdStore
 
 
-def open_store(settings: StoreSettings, *, renew_in_subprocess: bool = False) -> StateStore:
+def open_store(
+    settings: StoreSettings,
+    *,
+    renew_in_subprocess: bool = False,
+    hang_seconds: Callable[[], float] | None = None,
+) -> StateStore:
     """Return a metastore client, which connects on first use.
 
     The client does not survive a fork, so a child process must call this function itself.
 
     With `renew_in_subprocess`, a helper process renews the leases, so that they do not expire while
     this process is busy. The helper inherits this process's priority, so call this function before
-    lowering the priority.
+    lowering the priority. The helper stops renewing if this process hangs for 30 s, or for the time
+    that `hang_seconds` returns.
     """
-    return EtcdStore(settings, renew_in_subprocess=renew_in_subprocess)
+    return EtcdStore(settings, renew_in_subprocess=renew_in_subprocess, hang_seconds=hang_seconds)

@@ -19,6 +19,7 @@ from accel_dask.errors import (
 from accel_dask.metastore.base import (
     CreateRevisionIs,
     Lease,
+    ModRevisionIs,
     PutEvent,
     PutOp,
     StateStore,
@@ -48,7 +49,9 @@ class Campaign:
 
     An elected master remains the leader for as long as its lease is renewed. `may_renew` is a
     health check of the master's control loop. If it keeps returning False for `ttl_seconds`, the
-    lease expires and another master is elected. Callbacks run on this object's background thread.
+    lease expires and another master is elected. While `may_lead` returns False, the master does not
+    stand for election, and resigns if it is the leader. Callbacks run on this object's background
+    thread.
     """
 
     def __init__(
@@ -59,11 +62,14 @@ class Campaign:
         may_renew: Callable[[], bool] | None = None,
         on_elected: Callable[[FencingToken], None] | None = None,
         on_lost: Callable[[], None] | None = None,
+        *,
+        may_lead: Callable[[], bool] = lambda: True,
     ) -> None:
         self._store = store
         self._make_leader = make_leader
         self._ttl = ttl_seconds
         self._may_renew = may_renew
+        self._may_lead = may_lead
         self._on_elected = on_elected
         self._on_lost = on_lost
         self._key = key_of(LEADER_PATH)
@@ -119,7 +125,7 @@ class Campaign:
         if (leader := self._store.get(self._key)) is not None:
             self._follow(leader.create_revision)
             return
-        if not is_renewal_allowed(self._may_renew):
+        if not (is_renewal_allowed(self._may_renew) and self._may_lead()):
             self._closing.wait(_RETRY_SECONDS)
             return
         meta = get_record(self._store, META_PATH)
@@ -128,7 +134,7 @@ class Campaign:
             self._closing.wait(_RETRY_SECONDS)
             return
         self._lease = lease = self._store.lease(self._ttl, self._may_renew)
-        create_revision = self._try_to_lead(lease)
+        create_revision = self._try_to_lead(lease, meta.mod_revision)
         if create_revision:
             token = FencingToken(meta.record.incarnation, Revision(create_revision))
             self._won = (token, lease)
@@ -136,14 +142,18 @@ class Campaign:
             notify_listener(self._on_elected, token)
             self._follow(create_revision)
 
-    def _try_to_lead(self, lease: Lease) -> int:
+    def _try_to_lead(self, lease: Lease, meta_revision: int) -> int:
         """Try to become the leader by creating the leader record.
 
-        Return the revision of the new record, or 0 if another master created it first.
+        Return the revision of the new record, or 0 if another master created it first. Also return
+        0 if the cluster's meta record, which is part of the fencing token, has just changed.
         """
         record = encode(self._make_leader())
         transaction = Transaction(
-            compares=(CreateRevisionIs(self._key, 0),),
+            compares=(
+                CreateRevisionIs(self._key, 0),
+                ModRevisionIs(key_of(META_PATH), meta_revision),
+            ),
             ops=(PutOp(self._key, record, lease.lease_id),),
         )
         try:
@@ -195,7 +205,7 @@ class Campaign:
         return False
 
     def _term_is_over(self) -> bool:
-        return self._won is not None and self._won[1].is_lost()
+        return self._won is not None and (self._won[1].is_lost() or not self._may_lead())
 
     def _end_term(self) -> None:
         won, self._won = self._won, None

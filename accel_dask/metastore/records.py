@@ -21,6 +21,7 @@ from accel_dask.metastore.base import (
     CreateRevisionIs,
     DeleteOp,
     KeyValue,
+    Listing,
     ModRevisionIs,
     NoneNewerUnder,
     NotNewer,
@@ -44,6 +45,8 @@ from accel_dask.model.commit import (
 from accel_dask.model.datasets.dataset import PublishRequest
 from accel_dask.model.ids import DatasetId, Path, Revision
 from accel_dask.model.member import META_PATH, ClusterMeta
+from accel_dask.model.serving.replica import Replica
+from accel_dask.model.unknown_fields import has_unknown_fields, with_unknown_fields
 
 logger = logging.getLogger(__name__)
 
@@ -51,6 +54,12 @@ FORMAT_VERSION: Final = 1
 """The version of the record format and of the key layout."""
 
 _TICKET_KEY_BYTES: Final = 32
+_EXTENDED_KINDS: Final[set[str]] = set()
+"""The kinds of records in which this process has seen fields that a newer version added.
+
+A process must read a record before it can modify it. Preserving such fields therefore needs an
+additional read only for these kinds, and none in a cluster that runs a single version.
+"""
 
 
 def new_publish_request(dataset: DatasetId, by: str, snapshot: str | None = None) -> PublishRequest:
@@ -72,7 +81,11 @@ def read_view(store: StateStore, *only: type[Record]) -> ClusterView:
     read. The view's revision is the revision of the first read.
     """
     prefixes = [keys_under((record_type.KIND,)) for record_type in only] or [RECORDS]
-    listings = [store.read(prefix) for prefix in prefixes]
+    return view_of(*(store.read(prefix) for prefix in prefixes))
+
+
+def view_of(*listings: Listing) -> ClusterView:
+    """Decode the records in `listings`, and return a view with the first listing's revision."""
     entries: dict[Path, Versioned[Record]] = {}
     for item in (item for listing in listings for item in listing.items):
         path = path_of(item.key)
@@ -100,11 +113,17 @@ def versioned_of(item: KeyValue) -> Versioned[Record] | None:
     except (InvariantViolated, ValueError) as error:
         logger.error("Record %s is left out of the view: %s", item.key, error)
         return None
+    # Replicas and leased records are written only by the process that they describe.
+    is_shared = not item.lease_id and record_type is not Replica
+    if is_shared and has_unknown_fields(item.value, record):
+        _EXTENDED_KINDS.add(record_type.KIND)
     return Versioned(record, Revision(item.create_revision), Revision(item.mod_revision))
 
 
 def commit_records(store: StateStore, commit: Commit, *, idempotent: bool = False) -> Revision:
     """Apply `commit` and return the revision at which it was applied.
+
+    If a newer version has added fields to a record that the commit replaces, they are preserved.
 
     Raises:
         CommitConflict: If a requirement did not hold. Nothing was changed.
@@ -114,7 +133,7 @@ def commit_records(store: StateStore, commit: Commit, *, idempotent: bool = Fals
     compares = tuple(c for r in commit.requirements for c in _compares_of(r))
     transaction = Transaction(
         compares=compares,
-        ops=tuple(_op_of(change) for change in commit.changes),
+        ops=tuple(_op_of(store, change) for change in commit.changes),
         idempotent=idempotent,
     )
     if max(len(compares), len(transaction.ops)) > MAX_TRANSACTION_OPS:
@@ -169,6 +188,11 @@ def get_record(store: StateStore, path: Path) -> Versioned[Record] | None:
     return versioned_of(item) if item else None
 
 
+def new_cluster_key() -> str:
+    """Return a random value for `ClusterMeta.ticket_key`."""
+    return secrets.token_hex(_TICKET_KEY_BYTES)
+
+
 def ensure_meta(store: StateStore, cluster_id: str = "") -> ClusterMeta:
     """Return the record with the cluster's ID and format version, creating it if necessary.
 
@@ -186,7 +210,7 @@ def ensure_meta(store: StateStore, cluster_id: str = "") -> ClusterMeta:
             cluster_id=cluster_id or uuid.uuid4().hex,
             format_version=FORMAT_VERSION,
             incarnation=1,
-            ticket_key=secrets.token_hex(_TICKET_KEY_BYTES),
+            ticket_key=new_cluster_key(),
         )
         try:
             create_record(store, meta)
@@ -224,7 +248,11 @@ def _compares_of(requirement: Requirement) -> tuple[Compare, ...]:
             )
 
 
-def _op_of(change: Put | Delete) -> Op:
+def _op_of(store: StateStore, change: Put | Delete) -> Op:
     if isinstance(change, Delete):
         return DeleteOp(key_of(change.path))
-    return PutOp(key_of(change.record.path), encode(change.record), change.lease_id)
+    key, record = key_of(change.record.path), change.record
+    stored = store.get(key) if record.KIND in _EXTENDED_KINDS else None
+    if stored is not None and (old := versioned_of(stored)) is not None:
+        return PutOp(key, with_unknown_fields(stored.value, old.record, record), change.lease_id)
+    return PutOp(key, encode(record), change.lease_id)

@@ -7,6 +7,7 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import Any, Final, get_args
 
+from accel_dask.model.certificate_warnings import CertificateWarnings
 from accel_dask.model.datasets.dataset import (
     Dataset,
     PublishRequest,
@@ -22,6 +23,7 @@ from accel_dask.model.datasets.epoch import (
 )
 from accel_dask.model.datasets.polls import POLLS_PATH, Poll, Polls
 from accel_dask.model.datasets.set_switch import SetSwitch
+from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.history import LongHistory
 from accel_dask.model.ids import (
     DatasetId,
@@ -37,12 +39,15 @@ from accel_dask.model.member import (
     ClusterMeta,
     Gateway,
     Leader,
+    Master,
     Share,
     Worker,
     worker_path,
 )
+from accel_dask.model.serving.direct_loads import DirectLoads
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
 from accel_dask.model.serving.merge import Merge
+from accel_dask.model.serving.move import Drain, Move
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.serving.rollups import EpochRollups, rollups_path
@@ -60,17 +65,23 @@ from accel_dask.model.views.view import Versioned as Versioned  # noqa: PLC0414 
 from accel_dask.model.views.view import View, derived
 
 Record = (
-    ClusterMeta
+    CertificateWarnings
+    | ClusterMeta
     | Dataset
+    | DirectLoads
+    | Drain
     | Epoch
     | EpochRollups
     | Executor
     | ExecutorPlan
     | Gateway
+    | KnownGateway
     | LastEpoch
     | Leader
     | LongHistory
+    | Master
     | Merge
+    | Move
     | Placement
     | Polls
     | PublishRequest

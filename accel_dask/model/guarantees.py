@@ -74,6 +74,11 @@ def quotas_unchanged(view: ClusterView) -> Requirement:
     return UnchangedUnder((Tenant.KIND,), view.revision)
 
 
+def promises_unchanged(view: ClusterView) -> tuple[Requirement, ...]:
+    """Return preconditions that no host's reservations have grown since `view` was read."""
+    return tuple(UnchangedUnder((kind,), view.revision) for kind in _PROMISES)
+
+
 def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
     """Return the commit that creates `tenant` or changes its quota.
 
@@ -81,7 +86,7 @@ def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
         QuotaExceeded: If a host of the tenant cannot reserve the new quota.
     """
     commit = Commit(
-        requirements=tuple(UnchangedUnder((kind,), view.revision) for kind in _PROMISES),
+        requirements=promises_unchanged(view),
         changes=(Put(tenant),),
         because=f"the quota of tenant {tenant.tenant} was changed",
     )

@@ -19,6 +19,14 @@ Path = tuple[str, ...]
 """The key of a record: its kind, followed by the names that identify it."""
 
 
+class ExecutorId(NamedTuple):
+    """One generation of a tenant's executor on a host."""
+
+    worker: WorkerId
+    tenant: TenantId
+    generation: int
+
+
 class DatasetId(NamedTuple):
     """A dataset's full name."""
 

@@ -1,4 +1,4 @@
-"""The records with which the leader, hosts and gateways register themselves.
+"""The records with which masters, hosts and gateways register themselves.
 
 Every record except `ClusterMeta` is attached to a lease and is deleted when the lease ends. The
 revision at which a record was created is called its incarnation. Incarnations never repeat, so they
@@ -14,6 +14,7 @@ from typing import ClassVar, Final
 from accel_dask.model.ids import (
     DatasetId,
     EpochNumber,
+    ExecutorId,
     GatewayId,
     Path,
     Revision,
@@ -21,14 +22,30 @@ from accel_dask.model.ids import (
     WorkerId,
 )
 from accel_dask.model.serving.activity import Activity, TenantLatency, TenantReuse
+from accel_dask.model.versions import FIRST_PROTOCOL
 
 _NEVER: Final = Revision(0)
 _IDLE: Final = Activity()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class AcceptedKey:
+    """A cluster key that is accepted in signatures, although it is not the key that signs."""
+
+    key: str
+    """The secret key, in hexadecimal."""
+    until_ms: int = 0
+    """The Unix time at which the key expires, or 0 while a rotation is in progress."""
+
+
+def unexpired(keys: tuple[AcceptedKey, ...], now_ms: float) -> tuple[bytes, ...]:
+    """Return those of `keys` that have not expired at the Unix time `now_ms`."""
+    return tuple(bytes.fromhex(one.key) for one in keys if not 0 < one.until_ms <= now_ms)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterMeta:
-    """The cluster's identity. It is written once, and again whenever a backup is restored."""
+    """The cluster's identity and keys. It changes when a backup is restored or a key is rotated."""
 
     KIND: ClassVar[str] = "meta"
 
@@ -42,6 +59,10 @@ class ClusterMeta:
     """The cluster's secret key, in hexadecimal. The keys that sign tickets and bearer tokens are
     derived from it.
     """
+    first_epoch: int = 1
+    """The lowest number that a new epoch may have. It is raised when a backup is restored."""
+    accepted_keys: tuple[AcceptedKey, ...] = ()
+    """The keys that precede or follow `ticket_key` in a rotation. See `admin.keys`."""
 
     @property
     def path(self) -> Path:
@@ -65,6 +86,28 @@ class Leader:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Master:
+    """A running master, which is either the leader or a standby."""
+
+    KIND: ClassVar[str] = "master"
+
+    master: str
+    address: str
+    """The address of the master's Dask scheduler."""
+    version: str
+    protocol: int
+    dask_version: str
+    is_reachable: bool = False
+    """Whether a host has recently reached the master's scheduler. Hosts test this only in a cluster
+    with several masters.
+    """
+
+    @property
+    def path(self) -> Path:
+        return master_path(self.address)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Worker:
     """A host that can store shards and run executors."""
 
@@ -81,9 +124,13 @@ class Worker:
     """Whether the shard directory is on an in-memory file system."""
     enforcement: str
     """A description of how quotas are enforced on this host."""
+    zone: str = ""
+    """The host's failure domain, or empty if it is unknown."""
     isolation: str = ""
     """A description of how executors are isolated from other tenants' files on this host."""
     version: str
+    protocol: int = FIRST_PROTOCOL
+    dask_version: str = ""
 
     @property
     def path(self) -> Path:
@@ -170,6 +217,18 @@ class Gateway:
     """
     mismatches: tuple[Mismatch, ...] = ()
     """The wrong results that this gateway has found. No gateway reads a rollup listed here."""
+    unreachable: tuple[WorkerId, ...] = ()
+    """The hosts that this gateway's probes cannot reach."""
+    unreached: tuple[ExecutorId, ...] = ()
+    """The executors on other hosts that the gateway cannot reach, or has not probed yet."""
+    probed_revision: Revision = _NEVER
+    """The revision up to which `unreachable` and `unreached` cover all READY executors. It is 0
+    until the gateway's first probes have finished.
+    """
+    unservable: tuple[DatasetId, ...] | None = None
+    """The datasets that have a shard for which this gateway knows no reachable executor. None if
+    the gateway does not report this. See `model/servable.py`.
+    """
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
     """The replaced epochs that are still in use by open transactions on this gateway."""
     life_sign_in: str = ""
@@ -193,10 +252,16 @@ class Gateway:
     activity: Activity = _IDLE
     admission: tuple[TenantLoad, ...] = ()
     engines: tuple[EngineLoad, ...] = ()
+    version: str = ""
+    protocol: int = FIRST_PROTOCOL
 
     @property
     def path(self) -> Path:
         return (Gateway.KIND, self.gateway)
+
+    def reaches(self, executor: ExecutorId) -> bool:
+        """Return whether the gateway can reach an executor that existed at `probed_revision`."""
+        return executor.worker not in self.unreachable and executor not in self.unreached
 
     def revision_for(self, tenant: TenantId) -> Revision:
         """Return the earliest revision with which new queries of `tenant` may be routed."""
@@ -238,6 +303,10 @@ class FencingToken:
 
 META_PATH: Path = (ClusterMeta.KIND,)
 LEADER_PATH: Path = (Leader.KIND,)
+
+
+def master_path(address: str) -> Path:
+    return (Master.KIND, address)
 
 
 def worker_path(worker: WorkerId) -> Path:

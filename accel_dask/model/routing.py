@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from copy import copy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from accel_dask.model.cluster import ClusterView
@@ -16,7 +16,16 @@ from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Rollup
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.datasets.snapshot import Column, SnapshotId
-from accel_dask.model.ids import DatasetId, EpochNumber, Revision, ShardId, TenantId, WorkerId
+from accel_dask.model.ids import (
+    DatasetId,
+    EpochNumber,
+    ExecutorId,
+    Revision,
+    ShardId,
+    TenantId,
+    WorkerId,
+)
+from accel_dask.model.member import AcceptedKey
 from accel_dask.model.missing import why_missing
 from accel_dask.model.names import folded
 from accel_dask.model.serving.executor import (
@@ -48,6 +57,12 @@ class ExecutorRoute:
     address: str
     attachments: frozenset[Attachment]
     kind: ExecutorKind = ExecutorKind.HOT
+    is_unreachable: bool = False
+    """Whether this gateway's probes of the executor fail. Queries use it only as a last resort."""
+
+    @property
+    def executor_id(self) -> ExecutorId:
+        return ExecutorId(self.worker, self.tenant, self.generation)
 
     @property
     def is_cold(self) -> bool:
@@ -134,6 +149,7 @@ class FallbackRoute:
 
 _DEFAULT_QUOTA: Final = Quota()  # shared, because every query looks up a quota several times
 _LOST: Final = "lost executors"
+_UNREACHABLE: Final = "unreachable executors"
 _DISABLED: Final = "disabled rollups"
 
 DisabledRollups = frozenset[tuple[DatasetId, str]]
@@ -187,6 +203,8 @@ class RoutingTable:
         """The cluster's secret key, or empty if it has not been created yet. `tenant_key` uses it
         to derive the keys that sign tickets.
         """
+        self.accepted_keys: tuple[AcceptedKey, ...] = ()
+        """The other keys that are accepted during and after a rotation of `ticket_key`."""
         self.declared = ByDataset[bool]().changed(dict.fromkeys(declared, True))
         """All declared datasets, including those without a READY epoch."""
         self.failures = ByDataset[str]().changed(failures or {})
@@ -328,6 +346,7 @@ class Router:
         self._view = ClusterView(0, {})
         self._lost: tuple[Executor, ...] = ()
         self._disabled: DisabledRollups = frozenset()
+        self._unreachable: frozenset[ExecutorId] = frozenset()
         self._table = RoutingTable(0, {}, {}, {}, b"")
 
     def table(
@@ -335,16 +354,18 @@ class Router:
         view: ClusterView,
         lost: tuple[Executor, ...] = (),
         disabled: DisabledRollups = frozenset(),
+        unreachable: frozenset[ExecutorId] = frozenset(),
     ) -> RoutingTable:
         """Return the routing table for `view`.
 
         If a host has several generations of an executor for an epoch, queries go only to the newest
-        one. Older generations finish their running queries and exit.
+        reachable one. Older generations finish their running queries and exit.
 
         Args:
             lost: Executors that may still be running although their records have been deleted. They
                 are used only if some shards of an epoch would otherwise be unavailable.
             disabled: The rollups that queries must not read.
+            unreachable: The executors that the gateway's probes cannot reach.
         """
         ticket_key = bytes.fromhex(view.meta.ticket_key) if view.meta else b""
         if lost != self._lost:
@@ -354,11 +375,16 @@ class Router:
         for dataset, _ in disabled ^ self._disabled:
             self._entries.touch((_DISABLED, *dataset))
         self._disabled = disabled
+        if unreachable is not self._unreachable:
+            for tenant in {key.tenant for key in unreachable ^ self._unreachable}:
+                self._entries.touch((_UNREACHABLE, tenant))
+            self._unreachable = unreachable
         changed = self._entries.update(view, self._entry)
         table = self._table.changed(
             {DatasetId._make(key): entry or _Entry() for key, entry in changed.items()}
         )
         table.revision, table.ticket_key = view.revision, ticket_key
+        table.accepted_keys = view.meta.accepted_keys if view.meta else ()
         if any(view.changes_since(self._view, Tenant)):
             table.quotas = {tenant.tenant: tenant.quota for tenant in view.records(Tenant)}
         if any(view.changes_since(self._view, User)):
@@ -389,13 +415,14 @@ class Router:
         record = view.rollups(epoch.dataset_id, epoch.number)
         rollups = [s for s in record.rollups if any(f.ready for f in s.files)] if record else []
         holders = _executors_by_epoch(view, epoch.tenant).get(key, [])
-        newest = _newest(holders)
+        view.read((_UNREACHABLE, epoch.tenant))
+        newest = _newest(holders, self._unreachable)
         missing = why_missing(view, epoch, _attached(newest))
         if missing:
             view.read((_LOST, epoch.tenant))
             lost = _by_epoch(view, (e for e in self._lost if e.tenant == epoch.tenant))
             if key in lost:
-                newest = _newest((*holders, *lost[key]))
+                newest = _newest((*holders, *lost[key]), self._unreachable)
                 missing = why_missing(view, epoch, _attached(newest))
         view.read((_DISABLED, *epoch.dataset_id))
         return DatasetRoute(
@@ -505,14 +532,21 @@ def _by_epoch(view: ClusterView, executors: Iterable[Executor]) -> _ByEpoch:
     return by_epoch
 
 
-def _newest(holders: Iterable[_ExecutorShards]) -> tuple[_ExecutorShards, ...]:
-    """Return the newest hot executor and the newest cold executor of each host in `holders`."""
+def _newest(
+    holders: Iterable[_ExecutorShards], unreachable: frozenset[ExecutorId]
+) -> tuple[_ExecutorShards, ...]:
+    """Return the newest hot executor and the newest cold executor of each host in `holders`.
+
+    An older executor is chosen instead if only that one is reachable, and it has the same shards.
+    """
     newest: dict[tuple[WorkerId, ExecutorKind], _ExecutorShards] = {}
-    for executor in holders:
-        key = (executor[0].worker, executor[0].kind)
+    for executor, shards in sorted(holders, key=lambda holder: -holder.executor.generation):
+        key = (executor.worker, executor.kind)
         known = newest.get(key)
-        if known is None or known[0].generation < executor[0].generation:
-            newest[key] = executor
+        if unreachable and executor.executor_id in unreachable:
+            newest.setdefault(key, _ExecutorShards(replace(executor, is_unreachable=True), shards))
+        elif known is None or (known.executor.is_unreachable and {*known.shards} <= {*shards}):
+            newest[key] = _ExecutorShards(executor, shards)
     return tuple(newest[key] for key in sorted(newest))
 
 

@@ -58,7 +58,8 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         return replace(draft, candidates=tuple(capable), cold=missing, reasons=reasons)
     # With a LIMIT, the query may find enough rows without the executors that just failed, so prefer
     # a coordinator that is not one of them.
-    avoid = context.avoid if context.avoid and may_skip_parts(draft) else frozenset()
+    failed = context.avoid | _unreachable(placement.hot)
+    avoid = failed if failed and may_skip_parts(draft) else frozenset()
     spread = _spread(placement, missing, avoid)
     peers = len({share.executors[0].address for share in spread.shares})
     reason = (
@@ -168,7 +169,13 @@ def _placement(draft: QueryDraft, context: PlanContext) -> _Placement:
         attached=attached,
         max_cold_bytes=context.quota.max_cold_scan_bytes,
     )
-    return _without(placement, context.avoid) if context.avoid else placement
+    for avoid in (_unreachable(ordered), context.avoid):
+        placement = _without(placement, avoid) if avoid else placement
+    return placement
+
+
+def _unreachable(executors: Iterable[ExecutorRoute]) -> frozenset[str]:
+    return frozenset(executor.address for executor in executors if executor.is_unreachable)
 
 
 def _without(placement: _Placement, avoid: frozenset[str]) -> _Placement:
@@ -196,12 +203,13 @@ def executors_of(context: PlanContext) -> tuple[ExecutorRoute, ...]:
 def in_order(executors: Iterable[ExecutorRoute], seed: str) -> list[ExecutorRoute]:
     """Sort executors by rendezvous hashing, so that each seed consistently prefers one host.
 
-    Among the executors of one host, the newest generation comes first.
+    Among the executors of one host, the newest generation comes first. Unreachable executors come
+    last.
     """
 
     def rank(executor: ExecutorRoute) -> bytes:
         chosen = hashlib.sha256(f"{seed}|{executor.worker}".encode()).digest()
-        return chosen + (2**63 - executor.generation).to_bytes(8)
+        return bytes([executor.is_unreachable]) + chosen + (2**63 - executor.generation).to_bytes(8)
 
     return sorted(executors, key=rank)
 

@@ -13,6 +13,7 @@ import logging
 import threading
 import time
 from collections import deque
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
@@ -35,23 +36,28 @@ from accel_dask.metastore.records import commit_records
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import decode
 from accel_dask.model.commit import Commit, fencing_token
+from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import EpochState, ShardSummary
 from accel_dask.model.datasets.load_plan import LoadOrder, LoadPlan
 from accel_dask.model.ids import WorkerId
-from accel_dask.model.member import META_PATH, FencingToken, Leader
+from accel_dask.model.member import META_PATH, FencingToken, Leader, Master
 from accel_dask.scheduler_plugin.advisor.advisor import Advisor
 from accel_dask.scheduler_plugin.ages import ChangeTimes
 from accel_dask.scheduler_plugin.benefit.balancer import Balancer
+from accel_dask.scheduler_plugin.direct_loads import Disconnections, direct_load_commits
+from accel_dask.scheduler_plugin.direct_loads import Load as Load  # noqa: PLC0414 - part of this API
 from accel_dask.scheduler_plugin.epochs.cleanup import needed_digests
 from accel_dask.scheduler_plugin.epochs.opening import PlannedPublish
 from accel_dask.scheduler_plugin.epochs.requests import OpenSource, Publishing
 from accel_dask.scheduler_plugin.history import HistoryCheck
 from accel_dask.scheduler_plugin.jobs import Jobs
 from accel_dask.scheduler_plugin.merges.merging import Merging
+from accel_dask.scheduler_plugin.moves.mover import Mover, Rebalancer
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.reconcile import Reconciler, fail_epoch
 from accel_dask.scheduler_plugin.round import Round
+from accel_dask.system.health import ProcessHealth, why_stuck
 
 logger = logging.getLogger(__name__)
 
@@ -60,15 +66,12 @@ _STUCK_SECONDS: Final = 30.0
 """The control loop is considered stuck if one round takes this long. The limit is generous, because
 a round may take several seconds on a busy machine.
 """
+_SILENT_SECONDS: Final = 10.0
+"""A master is not ready if the metastore has not responded for this long."""
+_STUCK_WITH_STANDBY_SECONDS: Final = 10.0
+"""The limit for one round if another master could take over."""
+_SLOW_ROUND_MEMORY_SECONDS: Final = 600.0
 _BLOBS: Final = "blobs"
-
-
-@dataclass(frozen=True, slots=True)
-class Load:
-    """A shard load that should run, together with the instructions for its loader process."""
-
-    wanted: WantedLoad
-    order: LoadOrder
 
 
 class Loads(Protocol):
@@ -79,6 +82,9 @@ class Loads(Protocol):
 
     def busy_hosts(self) -> frozenset[WorkerId]:
         """Return the hosts where other Dask tasks have been blocking pending loads for a while."""
+
+    def connected_hosts(self) -> Container[WorkerId]:
+        """Return the hosts that can receive loads through `want`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +107,7 @@ class Controller:
         address: str,
         open_source: OpenSource,
         loads: Loads,
+        may_lead: Callable[[], bool] = lambda: True,
     ) -> None:
         self._store = store
         self._settings = settings
@@ -108,6 +115,7 @@ class Controller:
         self._wake = threading.Event()
         self._closing = threading.Event()
         self._progress = time.monotonic()
+        self._slow_until = 0.0
         self._min_revision = 0
         self._is_uncertain = False
         self._term: FencingToken | None = None
@@ -122,7 +130,10 @@ class Controller:
         self._events: deque[MasterEvent] = deque(maxlen=_MAX_EVENTS)
         self._change_times = ChangeTimes()
         self._reconciler = Reconciler()
+        self._mover = Mover()
+        self._rebalancer = Rebalancer()
         self._wanted = WantedLoads()
+        self._disconnections = Disconnections()
         self._jobs = Jobs(self._wake.set)
         self._publishing = Publishing(
             store, settings.master, self._jobs, open_source, self._makes_room, self._could_evict
@@ -136,7 +147,8 @@ class Controller:
             store,
             lambda: Leader(master=master, address=address, elected_at_ns=time.time_ns()),
             settings.master.lease_seconds,
-            may_renew=self._is_progressing,
+            may_renew=self.is_progressing,
+            may_lead=may_lead,
             on_elected=lambda _: self._wake.set(),
             on_lost=self._wake.set,
         )
@@ -151,6 +163,24 @@ class Controller:
     def is_leader(self) -> bool:
         return self._campaign.token() is not None
 
+    def health(self) -> ProcessHealth:
+        """Return the master's health checks. A standby is ready if it could take over."""
+        return ProcessHealth(
+            role="master",
+            why_not_alive=lambda: why_stuck("The control loop", self._progress),
+            why_not_ready=self._why_not_ready,
+            last_contact=lambda: self._mirror.last_contact,
+        )
+
+    def _why_not_ready(self) -> str:
+        if self._closing.is_set():
+            return "The master is shutting down."
+        if not self._thread.is_alive():
+            return "The master is starting."
+        if (silence := time.monotonic() - self._mirror.last_contact) > _SILENT_SECONDS:
+            return f"The metastore has not responded for {silence:.0f} s."
+        return ""
+
     def story(self) -> tuple[MasterEvent, ...]:
         """Return this master's recent actions and their reasons, oldest first."""
         return tuple(self._events)
@@ -160,8 +190,10 @@ class Controller:
 
         Raises:
             StoreUnavailable: If the records could not be listed in time.
+            VersionMismatch: If the cluster runs an incompatible version.
         """
         self._mirror.start(timeout_seconds)
+        check_compatible(self._mirror.view)
         self._campaign.start()
         self._thread.start()
 
@@ -175,14 +207,24 @@ class Controller:
         self._campaign.close()
         self._mirror.close()
 
-    def _is_progressing(self) -> bool:
+    def hang_seconds(self) -> float:
+        """Return how long this master may go without progress before it gives up its lease.
+
+        The limit is shorter if another master could take over. A master that has recently recovered
+        from a long round keeps the longer limit. Otherwise, on overloaded machines, the masters
+        would keep replacing each other.
+        """
+        is_replaceable = len(self.view.names(Master)) > 1 and time.monotonic() > self._slow_until
+        limit = _STUCK_WITH_STANDBY_SECONDS if is_replaceable else _STUCK_SECONDS
+        return max(limit, 3 * self._settings.master.tick_seconds)
+
+    def is_progressing(self) -> bool:
         """Return whether the control loop has made progress recently.
 
         The leader's lease is renewed only while this is True, so a stuck master loses its
         leadership.
         """
-        timeout = max(_STUCK_SECONDS, 3 * self._settings.master.tick_seconds)
-        return time.monotonic() - self._progress < timeout
+        return time.monotonic() - self._progress < self.hang_seconds()
 
     def _run(self) -> None:
         while not self._closing.is_set():
@@ -195,6 +237,8 @@ class Controller:
                 logger.exception(
                     "This round of the control loop failed; retrying at the next change or tick."
                 )
+            if not self.is_progressing():
+                self._slow_until = time.monotonic() + _SLOW_ROUND_MEMORY_SECONDS
             self._progress = time.monotonic()
             self._wake.wait(self._settings.master.tick_seconds)
 
@@ -238,11 +282,11 @@ class Controller:
         ages = self._change_times.observe(view, time.monotonic(), self._loads.busy_hosts())
         round_ = Round(view, time.time_ns(), self._settings.master, token, ages)
         written = [self._apply(commit) for commit in self._reconciler.commits(round_)]
-        if not any(written):
+        if not any(written) and not self._move_replicas(round_):
             for commit in self._publishing.commits(round_):
                 if self._apply(commit):
                     return
-            self._want_loads(round_)
+            direct = self._want_loads(round_)
             self._publishing.run_maintenance(round_)
             # Never merge and delete blobs at the same time. A merge might store a load plan while
             # an identical plan is being deleted.
@@ -255,6 +299,14 @@ class Controller:
                 self._apply(note)
             if not self._is_behind(round_) and not self._is_uncertain:
                 any(map(self._apply, self._advisor.commits(round_)))
+            for commit in direct:
+                self._apply(commit)
+
+    def _move_replicas(self, round_: Round) -> bool:
+        """Apply the next step of a move of replicas, and return whether there was one."""
+        return any(
+            map(self._apply, self._mover.commits(round_) or self._rebalancer.commits(round_))
+        )
 
     def _makes_room(self, round_: Round, planned: PlannedPublish) -> bool:
         return self.balancer.makes_room(
@@ -292,7 +344,10 @@ class Controller:
         self._record_event("this master is no longer the leader")
         self._change_times = ChangeTimes()
         self._reconciler = Reconciler()
+        self._mover = Mover()
+        self._rebalancer = Rebalancer()
         self._wanted = WantedLoads()
+        self._disconnections = Disconnections()
         self._publishing.end_term()
         self.balancer = Balancer(self._store, self._jobs)
         self._advisor = Advisor(self._store)
@@ -338,7 +393,8 @@ class Controller:
 
     # -- Loads
 
-    def _want_loads(self, round_: Round) -> None:
+    def _want_loads(self, round_: Round) -> tuple[Commit, ...]:
+        """Pass the loads of connected hosts to Dask, and return the commits that send the rest."""
         loads = []
         for wanted in self._wanted.of(round_.view):
             try:
@@ -349,7 +405,9 @@ class Controller:
                 self._fail_unreadable(round_, wanted, error)
             else:
                 loads.append(Load(wanted, order))
-        self._loads.want(tuple(loads))
+        direct = self._disconnections.observe(round_, self._loads.connected_hosts())
+        self._loads.want(tuple(load for load in loads if load.wanted.worker not in direct))
+        return tuple(direct_load_commits(round_, direct, loads))
 
     def _order(self, view: ClusterView, wanted: WantedLoad) -> LoadOrder:
         tenant = view.tenant(wanted.dataset_id.tenant)

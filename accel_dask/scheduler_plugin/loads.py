@@ -16,6 +16,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from distributed import Client, Status
+from distributed.metrics import time as dask_time
+from distributed.scheduler import heartbeat_interval
 
 from accel_dask.model.codec import encode
 from accel_dask.model.ids import EpochNumber, ShardId, WorkerId
@@ -49,6 +51,10 @@ _BUSY_SECONDS: Final = 10.0
 _STEP_SECONDS: Final = 60.0
 """The timeout for calls to the Dask scheduler. The scheduler runs in this process and normally
 responds immediately.
+"""
+_MISSED_HEARTBEATS: Final = 6
+"""A Dask worker counts as disconnected after it has missed this many heartbeats. Dask itself needs
+at least 30 s to notice a network partition.
 """
 _TICK_SECONDS: Final = 0.5
 _MAX_SPAN_ENTRIES: Final = 100
@@ -99,6 +105,8 @@ class LoadDispatcher:
         other Dask tasks keep one of its loads from starting.
         """
         self._busy_hosts: frozenset[WorkerId] = frozenset()
+        self._connected_hosts: frozenset[WorkerId] = frozenset()
+        self._connected_until = 0.0
         self._client: Any = None
         self._anchor: Any = None
         self._closing_client: asyncio.Future[None] | None = None
@@ -141,6 +149,16 @@ class LoadDispatcher:
     def busy_hosts(self) -> frozenset[WorkerId]:
         return self._busy_hosts
 
+    def connected_hosts(self) -> frozenset[WorkerId]:
+        # If the scheduler's event loop is blocked, the set is outdated and no load is delivered.
+        return self._connected_hosts if time.monotonic() < self._connected_until else frozenset()
+
+    def _update_connected_hosts(self) -> None:
+        workers = self._scheduler.workers.values()
+        seconds = _MISSED_HEARTBEATS * heartbeat_interval(len(workers))
+        oldest, self._connected_until = dask_time() - seconds, time.monotonic() + seconds
+        self._connected_hosts = frozenset(w.name for w in workers if w.last_seen > oldest)
+
     def _set_wanted(self, loads: tuple[Load, ...]) -> None:
         if loads != self._wanted:
             self._wanted = loads
@@ -153,6 +171,7 @@ class LoadDispatcher:
                     await self._changed.wait()
             self._changed.clear()
             try:
+                self._update_connected_hosts()
                 self._update_busy_hosts(time.monotonic())
                 if (self._wanted or self._runs) and await self._is_connected():
                     async with asyncio.timeout(_STEP_SECONDS):

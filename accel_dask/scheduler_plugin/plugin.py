@@ -18,23 +18,32 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NoReturn
 
+import distributed
 from distributed import SchedulerPlugin
 from prometheus_client import REGISTRY
+from prometheus_client.registry import Collector
 from tornado.ioloop import PeriodicCallback
 
+from accel_dask import __version__
 from accel_dask.config import load_settings
 from accel_dask.connectors.registry import open_source
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.certificate_reports import CertificateReporter
 from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.notices import notify
 from accel_dask.metastore.records import ensure_meta
 from accel_dask.model.ids import DatasetId, TenantId
-from accel_dask.model.member import Gateway
+from accel_dask.model.member import Gateway, Master
+from accel_dask.model.versions import PROTOCOL
+from accel_dask.scheduler_plugin.candidacy import Candidacy
 from accel_dask.scheduler_plugin.controller import Controller
 from accel_dask.scheduler_plugin.loads import LoadDispatcher
+from accel_dask.scheduler_plugin.moves.dask_scaling import DaskScaling, removable_hosts
 from accel_dask.scheduler_plugin.placement.locality import ShardPlaces
+from accel_dask.scheduler_plugin.status.evidence import NO_PROBES
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
+from accel_dask.scheduler_plugin.status.probes import Prober
 from accel_dask.scheduler_plugin.status.queries import tenant_statistics
 from accel_dask.scheduler_plugin.status.summary import summarize
 from accel_dask.scheduler_plugin.status_records import (
@@ -43,9 +52,11 @@ from accel_dask.scheduler_plugin.status_records import (
     Summary,
     to_json,
 )
-from accel_dask.system.access import read_token
+from accel_dask.system.certificate_expiry import CertificateCollector
 from accel_dask.system.dask_history import FORGET_MS, forget_task_keys
+from accel_dask.system.health import HealthCollector
 from accel_dask.system.heap import TRIM_MS, trim_heap
+from accel_dask.system.reloading import WatchedToken
 
 logger = logging.getLogger(__name__)
 
@@ -71,11 +82,15 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         """
         self._on_opened = on_opened
         self._store: StateStore | None = None
-        self._collector: AccelCollector | None = None
+        self._collectors: list[Collector] = []
         self._loads: LoadDispatcher | None = None
+        self._candidacy: Candidacy | None = None
+        self._prober: Prober | None = None
+        self._scaling: DaskScaling | None = None
         self._places = ShardPlaces()
-        self.publish_token = ""
-        """The token that the webhook requires, or empty if the webhook is disabled."""
+        self._certificates: CertificateReporter | None = None
+        self.publish_token: Callable[[], str] = str
+        """Returns the token that the webhook requires, or "" if the webhook is disabled."""
         self.controller: Controller | None = None
         self.samples: deque[tuple[float, dict[str, dict[str, float]]]] = deque(maxlen=_SAMPLES)
         """One sample per second: the wall-clock time and the result of `tenant_statistics`."""
@@ -90,24 +105,45 @@ class AccelSchedulerPlugin(SchedulerPlugin):
 
     async def _start(self, scheduler: Any) -> None:
         settings = load_settings()
-        self.publish_token = read_token(settings.web.publish_token_file)
+        self.publish_token = WatchedToken("web.publish_token_file", settings.web.publish_token_file)
         module, function = _RUN_LOAD
         loads = LoadDispatcher(scheduler, getattr(importlib.import_module(module), function))
-        self._store = store = open_store(settings.store, renew_in_subprocess=True)
+        self._store = store = open_store(
+            settings.store,
+            renew_in_subprocess=True,
+            hang_seconds=lambda: controller.hang_seconds(),  # noqa: PLW0108 - created below
+        )
         self._on_opened()
         await asyncio.to_thread(ensure_meta, store)
         master = f"{socket.gethostname()}-{os.getpid()}"
-        self.controller = Controller(
+        record = Master(
+            master=master,
+            address=scheduler.contact_address or scheduler.address,
+            version=__version__,
+            protocol=PROTOCOL,
+            dask_version=distributed.__version__,
+        )
+        self._candidacy = candidacy = Candidacy(store, record, settings.master.lease_seconds)
+        self.controller = controller = Controller(
             store,
             settings,
             master=master,
-            address=scheduler.address,
+            address=record.address,
             open_source=partial(open_source, extract_dir=settings.master.extract_dir),
             loads=loads,
+            may_lead=candidacy.may_lead,
         )
-        await asyncio.to_thread(self.controller.start)
+        await asyncio.to_thread(controller.start)
+        candidacy.start(lambda: controller.view, controller.is_progressing)
+        scheduler.handlers["accel_greet"] = lambda: candidacy.greeted(time.monotonic())
         self._loads = loads
         loads.start()
+        self._certificates = CertificateReporter(store, f"master {master}")
+        self._certificates.start()
+        self._prober = Prober(store, lambda: controller.view, lambda: controller.is_leader)
+        self._prober.start()
+        self._scaling = DaskScaling(scheduler, store, settings.master, lambda: controller.view)
+        self._scaling.install()
         self._register_with(scheduler)
         logger.info(
             "Master %s is running with the metastore at %s.",
@@ -125,32 +161,44 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         }.items():
             scheduler.periodic_callbacks[name] = repeated
             repeated.start()
-        self._collector = AccelCollector(self.state)
-        REGISTRY.register(self._collector)
+        assert self.controller is not None
+        self._collectors = [
+            AccelCollector(self.state),
+            HealthCollector(self.controller.health()),
+            CertificateCollector(),
+        ]
+        for collector in self._collectors:
+            REGISTRY.register(collector)
 
     async def before_close(self) -> None:
-        if self._collector is not None:
-            REGISTRY.unregister(self._collector)
-            self._collector = None
+        while self._collectors:
+            REGISTRY.unregister(self._collectors.pop())
+        if self._certificates is not None:
+            self._certificates.close()
+        if self._prober is not None:
+            self._prober.close()
         if self._loads is not None:
             await self._loads.close()
         if self.controller is not None:
             await asyncio.to_thread(self.controller.close)
+        if self._candidacy is not None:
+            await asyncio.to_thread(self._candidacy.close)
         if self._store is not None:
             await asyncio.to_thread(self._store.close)
 
     def valid_workers_downscaling(self, scheduler: Any, workers: list[Any]) -> list[Any]:
         """Return the workers that Dask may remove when it scales the cluster down.
 
-        Workers whose hosts store shards are excluded. They serve queries even though Dask sees no
-        tasks on them.
+        Workers whose hosts store shards serve queries even though Dask sees no tasks on them. See
+        `removable_hosts`.
         """
         del scheduler
         if self.controller is None:
             return []
         view = self.controller.view
-        in_use = {worker for worker, shards in view.wanted_shards.items() if shards}
-        return [worker for worker in workers if worker.name not in in_use]
+        needed = self._scaling.demand.hosts if self._scaling else len(view.workers)
+        removable = removable_hosts(view, [str(worker.name) for worker in workers], needed)
+        return [worker for worker in workers if str(worker.name) in removable]
 
     def update_graph(self, scheduler: Any, *, tasks: list[Any], **_: Any) -> None:
         """Schedule each user task on a host that has the task's shard in memory, where possible."""
@@ -167,6 +215,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         now_ns = time.time_ns()
         master = MasterStatus(
             is_leader=self.controller.is_leader,
+            desired_hosts=self._scaling.demand.hosts if self._scaling else 0,
             loads=tuple(load.name for load in self._loads.running()) if self._loads else (),
             story=tuple(
                 MasterEvent(
@@ -176,7 +225,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
             ),
         )
         residency = self.controller.balancer.report(now_ns)
-        return summarize(self.controller.view, now_ns, residency, master)
+        probes = self._prober.latest if self._prober else NO_PROBES
+        return summarize(self.controller.view, now_ns, residency, master, probes)
 
     async def request_publish(
         self, tenant: str, dataset: str, snapshot: str | None, requested_by: str
@@ -199,6 +249,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         if self.controller is not None:
             gateways = self.controller.view.records(Gateway)
             self.samples.append((time.time(), tenant_statistics(gateways)))
+        if self._scaling is not None:
+            self._scaling.sample()
 
     # RPC handlers. They take and return plain values, and their exceptions reach the caller.
 

@@ -10,11 +10,13 @@ from distributed.http.health import HealthHandler
 from accel_dask.config import load_settings
 from accel_dask.errors import ConfigError
 from accel_dask.scheduler_plugin.pages import dashboard
+from accel_dask.scheduler_plugin.pages.checks import CheckHandler
 from accel_dask.scheduler_plugin.pages.web_guard import check_guarded, guard_pages
 from accel_dask.scheduler_plugin.pages.webhook import PublishHandler
 from accel_dask.scheduler_plugin.plugin import AccelSchedulerPlugin, end_scheduler
 from accel_dask.system import server_extra  # noqa: F401 - the import order matters
 from accel_dask.system.access import warn_if_open
+from accel_dask.system.dask_certificates import reload_dask_certificates
 from accel_dask.system.dask_history import shorten_history
 from accel_dask.system.heap import share_one_arena
 from accel_dask.system.logs import configure_logging_in_dask
@@ -25,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 def _set_up_pages() -> None:
     try:
-        guard_pages(load_settings().web, (HealthHandler, PublishHandler))
+        guard_pages(load_settings().web, (HealthHandler, CheckHandler, PublishHandler))
     except ConfigError as error:
         end_scheduler(error)
     dashboard.register_pages()
@@ -39,10 +41,11 @@ _set_up_pages()
 
 def dask_setup(scheduler: Any) -> None:
     """Install the plugin. Dask calls this once the scheduler is listening."""
-    configure_logging_in_dask()
+    configure_logging_in_dask(load_settings().log, "master")
     share_one_arena()
     try:
         check_guarded(scheduler)
+        reload_dask_certificates(scheduler, "scheduler")
     except ConfigError as error:
         end_scheduler(error)
     warn_if_open(scheduler.listen_address, logger)

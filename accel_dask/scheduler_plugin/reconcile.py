@@ -34,6 +34,7 @@ from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.datasets.snapshot import IdleDeletes
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
+from accel_dask.model.moves import open_hosts
 from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState, executor_path
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.placement import Placement, Serving, placement_path, serving_path
@@ -68,6 +69,7 @@ from accel_dask.scheduler_plugin.merges.steps import end_merge, why_merged_epoch
 from accel_dask.scheduler_plugin.placement.budget import COLD_EPOCHS
 from accel_dask.scheduler_plugin.placement.executor_plans import executor_commit, first_cold_commits
 from accel_dask.scheduler_plugin.placement.hosts import Hosts
+from accel_dask.scheduler_plugin.reach import why_unreachable
 from accel_dask.scheduler_plugin.rollup_files.commits import rollup_commits
 from accel_dask.scheduler_plugin.rollup_files.waits import waits_for_executors, waits_for_files
 from accel_dask.scheduler_plugin.round import (
@@ -455,7 +457,8 @@ def _validate(
 ) -> Iterator[Commit]:
     """Advance a VALIDATING epoch: to READY when executors have attached all of its shards.
 
-    The epoch fails if an executor fails, or if the executors take too long to start.
+    The epoch fails if an executor fails, if the executors take too long to start, or if gateways
+    cannot reach them.
     """
     view, record = round_.view, placement.record
     lost = _lost_since_loading(round_, epoch, record, planned)
@@ -469,8 +472,10 @@ def _validate(
         executor = executor_path(plan.worker, plan.tenant, plan.generation)
         yield fail_epoch(round_, epoch, because, (record.path, plan.path, executor))
         return
-    if executors_of(view, epoch) is not None:
-        if not waits_for_executors(round_, epoch):
+    if (plans := executors_of(view, epoch)) is not None:
+        if because := why_unreachable(round_, epoch, plans):
+            yield fail_epoch(round_, epoch, because, (record.path,))
+        elif not waits_for_executors(round_, epoch):
             yield from _serve(round_, epoch)
     elif round_.ages.exceeds(epoch.path, round_.settings.validate_seconds):
         waited = f"its executors were not READY within {round_.settings.validate_seconds:g} s"
@@ -595,7 +600,7 @@ def _keep_replicated(
     live = round_.view.workers
     alive = (sum(worker in live for worker in workers) for workers in placement.groups if workers)
     fewest = min(alive, default=epoch.replicas)
-    if fewest >= epoch.replicas or fewest >= len(live):
+    if fewest >= epoch.replicas or fewest >= len(open_hosts(round_.view, epoch.tenant)):
         return
     try:
         hosts = planned.place_again(epoch, placement)

@@ -27,8 +27,10 @@ class Severity(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """One finding of the health check."""
+    """One finding of the health check. Create it with `Condition.problem`."""
 
+    code: str
+    """The name of the problem's `Condition`."""
     severity: Severity
     subject: str
     """The affected dataset or cluster component."""
@@ -241,6 +243,18 @@ class ResidencyReport:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class MasterRow:
+    """A running master."""
+
+    master: str
+    address: str
+    is_leader: bool
+    version: str
+    protocol: int
+    dask_version: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class HostRow:
     """A live host."""
 
@@ -260,6 +274,7 @@ class HostRow:
     enforcement: str
     isolation: str
     version: str
+    protocol: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -269,6 +284,8 @@ class GatewayRow:
     gateway: str
     address: str
     endpoints: tuple[str, ...]
+    version: str
+    protocol: int
     applied_revision: int
     up_seconds: float | None
     queries: int
@@ -367,6 +384,8 @@ class MasterStatus:
     """State that exists only in a master's process and not in the metastore."""
 
     is_leader: bool = False
+    desired_hosts: int = 0
+    """The number of hosts that the cluster needs for its datasets and queries."""
     loads: tuple[str, ...] = ()
     story: tuple[MasterEvent, ...] = ()
 
@@ -382,6 +401,7 @@ class Summary:
     revision: int
     leader: str
     leader_address: str
+    masters: tuple[MasterRow, ...]
     datasets: tuple[DatasetRow, ...]
     epochs: tuple[EpochRow, ...]
     requests: tuple[RequestRow, ...]

@@ -1,4 +1,4 @@
-"""Access control for Dask's ports, and for the web pages and metrics of schedulers and gateways."""
+"""Access control for Dask's ports, and for web pages and metrics."""
 
 from __future__ import annotations
 

@@ -1,10 +1,45 @@
-"""Removes the signatures of presigned URLs from logs, and configures logging in Dask processes."""
+"""Configures a process's log as text or JSON, and removes the signatures of presigned URLs."""
 
 from __future__ import annotations
 
+import json
 import logging
+import os
+import sys
+import threading
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from types import TracebackType
+from typing import Final
 
+from accel_dask.config import LogSettings
 from accel_dask.errors import without_signatures
+
+LOG_VARIABLES: Final = ("ACCEL_LOG_FORMAT", "ACCEL_LOG_LEVEL")
+"""The environment variables through which child processes inherit the [log] settings."""
+RECORD_FIELDS: Final = (
+    "role", "tenant", "query_id", "user", "dataset", "outcome", "total_ms", "rows", "trace_id",
+)  # fmt: skip
+"""The names that a logging call can pass in `extra` to add fields to a JSON line."""
+
+logged_query: Final[ContextVar[tuple[str, str] | None]] = ContextVar("logged_query", default=None)
+"""The ID and the tenant of the query that the current thread is running."""
+
+_TEXT_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+_OWN_LOGGERS: Final = ("accel_dask", "flightsql_gateway", "__main__")
+_LIBRARY_LEVELS: Final = {
+    "distributed.client": logging.WARNING,
+    "distributed.gc": logging.WARNING,
+    "bokeh": logging.ERROR,
+    "tornado": logging.CRITICAL,
+    "tornado.application": logging.ERROR,
+    "sqlglot": logging.ERROR,
+}
+"""The levels of noisy loggers. Except for sqlglot, whose warnings quote SQL, these are Dask's."""
+_FRAMES: Final = 50
 
 
 class _Record(logging.LogRecord):
@@ -28,21 +63,140 @@ class _Record(logging.LogRecord):
         self._traceback = text and without_signatures(text)
 
 
+class _TextFormatter(logging.Formatter):
+    """A formatter that includes tracebacks even if `sys.tracebacklimit` is 0."""
+
+    def formatException(  # noqa: N802 - logging's name
+        self,
+        ei: tuple[type[BaseException], BaseException, TracebackType | None]
+        | tuple[None, None, None],
+    ) -> str:
+        return "".join(traceback.format_exception(ei[1], limit=_FRAMES)).rstrip()
+
+
+class _JsonFormatter(_TextFormatter):
+    """Formats a record as one JSON object on one line."""
+
+    def __init__(self, process_fields: dict[str, str]) -> None:
+        super().__init__()
+        self._process_fields = process_fields
+
+    def format(self, record: logging.LogRecord) -> str:
+        line: dict[str, object] = {
+            "time": datetime.fromtimestamp(record.created, UTC).isoformat("T", "milliseconds"),
+            "level": record.levelname,
+            "logger": record.name,
+            "message": record.getMessage(),
+            "pid": record.process,
+            **self._process_fields,
+        }
+        if (query := logged_query.get()) is not None:
+            line["query_id"], line["tenant"] = query
+        extra = vars(record)
+        line |= {name: extra[name] for name in RECORD_FIELDS if extra.get(name) not in (None, "")}
+        if record.exc_info and record.exc_info[1] is not None:
+            line["exception"] = without_signatures(self.formatException(record.exc_info))
+        return json.dumps(line, default=str)
+
+
 def redact_logs() -> None:
     """Remove the signatures of presigned URLs from all future log records of this process."""
     logging.setLogRecordFactory(_Record)
 
 
-def configure_logging_in_dask() -> None:
-    """Add a handler to the `accel_dask` logger if it has none, and enable log redaction.
+@contextmanager
+def logging_query(query: tuple[str, str] | None) -> Iterator[None]:
+    """Add a query's ID and tenant to the JSON lines that this thread logs in the `with` block."""
+    token = logged_query.set(query)
+    try:
+        yield
+    finally:
+        logged_query.reset(token)
 
-    This is needed in Dask processes, because Dask configures only its own loggers.
+
+def configure_logging(
+    settings: LogSettings, role: str, *, tenant: str = "", text_format: str = _TEXT_FORMAT
+) -> None:
+    """Send the records of all loggers to standard error, replacing any earlier configuration.
+
+    Processes that this process starts later inherit `settings`.
+
+    Args:
+        role: The value of the `role` field of JSON lines, such as `gateway`.
+        tenant: The value of the `tenant` field, if the process serves only one tenant.
+        text_format: The layout of a line if the format is `text`.
     """
     redact_logs()
-    logger = logging.getLogger("accel_dask")
-    if logger.hasHandlers():
-        return
+    os.environ.update(log_environment(settings))
     handler = logging.StreamHandler()
-    handler.setFormatter(logging.Formatter("%(asctime)s - %(name)s - %(levelname)s - %(message)s"))
-    logger.addHandler(handler)
-    logger.setLevel(logging.INFO)
+    if settings.format == "json":
+        handler.setFormatter(
+            _JsonFormatter({"role": role} | ({"tenant": tenant} if tenant else {}))
+        )
+        logging.captureWarnings(True)
+        sys.excepthook = lambda _kind, error, _traceback: _log_uncaught(error)
+        threading.excepthook = lambda arguments: _log_uncaught(arguments.exc_value)
+    else:
+        handler.setFormatter(_TextFormatter(text_format))
+    level = logging.getLevelNamesMapping()[settings.level.upper()]
+    # At the level DEBUG, libraries log requests with their credentials.
+    logging.basicConfig(level=max(level, logging.WARNING), handlers=[handler], force=True)
+    for name in _OWN_LOGGERS:
+        logging.getLogger(name).setLevel(level)
+    for name, library_level in {"distributed": max(level, logging.INFO), **_LIBRARY_LEVELS}.items():
+        logger = logging.getLogger(name)
+        logger.setLevel(library_level)
+        logger.propagate = True  # Dask gives these loggers its own handler when it is imported.
+        logger.handlers = [one for one in logger.handlers if type(one) is not logging.StreamHandler]
+
+
+def _log_uncaught(error: BaseException | None) -> None:
+    if not isinstance(error, SystemExit):
+        logging.getLogger(__name__).critical("An exception was not handled.", exc_info=error)
+
+
+def configure_logging_in_dask(settings: LogSettings, role: str) -> None:
+    """Configure logging in a Dask process, which may belong to a cluster that has other uses.
+
+    With the format `text`, Dask's own configuration is left unchanged.
+    """
+    if settings.format == "json":
+        configure_logging(settings, role)
+        return
+    redact_logs()
+    logger = logging.getLogger("accel_dask")
+    if not logger.hasHandlers():
+        handler = logging.StreamHandler()
+        handler.setFormatter(_TextFormatter("%(asctime)s - %(name)s - %(levelname)s - %(message)s"))
+        logger.addHandler(handler)
+        logger.setLevel(settings.level.upper())
+        os.environ.update(log_environment(settings))
+
+
+def log_environment(settings: LogSettings) -> dict[str, str]:
+    """Return the environment variables that make a child process log according to `settings`."""
+    environment = dict(zip(LOG_VARIABLES, (settings.format, settings.level), strict=True))
+    if settings.format == "json":
+        # Dask logs several lines before it imports any preload, but reads this variable first.
+        handlers = {"json": {"()": f"{__name__}.json_handler"}}
+        root = {"handlers": ["json"], "level": "INFO"}
+        environment["DASK_DISTRIBUTED__LOGGING"] = repr(
+            {"version": 1, "disable_existing_loggers": False, "handlers": handlers, "root": root}
+        )
+    return environment
+
+
+def json_handler() -> logging.Handler:
+    """Return the handler that a Dask process uses until `configure_logging_in_dask` is called."""
+    redact_logs()
+    logging.captureWarnings(True)
+    handler = logging.StreamHandler()
+    handler.setFormatter(_JsonFormatter({"role": "dask"}))
+    return handler
+
+
+def inherited_log_settings() -> LogSettings:
+    """Return the [log] settings of the parent process, without reading the settings file."""
+    default = LogSettings()
+    log_format, level = (os.environ.get(name) for name in LOG_VARIABLES)
+    return LogSettings(format=log_format or default.format, level=level or default.level)

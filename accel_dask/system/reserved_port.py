@@ -1,4 +1,4 @@
-"""Reserves a port on 127.0.0.1 for a server that another process is about to start.
+"""Reserves a port for a server that another process is about to start.
 
 The reservation is a socket that is bound but not listening. The kernel then never picks the port as
 a free one, but a server can still listen on it with SO_REUSEADDR (see socket(7)). A
@@ -15,16 +15,16 @@ from accel_dask.system.liveness import LivenessMarker
 class ReservedPort:
     """A port that stays reserved until `close`, even while its server restarts."""
 
-    def __init__(self, port: int = 0) -> None:
-        """Reserve `port`, or any free port if it is 0.
+    def __init__(self, port: int = 0, host: str = "127.0.0.1") -> None:
+        """Reserve `port` on the address `host`, or any free port if `port` is 0.
 
         Raises:
             OSError: If another process listens on the port or has reserved it.
         """
-        self._socket = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+        self._socket = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
         try:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            self._socket.bind(("127.0.0.1", port))
+            self._socket.bind((host, port))
             self.port: int = self._socket.getsockname()[1]
             self._name = LivenessMarker(f"port-{self.port}")
             if self._name.is_taken:

@@ -28,6 +28,7 @@ PACKAGES: Final = (
     "prometheus_client",
     "cryptography",
     "psutil",
+    "yaml",
 )
 """The import names of the packages in the `server` extra."""
 

@@ -1,6 +1,6 @@
 """Runs child processes and restarts them when they exit.
 
-Local clusters, the embedded etcd server and the demo use this module.
+`accel-dask serve`, local clusters, the embedded etcd server and the demo use this module.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ import subprocess
 import threading
 import time
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 from accel_dask.errors import ConfigError
 from accel_dask.system.launch import dying_with_parent
@@ -67,15 +68,17 @@ class Supervisor:
     """Keeps processes running until it is closed.
 
     Each process writes its output to `<log_dir>/<name>.log`. Only the current user can read that
-    file, or any other file that the process creates.
+    file, or any other file that the process creates. If `log_dir` is None, the processes inherit
+    the standard output and error of this process.
 
     A single thread starts all processes. The kernel kills them when that thread exits
     (PR_SET_PDEATHSIG), so none of them outlives this process.
     """
 
-    def __init__(self, log_dir: Path) -> None:
+    def __init__(self, log_dir: Path | None) -> None:
         self._log_dir = log_dir
-        log_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        if log_dir is not None:
+            log_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         # Acquire this lock directly: Ctrl-C could interrupt the Condition's Python wrapper.
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
@@ -92,9 +95,10 @@ class Supervisor:
             ConfigError: If the program cannot be started.
         """
         child = _Child(spec)
-        log = self.log_file(spec.name)
         with self._lock:
-            self._log_starts[spec.name] = log.stat().st_size if log.exists() else 0
+            if self._log_dir is not None:
+                log = self.log_file(spec.name)
+                self._log_starts[spec.name] = log.stat().st_size if log.exists() else 0
             self._children[spec.name] = child
             self._changed.notify_all()
             self._changed.wait_for(lambda: child.process or child.error)
@@ -159,6 +163,7 @@ class Supervisor:
         return self._children[name].start_at == math.inf
 
     def log_file(self, name: str) -> Path:
+        assert self._log_dir is not None, "The processes have no log files."
         return self._log_dir / f"{name}.log"
 
     def log_tail(self, name: str) -> str:
@@ -218,22 +223,26 @@ class Supervisor:
             child.exit_code,
             count,
             "not restarted" if delay == math.inf else f"restarted in {delay:g} s",
-            self.log_file(child.spec.name),
+            self.log_file(child.spec.name) if self._log_dir else "its output above",
         )
 
+    def _open_log(self, name: str) -> IO[bytes]:
+        log_file = self.log_file(name)
+        log_file.touch(mode=0o600)
+        if log_file.stat().st_size > _MAX_LOG_BYTES:
+            log_file.replace(log_file.with_suffix(".log.old"))
+            log_file.touch(mode=0o600)
+            self._log_starts[name] = 0
+        return log_file.open("ab")
+
     def _spawn(self, child: _Child) -> None:
-        spec, log_file = child.spec, self.log_file(child.spec.name)
+        spec = child.spec
         if shutil.which(spec.argv[0]) is None:
             raise ConfigError(
                 f"Cannot start {spec.name}, because the program {spec.argv[0]} was not found. "
                 "Check that it is installed."
             )
-        log_file.touch(mode=0o600)
-        if log_file.stat().st_size > _MAX_LOG_BYTES:
-            log_file.replace(log_file.with_suffix(".log.old"))
-            log_file.touch(mode=0o600)
-            self._log_starts[spec.name] = 0
-        with log_file.open("ab") as log:
+        with self._open_log(spec.name) if self._log_dir else nullcontext() as log:
             try:
                 process = subprocess.Popen(
                     dying_with_parent(spec.argv),

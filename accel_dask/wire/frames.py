@@ -3,13 +3,15 @@
     gateway    TICKET                      a signed ticket
     executor   PART                        a signed ticket for a part of another executor's query
     response   SCHEMA BATCH* (END|ERROR)   or only ERROR
-    ping       PING                        the reply is PING, without authentication
+    ping       PING                        the reply is PING with a `ProbeReply`, unauthenticated
 
 A frame consists of a header (kind and length, both little-endian u32) and a payload. SCHEMA and
 BATCH contain Arrow IPC encapsulated messages without dictionaries. END contains the executor's
 measurements and ERROR a code and a message, both as JSON. A response that has neither END nor ERROR
 is incomplete, and means that the executor was lost. A connection carries one ticket at a time, and
-closing the connection cancels the query.
+closing the connection cancels the query. The connection can be encrypted; see the `tls` module. The
+ticket states the sender's protocol version, and the response may contain only frames that this
+version knows.
 
 Unauthenticated callers can use few resources. A large ticket is authenticated from its first bytes
 before a buffer is allocated, and a connection that sends no signed ticket is soon closed.

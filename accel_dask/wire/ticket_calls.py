@@ -32,11 +32,13 @@ from accel_dask.wire.frames import (
     frame,
     is_quiet,
     prepare,
+    read_error,
     send,
     send_now,
     set_send_seconds,
 )
 from accel_dask.wire.results import Incoming
+from accel_dask.wire.tls import ExecutorTls, TlsFailed, TlsSocket
 
 log = logging.getLogger(__name__)
 
@@ -52,8 +54,6 @@ _SEND_SECONDS: Final = 1.0
 _READ_SECONDS: Final = 60.0
 _REPING_SECONDS: Final = 1.0
 """The interval between pings while a caller is waiting for an unresponsive executor."""
-_SILENT_SECONDS: Final = 5.0
-"""How long callers avoid an executor, if possible, after it has failed to respond to a ping."""
 _PING_HISTORY_SECONDS: Final = 60.0
 """How long the outcome of a ping is retained."""
 _NEVER: Final = (0.0, 0.0)
@@ -144,7 +144,11 @@ class TicketCall:
             found = self._reader.poll()
         except InvariantViolated as error:
             raise ExecutorUnavailable(f"Cannot read the executor's response: {error}") from error
-        if found is not None and found.kind in (FrameKind.END, FrameKind.ERROR):
+        if found is not None and (
+            found.kind in (FrameKind.END, FrameKind.ERROR)
+            # Without TLS, an executor soon closes a connection that has sent only pings.
+            or (found.kind is FrameKind.PING and isinstance(self._socket, TlsSocket))
+        ):
             self._is_complete = self._reader.is_between_frames
         return found
 
@@ -161,16 +165,27 @@ class TicketCall:
         its connection limit.
 
         Raises:
-            ExecutorUnavailable: If the ping cannot be sent.
+            ExecutorUnavailable: If the ping cannot be sent, or the TLS settings of the two ends do
+                not match.
         """
+        deadline = time.monotonic() + seconds
         self.send_now(FrameKind.PING, b"")
-        if not self.wait(seconds):
-            return False
-        with contextlib.suppress(ExecutorUnavailable):
-            found = self.poll()
-            is_pong = found is not None and found.kind is FrameKind.PING
-            self._is_complete = is_pong and self._reader.is_between_frames
-        return True
+        has_responded = False
+        while self.wait(deadline - time.monotonic()):
+            has_responded = True  # A part of the TLS handshake also proves that it is alive.
+            try:
+                found = self.poll()
+            except ExecutorUnavailable as error:
+                if isinstance(error.__cause__, TlsFailed):
+                    raise
+                break
+            if found is not None:
+                if found.kind is FrameKind.ERROR:
+                    self._is_complete = False
+                    raise ExecutorUnavailable(str(read_error(found.payload)))
+                self._is_complete = found.kind is FrameKind.PING and self._reader.is_between_frames
+                break
+        return has_responded
 
     def wait(self, seconds: float) -> bool:
         """Return whether data arrives or the connection closes within `seconds`."""
@@ -201,7 +216,9 @@ class TicketCall:
 class Connections:
     """The pool of connections from one process to executors. Thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ExecutorTls | None = None) -> None:
+        self.tls = tls
+        """The certificate for new connections, or None if they are not encrypted."""
         self._lock = threading.Lock()
         self._open = 0
         self._idle: dict[str, list[tuple[socket.socket, float]]] = {}
@@ -211,6 +228,10 @@ class Connections:
         """The send times of the last successful and the last failed ping, by address."""
         self._pinged: set[str] = set()
         """The addresses for which a ping is in progress."""
+
+    def use_tls(self, tls: ExecutorTls) -> None:
+        """Use `tls` for new connections. Open connections are not affected."""
+        self.tls = tls
 
     def send(self, to: str, ticket: bytes) -> TicketCall:
         """Send `ticket` to the executor at the address `to`.
@@ -252,6 +273,8 @@ class Connections:
         sock.settimeout(None)
         prepare(sock)
         set_send_seconds(sock, _SEND_SECONDS)
+        if self.tls is not None:
+            sock = self.tls.wrap(sock, is_server=False)
         return TicketCall(self, to, sock)
 
     def release(self, address: str, sock: socket.socket) -> None:
@@ -378,16 +401,25 @@ class Connections:
         sent_at = time.monotonic()
         is_alive = self._ping(address)
         if not is_alive:
-            log.warning("The executor at %s did not respond to a ping.", address)
+            succeeded_at, failed_at = self._pings.get(address, _NEVER)
+            if failed_at <= succeeded_at:
+                log.warning("The executor at %s did not respond to a ping.", address)
             self.forget(address)
+        self._record(address, sent_at, is_alive=is_alive)
+        self._pinged.discard(address)
+        return is_alive
+
+    def note_failure(self, address: str) -> None:
+        """Record that a request did not reach `address`. This counts as a failed ping."""
+        self._record(address, time.monotonic(), is_alive=False)
+
+    def _record(self, address: str, sent_at: float, *, is_alive: bool) -> None:
         with self._lock:
             since = sent_at - _PING_HISTORY_SECONDS
             pings = {where: sent for where, sent in self._pings.items() if max(sent) > since}
             succeeded_at, failed_at = pings.get(address, _NEVER)
             pings[address] = (sent_at, failed_at) if is_alive else (succeeded_at, sent_at)
             self._pings = pings
-            self._pinged.discard(address)
-        return is_alive
 
     def _ping(self, address: str) -> bool:
         try:
@@ -399,6 +431,14 @@ class Connections:
             return True
 
     def was_silent(self, address: str) -> bool:
-        """Return whether a ping of `address` failed recently and none has succeeded since."""
+        """Return whether the latest ping of `address` failed, so that callers should try it last.
+
+        If so, the ping is repeated in the background. No query has to wait for a timeout to find
+        out whether the executor has recovered.
+        """
         succeeded_at, failed_at = self._pings.get(address, _NEVER)
-        return failed_at > max(succeeded_at, time.monotonic() - _SILENT_SECONDS)
+        if failed_at <= succeeded_at:
+            return False
+        if time.monotonic() - failed_at > _REPING_SECONDS:
+            self._ping_in_background(address)
+        return True

@@ -39,7 +39,7 @@ class Authenticator:
         """
         self._routing = routing
         self._users = UserDirectory(routing, clock)
-        self._sessions = SessionTokens(routing.ticket_key, session_seconds, clock)
+        self._sessions = SessionTokens(routing.accepted_keys, session_seconds, clock)
         self._limiter = LoginRateLimiter(tenants=tenants)
 
     def authenticate(self, credential: Credential) -> Login:

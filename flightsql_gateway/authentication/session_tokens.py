@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import base64
 import binascii
+import math
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
@@ -21,6 +23,7 @@ from accel_dask.model.serving.ticket import purpose_key, sign, verify
 TEMPORARY_SECONDS: Final = 12 * 3600
 """Lifetime of a temporary token."""
 _HASH_DIGITS: Final = 16
+_PURPOSE: Final = "bearer"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,16 +39,24 @@ class SessionClaims:
     """Random identifier that distinguishes the sessions of one user."""
     is_temporary: bool = False
     """Whether the token is temporary, which means that it cannot be renewed or exchanged."""
+    has_old_key: bool = False
+    """Whether the token was signed with a key that no longer signs. It is set on decoding."""
 
 
 class SessionTokens:
     """Issues, renews and decodes session tokens. Thread-safe."""
 
     def __init__(
-        self, cluster_key: Callable[[], bytes], lifetime_seconds: float, clock: Callable[[], float]
+        self,
+        cluster_keys: Callable[[], tuple[bytes, ...]],
+        lifetime_seconds: float,
+        clock: Callable[[], float],
     ) -> None:
-        """Create an issuer whose tokens expire after `lifetime_seconds`, or never if that is 0."""
-        self._cluster_key = cluster_key
+        """Create an issuer whose tokens expire after `lifetime_seconds`, or never if that is 0.
+
+        `cluster_keys` returns the cluster's accepted keys, starting with the key that signs.
+        """
+        self._cluster_keys = cluster_keys
         self._lifetime_seconds = lifetime_seconds
         self._clock = clock
 
@@ -76,26 +87,27 @@ class SessionTokens:
 
     def decode(self, token: str) -> SessionClaims | None:
         """Return the claims of `token`, or None if this cluster did not sign the token."""
-        try:
-            return _decode(token, self._key())
-        except (binascii.Error, ValueError, InvariantViolated, Unauthenticated):
-            return None
+        for index, key in enumerate(self._cluster_keys()):
+            with suppress(binascii.Error, ValueError, InvariantViolated, Unauthenticated):
+                claims = _decode(token, purpose_key(key, _PURPOSE))
+                return replace(claims, has_old_key=True) if index else claims
+        return None
 
     def renew(self, claims: SessionClaims) -> str | None:
         """Renew a session token, and return the new token as an `authorization` header value.
 
-        Return None if less than half of the token's lifetime has passed. Clients switch to the
-        token that they receive in a response, so a session that is in use does not expire.
+        Return None if less than half of the token's lifetime has passed and its key still signs.
+        Clients switch to the token that they receive in a response, so a session that is in use
+        neither expires nor ends with a rotation of the key.
 
         Raises:
             Unauthenticated: If the token has expired.
         """
-        if not claims.expires_at:
-            return None
-        remaining = claims.expires_at - self._clock()
+        remaining = claims.expires_at - self._clock() if claims.expires_at else math.inf
         if remaining <= 0:
             raise Unauthenticated("The session has expired. Log in again.")
-        if claims.is_temporary or 0 < self._lifetime_seconds / 2 <= remaining:
+        is_fresh = not claims.expires_at or 0 < self._lifetime_seconds / 2 <= remaining
+        if claims.is_temporary or (is_fresh and not claims.has_old_key):
             return None
         return self.issue(claims.user, claims.token_hash, claims.session_id)
 
@@ -103,7 +115,7 @@ class SessionTokens:
         return base64.urlsafe_b64encode(sign(encode(claims), self._key())).decode().rstrip("=")
 
     def _key(self) -> bytes:
-        return purpose_key(self._cluster_key(), "bearer")
+        return purpose_key(self._cluster_keys()[0], _PURPOSE)
 
 
 @lru_cache(maxsize=1024)

@@ -11,6 +11,7 @@ import logging
 from accel_dask.metastore.base import MAX_TRANSACTION_OPS, DeleteOp, StateStore, Transaction
 from accel_dask.metastore.keys import key_of
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.gateway_reports import KnownGateway
 from accel_dask.model.member import Gateway, Share
 from accel_dask.system.liveness import has_ended
 
@@ -25,12 +26,14 @@ def forget_dead_gateways(store: StateStore, view: ClusterView) -> None:
     Raises:
         StoreError: If the records cannot be deleted. They then expire with their leases.
     """
-    dead = {g.gateway: g for g in view.records(Gateway) if has_ended(g.gateway, g.life_sign_in)}
+    gateways: list[Gateway | KnownGateway] = [*view.records(Gateway), *view.records(KnownGateway)]
+    records = [record for record in gateways if has_ended(record.gateway, record.life_sign_in)]
+    dead = sorted({record.gateway for record in records})
     if not dead:
         return
     log.info("Freeing the slots of gateways that exited without deregistering: %s", ", ".join(dead))
     paths = [share.path for share in view.records(Share) if share.gateway in dead]
-    paths += [gateway.path for gateway in dead.values()]
+    paths += [record.path for record in records]
     for first in range(0, len(paths), MAX_TRANSACTION_OPS):
         ops = tuple(DeleteOp(key_of(path)) for path in paths[first : first + MAX_TRANSACTION_OPS])
         store.commit(Transaction(ops=ops, idempotent=True))

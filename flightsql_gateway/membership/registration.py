@@ -2,7 +2,8 @@
 
 The record's `applied_revision` is a guarantee to the master: every new query uses a routing table
 of at least that revision. A revision is therefore recorded only after its routing table is in use.
-The record is written immediately if an epoch is waiting to retire, and otherwise every two seconds.
+The record is written immediately if an epoch is waiting to retire or a probe has a new result, and
+otherwise every two seconds.
 """
 
 from __future__ import annotations
@@ -15,15 +16,20 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from accel_dask.errors import AccelError, StoreUnavailable
+from accel_dask import __version__
+from accel_dask.errors import AccelError, StoreError, StoreUnavailable
 from accel_dask.metastore.base import Lease, StateStore
 from accel_dask.metastore.heat import send_needs, send_reports
-from accel_dask.metastore.records import put_record
+from accel_dask.metastore.records import delete_record, put_record
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.epoch import Epoch, EpochState
-from accel_dask.model.ids import GatewayId, Revision
+from accel_dask.model.gateway_reports import KnownGateway
+from accel_dask.model.ids import DatasetId, GatewayId, Revision
 from accel_dask.model.member import Gateway, Mismatch, WireProtocol
+from accel_dask.model.servable import unservable
+from accel_dask.model.serving.move import Move
 from accel_dask.model.serving.placement import Serving
+from accel_dask.model.versions import PROTOCOL
 from accel_dask.system.liveness import LivenessMarker
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.observability.load_statistics import LoadStatistics
@@ -32,6 +38,7 @@ from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.fallback.governor import Fallback
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.routing.paths import PathReport
 from flightsql_gateway.routing.transactions import Transactions
 
 log = logging.getLogger(__name__)
@@ -55,8 +62,11 @@ class Registration:
         heat: HeatCounter,
         needs: NeedCounter,
         urls: Mapping[WireProtocol, str],
+        http_port: int,
+        report_token: str,
         lease_seconds: float,
         routing: RoutingCache,
+        paths: Callable[[], PathReport],
         mismatches: Callable[[], tuple[Mismatch, ...]],
     ) -> None:
         """Create the registration without writing it to the metastore.
@@ -66,6 +76,16 @@ class Registration:
         """
         self.gateway = GatewayId(f"gateway-{secrets.token_hex(4)}")
         self._liveness = LivenessMarker(self.gateway)
+        self._known = KnownGateway(
+            gateway=self.gateway,
+            address=urls[WireProtocol.FLIGHT_SQL],
+            http_port=http_port,
+            report_token=report_token,
+            life_sign_in=self._liveness.seen_in,
+        )
+        self._known_with: Lease | None = None
+        """The lease during which `_known` was last written."""
+        self._is_cut_off = routing.may_be_outdated
         self._store = store
         self._statistics = statistics
         self._admission = admission
@@ -80,6 +100,7 @@ class Registration:
         self._gets_on = routing.is_progressing
         self._deferred = routing.deferred
         self._mismatches = mismatches
+        self._paths = paths
         self._lease: Lease | None = None
         self._wake = threading.Condition()
         self._view = ClusterView(0, {})
@@ -120,8 +141,17 @@ class Registration:
         if self._thread.is_alive():
             self._thread.join(10)
         if self._lease is not None:
+            self._remove_known()
             self._lease.close()
         self._liveness.close()
+
+    def _remove_known(self) -> None:
+        """Delete the record without a lease, so that the status does not report a lost gateway."""
+        try:
+            if not self._is_cut_off():  # The request would only delay the shutdown.
+                delete_record(self._store, self._known.path)
+        except StoreError as error:
+            log.warning("%s could not record its shutdown: %s", self.gateway, error)
 
     def _run(self) -> None:
         while not self._is_closing:
@@ -167,25 +197,14 @@ class Registration:
             )
             self._shares.leased(lease)
         with self._wake:
-            applied, self._is_outdated = self._applied, False
-        # Read the deferrals after `applied`, so that none from before that revision is missed.
-        deferred = self._deferred()
-        record = Gateway(
-            gateway=self.gateway,
-            address=self._urls[WireProtocol.FLIGHT_SQL],
-            endpoints=tuple(self._urls.values()),
-            applied_revision=min((applied, *deferred.values())),
-            latest_revision=applied,
-            deferred=tuple(sorted(deferred.items())),
-            mismatches=self._mismatches(),
-            held_epochs=self._transactions.held(),
-            life_sign_in=self._liveness.seen_in,
-            admission=self._admission.loads(),
-            engines=tuple(engine.load() for engine in self._fallback.engines()),
-        )
-        put_record(self._store, self._statistics.shown_in(record), lease.lease_id)
+            self._is_outdated = False
+        record = self.record()
+        put_record(self._store, record, lease.lease_id)
         with self._wake:
-            self._written = applied
+            self._written = record.latest_revision
+        if self._known_with is not lease:  # The leader may have deleted it during an outage.
+            put_record(self._store, self._known)
+            self._known_with = lease
         send = partial(send_reports, self._store, self.gateway, lease_id=lease.lease_id)
         self._heat.report(time.monotonic(), send)
         self._needs.report(
@@ -194,15 +213,50 @@ class Registration:
             partial(send_needs, self._store, self.gateway, lease_id=lease.lease_id),
         )
 
+    def record(self) -> Gateway:
+        """Return the gateway's record with its current state. Any thread may call this method."""
+        with self._wake:
+            applied = self._applied
+        # Read the deferrals after `applied`, so that none from before that revision is missed.
+        deferred = self._deferred()
+        paths = self._paths()
+        record = Gateway(
+            gateway=self.gateway,
+            version=__version__,
+            protocol=PROTOCOL,
+            address=self._urls[WireProtocol.FLIGHT_SQL],
+            endpoints=tuple(self._urls.values()),
+            applied_revision=min((applied, *deferred.values())),
+            latest_revision=applied,
+            deferred=tuple(sorted(deferred.items())),
+            mismatches=self._mismatches(),
+            unreachable=paths.unreachable,
+            unreached=paths.unreached,
+            probed_revision=paths.probed_revision,
+            held_epochs=self._transactions.held(),
+            life_sign_in=self._liveness.seen_in,
+            unservable=self._unservable(),
+            admission=self._admission.loads(),
+            engines=tuple(engine.load() for engine in self._fallback.engines()),
+        )
+        return self._statistics.shown_in(record)
+
+    def _unservable(self) -> tuple[DatasetId, ...] | None:
+        try:
+            return unservable(self._current_routes())
+        except StoreUnavailable:
+            return None
+
 
 def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:
     """Return the metastore revision that gateways must apply before the master can continue.
 
-    The master waits for the gateways whenever a dataset switches epochs or an epoch begins to
-    retire. The result is the revision of the latest such change between the cluster views `old` and
-    `view`. It is 0 if there was no such change.
+    The master waits for the gateways whenever a dataset switches epochs, an epoch begins to retire
+    or replicas move. The result is the revision of the latest such change between the cluster views
+    `old` and `view`. It is 0 if there was no such change.
     """
     revisions = [new.mod_revision for _, _, new in view.changes_since(old, Serving) if new]
+    revisions += [new.mod_revision for _, _, new in view.changes_since(old, Move) if new]
     revisions += [
         new.mod_revision
         for _, _, new in view.changes_since(old, Epoch)

@@ -111,19 +111,23 @@ def _interleaved(queries: Iterable[T]) -> list[T]:
     return [query for _, query in sorted(turns, key=lambda turn: turn[0])[:_SHOWN]]
 
 
-def _sample(receipt: Receipt) -> QuerySample:
+def safe_statement(receipt: Receipt) -> str:
+    """Return the start of a query's statement without literals, or "" if it was not planned."""
     is_valid = bool(receipt.verdict) and receipt.outcome != InvalidQuery.code
-    sample = QuerySample(
+    return outline(receipt.duckdb_sql, _STATEMENT_BYTES) if is_valid else ""
+
+
+def _sample(receipt: Receipt) -> QuerySample:
+    return QuerySample(
         tenant=receipt.tenant,
         user=receipt.user,
         query_id=receipt.query_id,
-        statement=receipt.duckdb_sql if is_valid else "",
+        statement=safe_statement(receipt),
         started_at_ms=receipt.started_at_ms,
         total_ms=receipt.total_ms,
         rows=receipt.rows,
         outcome=receipt.outcome,
     )
-    return _without_values(sample)
 
 
 def _without_values(sample: QuerySample) -> QuerySample:

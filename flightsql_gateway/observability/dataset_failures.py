@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from accel_dask.errors import (
@@ -92,6 +92,7 @@ class DatasetFailures:
                     code=receipt.outcome,
                     count=known.failure.count + 1 if known and is_repeated else 1,
                     query_id=receipt.query_id,
+                    in_a_row=known.failure.in_a_row + 1 if known else 1,
                 )
                 self._entries[receipt.tenant, dataset] = _Entry(failure, receipt.sql, self._clock())
 
@@ -111,3 +112,6 @@ class DatasetFailures:
                     read_all_shards and known.failure.code in _ROUTING_ERRORS
                 ):
                     del self._entries[receipt.tenant, dataset]
+                elif receipt.executor and known.failure.in_a_row:
+                    failure = replace(known.failure, in_a_row=0)
+                    self._entries[receipt.tenant, dataset] = replace(known, failure=failure)

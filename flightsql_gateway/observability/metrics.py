@@ -15,9 +15,7 @@ from prometheus_client.core import (
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from accel_dask.errors import ConfigError
 from accel_dask.model.principal import Principal
-from flightsql_gateway.observability.metrics_server import serve_metrics
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
@@ -119,17 +117,3 @@ class Metrics(Collector):
             saved.add_metric((tenant,), counters.saved_cpu_seconds)
             rollup_saved.add_metric((tenant,), counters.rollup_saved_cpu_seconds)
         yield from (queries, seconds, rows, reuse, saved, rollup_saved)
-
-    def serve(self, port: int, host: str, token: str) -> None:
-        """Serve the metrics to authorized clients on background threads.
-
-        Raises:
-            ConfigError: If the port cannot be bound.
-        """
-        try:
-            serve_metrics(self.registry, host, port, token)
-        except OSError as error:
-            raise ConfigError(
-                f"Cannot serve metrics on {host}:{port}: {error}. Check the host and "
-                "metrics_port settings."
-            ) from error

@@ -22,11 +22,21 @@ log = logging.getLogger(__name__)
 Observer = Callable[[Principal, Receipt], None]
 
 _MAX_PENDING: Final = 1000
+_LOGGED_FIELDS: Final = ("query_id", "tenant", "user", "outcome", "total_ms", "rows")
 
 
 class ActiveQuery(Protocol):
     def sample(self) -> QuerySample | None:
         """Return the query's current state, including literals, or None if it has finished."""
+
+
+class Tracer(Protocol):
+    """Exports traces of queries; see `tracing.QueryTracer`."""
+
+    def record(self, receipt: Receipt, traceparent: str, text: str, started: float) -> str:
+        """Export the spans of a query if it is sampled, and return its trace ID or ""."""
+
+    def close(self) -> None: ...
 
 
 class Observations:
@@ -38,6 +48,7 @@ class Observations:
         self.heat: Final = HeatCounter()
         self.needs: Final = NeedCounter(tenants)
         self.savings: Final = RollupSavings(tenants)
+        self.tracer: Tracer | None = None
         self._observers = observers
         self._pending: deque[tuple[Principal, Callable[[], Receipt]]] = deque()
         self._flushing = threading.Lock()
@@ -63,6 +74,25 @@ class Observations:
         self._pending.append((principal, receipt))
         if len(self._pending) > _MAX_PENDING:  # The background thread is falling behind.
             self.flush()
+
+    def report(self, receipt: Receipt, traceparent: str, text: str, started: float) -> None:
+        """Trace and log a finished query. Call this while `flush` builds the query's receipt.
+
+        The arguments are those of `Tracer.record`.
+        """
+        trace_id = ""
+        if self.tracer is not None:
+            try:
+                trace_id = self.tracer.record(receipt, traceparent, text, started)
+            except Exception:  # The receipt must still be delivered.
+                log.exception("Failed to trace query %s.", receipt.query_id)
+        if log.isEnabledFor(logging.DEBUG):
+            fields = {name: getattr(receipt, name) for name in _LOGGED_FIELDS}
+            log.debug(
+                "Query %s of tenant %s ended with %s after %.1f ms.",
+                receipt.query_id, receipt.tenant, receipt.outcome, receipt.total_ms,
+                extra=fields | {"trace_id": trace_id},
+            )  # fmt: skip
 
     def flush(self) -> None:
         """Deliver all pending receipts to the observers.

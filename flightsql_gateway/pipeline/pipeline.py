@@ -257,6 +257,7 @@ class Pipeline:
             replan=lambda table, avoid: self.planner.plan(
                 query, record, table, avoid, running.raise_if_ended
             ),
+            on_trouble=running.mark_untypical,
         )
         started = time.monotonic()
         stream = self._parts.execution.start(order, running.scope)

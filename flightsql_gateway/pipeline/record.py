@@ -152,7 +152,11 @@ class QueryRecord:
             if measured and executor and not executor.is_cold and not self.fallback:
                 savings = self._observations.savings
                 self._rollup_saved_cpu_ms = round(savings.ran(plan, measured.total_cpu_ms), 3)
-        return self.receipt()
+        receipt, query = self.receipt(), self.query
+        self._observations.report(
+            receipt, query.options.traceparent, query.text or query.sql, self._started
+        )
+        return receipt
 
     def receipt(self) -> Receipt:
         """Return the full receipt of the finished query."""

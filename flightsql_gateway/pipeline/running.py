@@ -10,6 +10,7 @@ from typing import Final
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import Quota
+from accel_dask.system.logs import logged_query
 from flightsql_gateway.pipeline.admission.slots import Slot
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, ClientLimit
@@ -39,6 +40,7 @@ class RunningQuery:
         turns: Turns,
     ) -> None:
         self._turns = turns
+        self._outer_query = logged_query.get()
         self.query: Final = query
         self.table: Final = table
         """The routing table that was current when the query arrived."""
@@ -64,6 +66,11 @@ class RunningQuery:
         """
         self.scope.check()
         return False
+
+    def mark_untypical(self) -> None:
+        """Exclude the query's duration from the prediction of later queries' waits for a slot."""
+        if self.slot is not None:
+            self.slot.is_typical = False
 
     def release_slot(self) -> None:
         slot, self.slot = self.slot, None
@@ -128,9 +135,11 @@ class RunningQuery:
         )
 
     def __enter__(self) -> RunningQuery:
+        logged_query.set((self.record.query_id, self.query.principal.tenant))
         return self
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        logged_query.set(self._outer_query)
         if error is not None:
             if self.record.stream is not None:
                 self.record.stream.close()

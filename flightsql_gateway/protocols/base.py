@@ -8,7 +8,9 @@ from accel_dask.config import GatewaySettings
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.observability.receipts import Receipts
 from flightsql_gateway.pipeline.pipeline import Pipeline
+from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.siblings import Siblings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,3 +22,5 @@ class GatewayParts:
     pipeline: Pipeline
     routing: RoutingCache
     receipts: Receipts
+    certificate: GatewayCertificate
+    siblings: Siblings

@@ -1,4 +1,4 @@
-"""Tracks which executors serve which epochs, by watching the metastore.
+"""Tracks which executors serve which epochs, by watching the metastore and probing executors.
 
 Start reading at `cache`.
 """

@@ -12,8 +12,8 @@ from accel_dask.errors import StoreUnavailable, Unauthenticated
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.ids import DatasetId, Revision, TenantId
-from accel_dask.model.member import Gateway
+from accel_dask.model.ids import DatasetId, ExecutorId, Revision, TenantId
+from accel_dask.model.member import Gateway, unexpired
 from accel_dask.model.names import folded
 from accel_dask.model.routing import DisabledRollups, Router, RoutingTable
 from accel_dask.model.serving.executor import Executor
@@ -38,8 +38,8 @@ Updates normally take milliseconds, or seconds under load.
 class RoutingCache:
     """Caches the routing table, and rebuilds it whenever the metastore's contents change.
 
-    During a metastore outage, the last table remains in use. A change of a tenant's routes can be
-    deferred briefly; see `deferrals.py`.
+    During a metastore outage, the last table remains in use for as long as that is safe; see
+    `current`. A change of a tenant's routes can be deferred briefly; see `deferrals.py`.
     """
 
     def __init__(
@@ -50,12 +50,14 @@ class RoutingCache:
         lease_seconds: float,
         on_applied: Callable[[ClusterView], None] | None = None,
         on_deferral_end: Callable[[], None] = lambda: None,
+        why_unsafe: Callable[[Revision], str] = lambda _: "",
     ) -> None:
         """Create the cache.
 
         `on_applied` is called with each new cluster view, after queries have switched to that view.
         Some tenants may switch later, because their new routes are deferred; see `deferred`.
-        `on_deferral_end` is called whenever such a tenant switches.
+        `on_deferral_end` is called whenever such a tenant switches. While the metastore is silent,
+        `why_unsafe` returns why a table of the given revision must not be used, or an empty string.
         """
         self.preparation: Preparation | None = None
         """The task that prepares for new routes while they are deferred.
@@ -63,6 +65,9 @@ class RoutingCache:
         If it is None, route changes are never deferred.
         """
         self._on_deferral_end = on_deferral_end
+        self._why_unsafe = why_unsafe
+        self.unreachable: frozenset[ExecutorId] = frozenset()
+        """The executors that queries avoid. Use `avoid` to change the set."""
         self._deferrals: dict[TenantId, Deferral] = {}
         """The current deferrals. The dictionary is replaced, never mutated."""
         self._disabled_here: DisabledRollups = frozenset()
@@ -126,7 +131,9 @@ class RoutingCache:
         ):
             self._reported = _reported_rollups(view)
         previous = self._latest
-        self._latest = latest = self._router.table(view, lost, self.disabled_rollups)
+        self._latest = latest = self._router.table(
+            view, lost, self.disabled_rollups, self.unreachable
+        )
         continuing = [one for one in self._deferrals.values() if may_defer(one, latest)]
         self._switch(view, [*continuing, *self._begin_deferrals(previous, latest)])
         log.debug("Routing by revision %d.", latest.revision)
@@ -212,6 +219,20 @@ class RoutingCache:
             self._disabled_here = rollups
             self._route_by(self._view, self._last_known.lost())
 
+    def avoid(self, unreachable: frozenset[ExecutorId]) -> None:
+        """Route queries around the `unreachable` executors, instead of those of the previous call.
+
+        The affected routes change, so the plans that were cached for them are no longer used.
+        """
+        with self._building:
+            if unreachable != self.unreachable:
+                self.unreachable = unreachable
+                self._route_by(self._view, self._last_known.lost())
+
+    def lost(self) -> tuple[Executor, ...]:
+        """Return the executors that are still in use although they are no longer registered."""
+        return self._last_known.lost()
+
     def is_gone(self, address: str) -> None:
         """Report that the executor at `address` is unresponsive.
 
@@ -240,7 +261,7 @@ class RoutingCache:
 
         Raises:
             StoreUnavailable: If the metastore has been unreachable for over
-                `frozen_serving_seconds`.
+                `frozen_serving_seconds`, or is unreachable and the table may be out of date.
         """
         silence = time.monotonic() - self._mirror.last_contact
         if silence > self._frozen_serving_seconds:
@@ -249,7 +270,16 @@ class RoutingCache:
                 f"frozen_serving_seconds ({self._frozen_serving_seconds:.0f} s). Retry when the "
                 "metastore is available, or use another gateway."
             )
+        if silence > self._lease_seconds / 2 and (why := self._why_unsafe(self._table.revision)):
+            raise StoreUnavailable(
+                f"This gateway has not reached the metastore for {silence:.0f} s, and {why}. Retry "
+                "when the metastore is available, or use another gateway."
+            )
         return self._table
+
+    def last_contact(self) -> float:
+        """Return the monotonic time of the last response from the metastore."""
+        return self._mirror.last_contact
 
     def may_be_outdated(self) -> bool:
         """Return whether the master may have switched epochs without waiting for this gateway.
@@ -270,6 +300,16 @@ class RoutingCache:
         if not key:
             raise Unauthenticated("The cluster has not been initialized yet.")
         return key
+
+    def accepted_keys(self) -> tuple[bytes, ...]:
+        """Return the cluster keys whose signatures are valid, starting with the key that signs.
+
+        Raises:
+            Unauthenticated: If the cluster has no key yet.
+        """
+        table = self._table  # Both parts must come from one table, or a key could be missed.
+        key, others = table.ticket_key or self.ticket_key(), table.accepted_keys
+        return (key, *unexpired(others, time.time() * 1000)) if others else (key,)
 
     def wait_newer(self, than: RoutingTable, timeout_seconds: float) -> None:
         """Wait up to `timeout_seconds` for a routing table that is newer than the given table."""

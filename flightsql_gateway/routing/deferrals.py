@@ -74,10 +74,11 @@ def affects_watched(deferral: Deferral, latest: RoutingTable) -> bool:
 
 
 def executors_of(table: RoutingTable, tenant: TenantId) -> set[tuple[str, str]]:
-    """Return the address and incarnation of each executor to which `table` routes the tenant."""
+    """Return the address and incarnation of each reachable executor of the tenant in `table`."""
     replaced = (route for routes in table.replaced.of(tenant).values() for route in routes.values())
     routes = (*table.datasets.of(tenant).values(), *replaced)
-    return {(one.address, one.incarnation) for route in routes for one in route.executors}
+    executors = (one for route in routes for one in route.executors)
+    return {(one.address, one.incarnation) for one in executors if not one.is_unreachable}
 
 
 def _contents(route: DatasetRoute) -> DatasetRoute:

@@ -35,17 +35,22 @@ class LastKnown:
         Return the executors whose records have disappeared but that may still be running.
         """
         now = self._clock()
+        addresses: dict[str, str] = {}
         with self._lock:
             for path, before, after in view.changes_since(self._view, Executor):
                 if after is not None:
                     self._lost.pop(path, None)
+                    addresses[after.record.address] = after.record.incarnation
                 elif before is not None and before.record.state is ExecutorState.READY:
                     self._lost[path] = (now, before.record)
             self._view = view
+            # An executor has certainly exited if another executor has registered with its address.
             self._lost = {
                 path: (since, executor)
                 for path, (since, executor) in self._lost.items()
-                if view.get((ExecutorPlan.KIND, *path[1:])) and now - since < GRACE_SECONDS
+                if view.get((ExecutorPlan.KIND, *path[1:]))
+                and now - since < GRACE_SECONDS
+                and addresses.get(executor.address, executor.incarnation) == executor.incarnation
             }
         return self.lost()
 

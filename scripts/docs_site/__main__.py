@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from docs_site.reference import PAGES, PARTS, fill
+from docs_site.reference import PAGES, PARTS, SCHEMA, fill, schema_text
 
 for page in PAGES:
     page.write_text(fill(page.read_text(encoding="utf-8"), PARTS), encoding="utf-8")
+SCHEMA.write_text(schema_text(), encoding="utf-8")

@@ -10,8 +10,8 @@ from functools import cached_property
 from typing import Any, Final
 
 import accel_dask.client
+from accel_dask.system.docstrings import attribute_docstrings
 from docs_site import code
-from docs_site.source import attribute_docstrings
 from docs_site.text import entries, named, paragraph, value
 
 _CLASSES: Final = {

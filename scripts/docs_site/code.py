@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import flightsql_gateway as gateway
 from accel_dask import errors
+from accel_dask.cli.apply.schema import json_schema
 from accel_dask.cli.dataset.settings import dataset_settings
 from accel_dask.cli.main import app
 from accel_dask.client import DataFrame, Options, Series, Session, connect, pandas
@@ -26,8 +27,12 @@ from accel_dask.model.tenant import Quota
 from accel_dask.query_planner import series
 from accel_dask.query_planner.gate import clauses, sized_calls, statement
 from accel_dask.query_planner.gate.functions import GROUPS as FUNCTION_GROUPS
+from accel_dask.scheduler_plugin.status.conditions import Condition
 from accel_dask.scheduler_plugin.status.metrics import AccelCollector
 from accel_dask.scheduler_plugin.status.summary import summarize
+from accel_dask.system.certificate_expiry import CertificateCollector
+from accel_dask.system.health import HealthCollector, ProcessHealth
+from accel_dask.worker_plugin.monitoring import host_registry
 from flightsql_gateway.observability.metrics import Metrics
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.collectors import (

@@ -8,6 +8,7 @@ A page marks such a section with two comments, and `make reference` replaces the
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -44,6 +45,8 @@ PARTS: Final[Mapping[str, Callable[[], str]]] = MappingProxyType(
         "actions": wire.actions,
         "scheduler-metrics": lambda: wire.metrics(wire.scheduler_metrics()),
         "gateway-metrics": lambda: wire.metrics(wire.gateway_metrics()),
+        "host-metrics": lambda: wire.metrics(wire.host_metrics()),
+        "conditions": wire.conditions,
         "connect": client.connect,
         "client-options": client.options,
         "client-fallbacks": partial(settings.choices, code.Fallback),
@@ -53,10 +56,16 @@ PARTS: Final[Mapping[str, Callable[[], str]]] = MappingProxyType(
 )
 PAGES: Final = (ROOT / "docs" / "index.md", *sorted((ROOT / "docs" / "reference").glob("*.md")))
 """The pages that can contain generated sections."""
+SCHEMA: Final = ROOT / "docs" / "assets" / "tenants.schema.json"
+"""The published JSON Schema of the files that `accel-dask apply` reads."""
 SECTION: Final = re.compile(
     r"^<!-- begin generated: (?P<name>\S+) -->\n.*?^<!-- end generated -->$",
     re.MULTILINE | re.DOTALL,
 )
+
+
+def schema_text() -> str:
+    return json.dumps(code.json_schema(), indent=2) + "\n"
 
 
 def fill(page: str, parts: Mapping[str, Callable[[], str]]) -> str:

@@ -10,8 +10,8 @@ from typing import Any
 
 import typer
 
+from accel_dask.system.docstrings import attribute_docstrings
 from docs_site import code
-from docs_site.source import attribute_docstrings
 from docs_site.text import Entry, entries, first_line, named, paragraph, sentence, value
 
 

@@ -1,20 +1,13 @@
-"""Reads the docstrings of attributes and constants, which Python discards, from the source."""
+"""Reads the docstrings of constants, which Python discards, from the source."""
 
 from __future__ import annotations
 
 import ast
-import inspect
 from collections.abc import Iterator
-from itertools import zip_longest
 from pathlib import Path
 from types import ModuleType
 
-
-def attribute_docstrings(cls: type) -> dict[str, str]:
-    """Return the docstring of each attribute of `cls`."""
-    tree = ast.parse(inspect.getsource(cls))
-    (body,) = (node.body for node in tree.body if isinstance(node, ast.ClassDef))
-    return {name: text for name, _, text in _assigned(body)}
+from accel_dask.system.docstrings import assignments
 
 
 def constants(package: ModuleType, prefix: str, name_suffix: str = "") -> dict[str, str]:
@@ -24,7 +17,7 @@ def constants(package: ModuleType, prefix: str, name_suffix: str = "") -> dict[s
     """
     found: dict[str, str] = {}
     for path in _files(package):
-        for name, value, text in _assigned(ast.parse(path.read_text(encoding="utf-8")).body):
+        for name, value, text in assignments(ast.parse(path.read_text(encoding="utf-8")).body):
             is_match = isinstance(value, str) and value.startswith(prefix) and value != prefix
             if is_match and name.endswith(name_suffix):
                 found[str(value)] = text or found.get(str(value), "")
@@ -34,18 +27,3 @@ def constants(package: ModuleType, prefix: str, name_suffix: str = "") -> dict[s
 def _files(package: ModuleType) -> Iterator[Path]:
     for folder in package.__path__:
         yield from sorted(Path(folder).rglob("*.py"))
-
-
-def _assigned(body: list[ast.stmt]) -> Iterator[tuple[str, object, str]]:
-    """Yield the name, constant value and docstring of each assignment."""
-    for node, after in zip_longest(body, body[1:]):
-        if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
-            name, value = node.target.id, node.value
-        elif isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name):
-            name, value = node.targets[0].id, node.value
-        else:
-            continue
-        text = ""
-        if isinstance(after, ast.Expr) and isinstance(after.value, ast.Constant):
-            text = inspect.cleandoc(str(after.value.value)).replace("\n", " ")
-        yield name, value.value if isinstance(value, ast.Constant) else None, text

@@ -8,8 +8,9 @@ from typing import Any
 
 import duckdb
 
+from accel_dask.system.docstrings import attribute_docstrings
 from docs_site import code
-from docs_site.source import attribute_docstrings, constants
+from docs_site.source import constants
 from docs_site.text import entries, first_line, named, paragraph, sentence
 
 
@@ -87,9 +88,28 @@ def metrics(found: Iterable[Any]) -> str:
     return entries(listed)
 
 
+_HEALTH = code.ProcessHealth(role="host", why_not_alive=str, why_not_ready=str, last_contact=float)
+
+
+def conditions() -> str:
+    """Return the code, severity and description of each condition that the status reports."""
+    return entries((named(one.name, one.severity), one.description) for one in code.Condition)
+
+
+def host_metrics() -> list[Any]:
+    """Collect the metrics of an empty host."""
+    empty = {"used_bytes": 0, "loads": [], "shards": {}, "executors": []}
+    return [*code.host_registry(_HEALTH, lambda: empty).collect()]
+
+
 def scheduler_metrics() -> list[Any]:
     """Collect the metrics of the master of an empty cluster."""
-    return [*code.AccelCollector(lambda: code.summarize(code.ClusterView(0, {}), 0)).collect()]
+    cluster = code.AccelCollector(lambda: code.summarize(code.ClusterView(0, {}), 0))
+    return [
+        *cluster.collect(),
+        *code.HealthCollector(_HEALTH).collect(),
+        *code.CertificateCollector().collect(),
+    ]
 
 
 def gateway_metrics() -> list[Any]:
@@ -102,6 +122,8 @@ def gateway_metrics() -> list[Any]:
     warmer: Any = SimpleNamespace(counts={})
     verifier: Any = SimpleNamespace(counts=dict)
     found.registry.register(code.UpkeepCollector(warmer, verifier))
+    found.registry.register(code.HealthCollector(_HEALTH))
+    found.registry.register(code.CertificateCollector())
     principal = code.Principal(user="ann", tenant=code.TenantId("acme"))
     found.observe(principal, code.Receipt(
         query_id="", tenant="acme", user="ann", sql="", outcome="OK", reason="",

@@ -93,7 +93,7 @@ def test_local_cluster_import_names_the_missing_extra(bare_env: dict[str, str]) 
 
 
 def test_server_check_matches_the_server_extra() -> None:
-    owners = packages_distributions()
+    owners = packages_distributions() | {"google": ["protobuf"]}  # Others share this namespace.
     looked_for = {plain(owners[name.partition(".")[0]][0]) for name in server_extra.PACKAGES}
     brought = {Requirement(text).name for text in declared()["optional-dependencies"]["server"]}
     assert looked_for == brought

@@ -80,9 +80,10 @@ def test_killed_scheduler_fails_no_query(
     executors = {e.pid for e in cluster.view.records(Executor) if e.tenant == tenant}
     with querying(cluster, tenant, token, SQL) as load:
         load.wait_more()
-        old = cluster.pids()["scheduler"]
+        leader = cluster.leader_process()
+        old = cluster.pids()[leader]
         os.kill(old, signal.SIGKILL)
-        wait_until(lambda: cluster.pids().get("scheduler", old) != old)
+        wait_until(lambda: cluster.pids().get(leader, old) != old)
         load.wait_more(100)
         assert executors <= {e.pid for e in cluster.view.records(Executor)}
         second = _publish_next(cluster, lakehouse, tenant, 2)
@@ -99,7 +100,7 @@ def test_starting_host_survives_scheduler_kill(cluster: LocalAccelCluster) -> No
     cluster.start_worker(0)
     wait_until(lambda: log.read_text().count("Start Nanny at") > starts)
     host = cluster.pids()["worker-0"]
-    os.kill(cluster.pids()["scheduler"], signal.SIGKILL)
+    os.kill(cluster.pids()[cluster.leader_process()], signal.SIGKILL)
     message = "while the first Dask worker"
     wait_until(lambda: message in log.read_text() or cluster.pids().get("worker-0") != host)
     assert cluster.pids()["worker-0"] == host

@@ -15,7 +15,8 @@ from tornado.httputil import HTTPHeaders, HTTPServerRequest, RequestStartLine
 from accel_dask.errors import ConfigError
 from accel_dask.scheduler_plugin.pages.webhook import why_not_publish
 from accel_dask.system.access import WebRequest, cookie_of, read_token, warn_if_open, why_not_read
-from flightsql_gateway.observability.metrics_server import serve_metrics
+from accel_dask.system.health import ProcessHealth
+from accel_dask.system.health_server import HealthServer
 
 TOKEN = "a token of the tests"
 HERE = {"peer": "127.0.0.1", "host": "127.0.0.1:8787"}
@@ -122,7 +123,8 @@ def test_webhook_is_disabled_without_token() -> None:
 def test_gateway_metrics_require_token(unused_port: int) -> None:
     registry = CollectorRegistry()
     Gauge("told", "What is told", registry=registry).set(7)
-    serve_metrics(registry, "127.0.0.1", unused_port, TOKEN)
+    health = ProcessHealth(role="gateway", why_not_alive=str, why_not_ready=str, last_contact=float)
+    HealthServer(health, registry, lambda: TOKEN).start("127.0.0.1", unused_port, "port")
     url = f"http://127.0.0.1:{unused_port}/metrics"
     with pytest.raises(urllib.error.HTTPError) as refused:
         urllib.request.urlopen(url, timeout=10)

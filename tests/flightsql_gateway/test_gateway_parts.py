@@ -269,8 +269,8 @@ class Routing:
     def current(self) -> RoutingTable:
         return RoutingTable(1, {}, {}, {user.name: user for user in self.users}, self.key)
 
-    def ticket_key(self) -> bytes:
-        return self.key
+    def accepted_keys(self) -> tuple[bytes, ...]:
+        return (self.key,)
 
 
 ANN = User(name="ann", tenant=ACME, token_sha256=hash_token("right"))

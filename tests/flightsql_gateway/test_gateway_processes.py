@@ -1,446 +1,177 @@
-"""A gateway process with real etcd and real executors: queries, crashes and shutdown."""
+"""Several gateways on the same ports behave like one. Here they are threads of one process."""
 
 from __future__ import annotations
 
-import os
-import queue
-import signal
-import subprocess
-import sys
-import threading
-import time
+import socket
+import struct
+import uuid
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import replace
-from pathlib import Path
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from typing import Any
 
-import pandas as pd
+import psycopg
+import pymysql
 import pytest
 from adbc_driver_flightsql import dbapi
-from executor_builders import EPOCH, ROWS, TENANT, in_flight, make_shard, make_spec
-from pyarrow import flight
-from store_support import etcd_members, fresh_settings
+from gateway_world import World, flights
+from http_requests import fetch
+from prometheus_client.parser import text_string_to_metric_families
+from waiting import wait_until
 
-from accel_dask.config import StoreSettings
-from accel_dask.metastore.base import StateStore
-from accel_dask.metastore.connect import open_store
-from accel_dask.metastore.etcd.server import EmbeddedEtcd
-from accel_dask.metastore.records import delete_record, ensure_meta, put_record, read_view
-from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
-from accel_dask.model.datasets.snapshot import Column
-from accel_dask.model.ids import ShardId
-from accel_dask.model.member import Gateway
-from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorState
-from accel_dask.model.serving.placement import Placement, Serving
-from accel_dask.model.serving.ticket import tenant_key
-from accel_dask.model.tenant import Quota, Tenant, User, hash_token
-from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight
-from accel_dask.worker_plugin.executors.pool import ExecutorHost
-from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
-from flightsql_gateway.protocols.flight_sql import messages
+from accel_dask.config import GatewaySettings
+from accel_dask.errors import ConfigError
+from accel_dask.model.ids import TenantId
+from accel_dask.model.tenant import Quota
+from accel_dask.system.reserved_port import ReservedPort
+from flightsql_gateway.app import GatewayApp
+from flightsql_gateway.protocols.postgres.cancel import BackendKey
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(120)]
-
-TOKEN = "secret-of-acme"
-COLUMNS = (
-    Column(name="id", type="BIGINT"),
-    Column(name="store", type="INTEGER"),
-    Column(name="amount", type="DOUBLE"),
-    Column(name="code", type="VARCHAR"),
-    Column(name="day", type="DATE"),
-)
+ATTEMPTS = 64
+"""The kernel picks a process at random, so this many connections reach both."""
 
 
-@pytest.fixture(scope="module")
-def etcd() -> Iterator[EmbeddedEtcd]:
-    with etcd_members() as running:
-        yield running
+@dataclass
+class Machine:
+    world: World
+    settings: GatewaySettings
+    apps: list[GatewayApp]
 
-
-@pytest.fixture(scope="module", autouse=True)
-def without_store() -> Iterator[subprocess.Popen[str]]:
-    """Start a gateway without a metastore. It fails after 30 s, while the other tests run."""
-    with subprocess.Popen(
-        [sys.executable, "-m", "flightsql_gateway", "--port", "0"],
-        env={**os.environ, "ACCEL_STORE_ENDPOINTS": "127.0.0.1:1"},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    ) as process:
-        yield process
-        process.kill()
-
-
-class Cluster:
-    """The etcd records that the master and a host agent would write for one tenant."""
-
-    def __init__(self, store_settings: StoreSettings, directory: Path) -> None:
-        self.settings = store_settings
-        self.store: StateStore = open_store(store_settings)
-        cluster_key = bytes.fromhex(ensure_meta(self.store, "test").ticket_key)
-        self.key = tenant_key(cluster_key, TENANT).hex()
-        self.shard_dir = directory / "shards"
-        self.shard_dir.mkdir()
-        self.shard: ShardId = make_shard(self.shard_dir)
-        self.exits: queue.Queue[RunningExecutor] = queue.Queue()
-        self.host = ExecutorHost(
-            directory / "run", on_exit=lambda executor, _: self.exits.put(executor)
+    def postgres(self, user: str = "acme") -> Any:
+        port, password = self.settings.postgres_port, f"secret-of-{user}"
+        return psycopg.connect(
+            host="127.0.0.1", port=port, user=user, password=password, autocommit=True
         )
-        self.host.start()
-        self.quota = Quota(executor_memory_bytes=192 * 1024 * 1024)
-        put_record(self.store, Tenant(tenant=TENANT, quota=self.quota))
-        put_record(self.store, User(name="ann", tenant=TENANT, token_sha256=hash_token(TOKEN)))
-        self.epoch = Epoch(
-            tenant=TENANT,
-            dataset="sales",
-            number=EPOCH,
-            snapshot_id=None,
-            sequence=1,
-            state=EpochState.READY,
-            replicas=1,
-            columns=COLUMNS,
-            shards=(ShardSummary(shard_id=self.shard, rows=ROWS, source_bytes=0),),
-        )
-        put_record(self.store, self.epoch)
-        hosts = ((self.shard, ("host-1",)),)
-        put_record(
-            self.store,
-            Placement(tenant=TENANT, dataset="sales", epoch=EPOCH, hosts=hosts),  # type: ignore[arg-type]
-        )
-        put_record(self.store, Serving(tenant=TENANT, dataset="sales", epoch=EPOCH, since_ns=0))
 
-    def launch(self, generation: int = 1) -> RunningExecutor:
-        spec = make_spec(
-            self.shard_dir,
-            self.shard,
-            generation=generation,
-            ticket_key=self.key,
-            quota=self.quota,
+    def mysql(self, user: str = "acme") -> Any:
+        port, password = self.settings.mysql_port, f"secret-of-{user}"
+        return pymysql.connect(
+            host="127.0.0.1", port=port, user=user, password=password, ssl_disabled=True
         )
-        executor = self.host.launch(spec)
-        put_record(
-            self.store,
-            ExecutorPlan(
-                worker=spec.worker,
-                tenant=TENANT,
-                generation=generation,
-                attachments=spec.attachments,
-                quota=self.quota,
-            ),
-        )
-        put_record(
-            self.store,
-            Executor(
-                worker=spec.worker,
-                tenant=TENANT,
-                generation=generation,
-                incarnation=executor.incarnation,
-                state=ExecutorState.READY,
-                address=executor.address,
-            ),
-        )
-        return executor
 
-    def gateways(self) -> tuple[Gateway, ...]:
-        return tuple(read_view(self.store).records(Gateway))
+    def flight_sql(self, user: str = "acme") -> Any:
+        login = {"username": user, "password": f"secret-of-{user}"}
+        return dbapi.connect(self.world.url, db_kwargs=login, autocommit=True)
 
-    def close(self) -> None:
-        self.host.close()
-        self.store.close()
+    def connect_to(self, index: int, connect: Callable[[str], Any], user: str = "acme") -> Any:
+        """Connect until the process `index` receives the connection."""
+        for _ in range(ATTEMPTS):
+            connection, marker = connect(user), f"m{uuid.uuid4().hex}"
+            assert ask(connection, f"SELECT count(*) AS {marker} FROM flights") == 7
+            wait_until(lambda marker=marker: self._receivers(user, marker))
+            if self._receivers(user, marker) == [index]:
+                return connection
+            connection.close()
+        raise AssertionError(f"No connection reached process {index}.")
+
+    def _receivers(self, user: str, marker: str) -> list[int]:
+        return [
+            index
+            for index, app in enumerate(self.apps)
+            if any(marker in receipt.sql for receipt in app._receipts.last(TenantId(user), 10))
+        ]
+
+
+def ask(connection: Any, sql: str) -> Any:
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchall()[0][0] if cursor.description else None
 
 
 @pytest.fixture
-def cluster(etcd: EmbeddedEtcd, tmp_path: Path) -> Iterator[Cluster]:
-    cluster = Cluster(fresh_settings(*etcd.endpoints), tmp_path)
-    yield cluster
-    cluster.close()
-
-
-class GatewayProcess:
-    def __init__(self, settings: StoreSettings, *arguments: str, **environ: str) -> None:
-        self.process = subprocess.Popen(
-            [sys.executable, "-m", "flightsql_gateway", "--port", "0", *arguments],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            env={
-                **os.environ,
-                "ACCEL_STORE_ENDPOINTS": ",".join(settings.endpoints),
-                "ACCEL_STORE_PREFIX": settings.prefix,
-                **environ,
-            },
+def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
+    monkeypatch.setattr("flightsql_gateway.siblings._TIMEOUT_SECONDS", 60)  # Tolerate stalls.
+    with ExitStack() as stack:
+        world = stack.enter_context(closing(World()))
+        for tenant in ("acme", "rival"):
+            world.tenant(tenant, Quota(logins_per_second=1000))
+            world.serve(tenant, {"flights": (1, [flights(rows=7)])})
+        ports = {
+            name: stack.enter_context(closing(ReservedPort())).port
+            for name in ("port", "postgres_port", "mysql_port", "metrics_port")
+        }
+        settings = GatewaySettings(
+            processes=2,
+            postgres=True,
+            mysql=True,
+            result_cache=False,
+            verify_cpu_percent=0,
+            **ports,
         )
-        self.log: list[str] = []
-        assert self.process.stderr is not None
-        self._reader = threading.Thread(target=self._read, daemon=True)
-        self._reader.start()
-        assert self.process.stdout is not None
-        ready = self.process.stdout.readline().split()
-        assert ready[:1] == ["READY"], "".join(self.log)
-        self.url = ready[1]
-
-    def _read(self) -> None:
-        assert self.process.stderr is not None
-        self.log.extend(self.process.stderr)
-
-    def stop(self, number: int = signal.SIGTERM, seconds: float = 20) -> int:
-        if self.process.poll() is None:
-            self.process.send_signal(number)
-        return self.process.wait(seconds)
-
-    def client(self) -> tuple[flight.FlightClient, flight.FlightCallOptions]:
-        client = flight.FlightClient(self.url)
-        header = client.authenticate_basic_token("ann", TOKEN)
-        return client, flight.FlightCallOptions(headers=[header], timeout=30)
+        apps = [GatewayApp(settings, world.store, process=index) for index in range(2)]
+        for app in apps:
+            stack.callback(app.close)
+            world.url = app.start()
+        yield Machine(world, settings, apps)
 
 
-@contextmanager
-def gateway(cluster: Cluster, *arguments: str, **environ: str) -> Iterator[GatewayProcess]:
-    running = GatewayProcess(cluster.settings, *arguments, **environ)
-    try:
-        yield running
-    finally:
-        if running.process.poll() is None:
-            running.process.kill()
-            running.process.wait(10)
+def test_every_process_serves_every_protocol(machine: Machine) -> None:
+    for connect in (machine.flight_sql, machine.postgres, machine.mysql):
+        for index in range(2):
+            machine.connect_to(index, connect).close()
+    machine.apps[0].close()
+    for connect in (machine.flight_sql, machine.postgres, machine.mysql) * 4:
+        with connect() as connection:
+            assert ask(connection, "SELECT count(*) FROM flights") == 7
 
 
-def until(condition: Callable[[], bool], seconds: float = 15.0) -> float:
-    started = time.monotonic()
-    while not condition():
-        assert time.monotonic() - started < seconds, "a condition did not hold in time"
-        time.sleep(0.01)
-    return time.monotonic() - started
-
-
-def ticket(sql: str) -> flight.Ticket:
-    return flight.Ticket(messages.wrap(messages.new("CommandStatementQuery", query=sql)))
-
-
-def test_adbc_and_pandas_through_real_processes(cluster: Cluster) -> None:
-    cluster.launch()
-    with (
-        gateway(cluster) as running,
-        dbapi.connect(
-            running.url, db_kwargs={"username": "ann", "password": TOKEN}, autocommit=True
-        ) as connection,
-    ):
-        frame = pd.read_sql(
-            "select code, count(*) n, sum(amount) s from sales group by 1 order by 1", connection
+def test_users_can_end_only_their_own_connections_in_other_processes(machine: Machine) -> None:
+    with ExitStack() as stack:
+        target, own, rival = (
+            stack.enter_context(closing(machine.connect_to(index, machine.postgres, user)))
+            for index, user in ((0, "acme"), (1, "acme"), (1, "rival"))
         )
-        assert frame["n"].sum() == ROWS
-        with connection.cursor() as cursor:
-            cursor.execute("select id, store from sales where id = ?", [77])
-            assert cursor.fetchall() == [(77, 77)]
-            cursor.execute("select * from sales")
-            assert cursor.fetch_arrow_table().num_rows == ROWS
-            schema = connection.adbc_get_table_schema("sales")
-            cursor.execute("select * from sales limit 0")
-            assert cursor.fetch_arrow_table().schema.equals(schema)
-            for sql in (
-                "select nope from sales",
-                "select 1 from nope",
-                "drop table sales",
-                "select 1 +",
-            ):
-                with pytest.raises(dbapi.Error) as refused:
-                    cursor.execute(sql)
-                for inside in ("Traceback", ".py", str(cluster.shard_dir), "s_" + cluster.shard):
-                    assert inside not in str(refused.value)
+        terminate = f"SELECT pg_terminate_backend({target.info.backend_pid})"
+        assert (ask(rival, terminate), ask(target, "SELECT 1")) == (False, 1)
+        assert ask(own, terminate) is True
+        with pytest.raises(psycopg.OperationalError):
+            ask(target, "SELECT 1")
 
-
-def test_killed_executor_fails_no_query(cluster: Cluster) -> None:
-    executor = cluster.launch()
-    with gateway(cluster) as running:
-        client, options = running.client()
-        slowest = 0.0
-        errors: list[str] = []
-        counts: set[int] = set()
-        stop = threading.Event()
-        answered = threading.Semaphore(0)
-
-        def run_queries() -> None:
-            nonlocal slowest
-            while not stop.is_set():
-                started = time.monotonic()
-                try:
-                    table = client.do_get(ticket("select count(*) n from sales"), options)
-                    counts.add(table.read_all()["n"][0].as_py())
-                except Exception as error:  # noqa: BLE001 - all of them are to be seen
-                    errors.append(repr(from_flight(error)))
-                    return
-                slowest = max(slowest, time.monotonic() - started)
-                answered.release()
-
-        threads = [threading.Thread(target=run_queries) for _ in range(2)]
-        for thread in threads:
-            thread.start()
-        for _ in range(3):
-            for _ in range(20):
-                assert answered.acquire(timeout=20), errors
-            os.kill(executor.pid, signal.SIGKILL)
-            assert cluster.exits.get(timeout=10) is executor
-            executor = cluster.launch()
-        for _ in range(20):
-            assert answered.acquire(timeout=20), errors
-        stop.set()
-        for thread in threads:
-            thread.join(20)
-        assert errors == []
-        assert counts == {ROWS}
-        assert slowest < 5
-        print(f"slowest answer over three kills: {slowest * 1000:.0f} ms")
-        client.close()
-
-
-def test_new_generation_takes_over_and_gateway_acknowledges_promptly(cluster: Cluster) -> None:
-    old = cluster.launch()
-    with gateway(cluster) as running:
-        client, options = running.client()
-        until(lambda: len(cluster.gateways()) == 1)
-        cluster.launch(generation=2)
-        revision = put_record(cluster.store, replace(cluster.epoch, state=EpochState.RETIRING))
-        started = time.monotonic()
-        until(lambda: cluster.gateways()[0].applied_revision >= revision)
-        assert time.monotonic() - started < 1.5
-        put_record(cluster.store, cluster.epoch)
-        delete_record(cluster.store, ("executor", "host-1", TENANT, f"{1:020d}"))
-        old.drain(5)
-        for _ in range(20):
-            table = client.do_get(ticket("select count(*) n from sales"), options).read_all()
-            assert table["n"][0].as_py() == ROWS
-        client.close()
-
-
-def test_sigterm_drains_queries_and_deregisters_gateway(cluster: Cluster) -> None:
-    cluster.launch()
-    with gateway(cluster) as running:
-        until(lambda: len(cluster.gateways()) == 1)
-        client, options = running.client()
-        reader = client.do_get(
-            ticket("select a.id, b.id from sales a, sales b where a.id < 900 and b.id < 900"),
-            options,
+        target, own, rival = (
+            stack.enter_context(closing(machine.connect_to(index, machine.mysql, user)))
+            for index, user in ((0, "acme"), (1, "acme"), (1, "rival"))
         )
-        first = reader.read_chunk().data
-        running.process.send_signal(signal.SIGTERM)
-        rest = reader.read_all()
-        assert first.num_rows + rest.num_rows == 810_000
-        assert running.process.wait(20) == 0
-        assert cluster.gateways() == ()
-        client.close()
+        with pytest.raises(pymysql.Error):
+            ask(rival, f"KILL {target.thread_id()}")
+        assert ask(target, "SELECT 1") == 1
+        ask(own, f"KILL {target.thread_id()}")
+        with pytest.raises(pymysql.OperationalError):
+            ask(target, "SELECT 1")
 
 
-def test_sigterm_is_handled_on_any_thread(cluster: Cluster) -> None:
-    with gateway(cluster) as running:
-        until(lambda: len(cluster.gateways()) == 1)
-        # Sort by creation. The early threads are permanent, while gRPC's are short-lived.
-        _, *threads = Path(f"/proc/{running.process.pid}/task").iterdir()
-        listener = next(t for t in threads if f"SigBlk:\t{0:016}" in (t / "status").read_text())
-        # Linux delivers a process signal to the thread whose ID it was sent to.
-        os.kill(int(listener.name), signal.SIGTERM)
-        assert running.process.wait(20) == 0
-
-
-def test_drain_after_sigterm_is_bounded(cluster: Cluster) -> None:
-    cluster.launch()
-    with gateway(cluster, "--drain-seconds", "0.5") as running:
-        client, options = running.client()
-        reader = client.do_get(
-            ticket("select a.id, b.id from sales a, sales b where a.id < 900 and b.id < 900"),
-            options,
-        )
-        reader.read_chunk()
-        started = time.monotonic()
-        assert running.stop() == 0
-        assert time.monotonic() - started < 8
-        client.close()
-
-
-def test_queries_continue_during_and_after_etcd_outage(
-    cluster: Cluster, etcd: EmbeddedEtcd
+def test_a_cancel_request_reaches_its_connection_through_any_process(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster.launch()
-    with gateway(cluster, ACCEL_GATEWAY_LEASE_SECONDS="2") as running:
-        client, options = running.client()
-
-        def run_queries(seconds: float) -> None:
-            ends = time.monotonic() + seconds
-            while time.monotonic() < ends:
-                table = client.do_get(ticket("select count(*) n from sales"), options).read_all()
-                assert table["n"][0].as_py() == ROWS
-
-        etcd.pause(0)
-        try:
-            run_queries(5)
-            client.authenticate_basic_token("ann", TOKEN)
-        finally:
-            etcd.resume(0)
-        run_queries(3)
-        client.close()
+    cancelled: list[BackendKey] = []
+    monkeypatch.setattr(BackendKey, "cancel", lambda key: cancelled.append(key))  # noqa: PLW0108
+    with machine.postgres() as connection:
+        for _ in range(16):
+            connection.cancel_safe()
+        assert [key.process_id for key in cancelled] == [connection.info.backend_pid] * 16
+        wrong = bytes(byte ^ 1 for byte in cancelled[0].secret)
+        request = struct.pack("!III", 16, 80877102, connection.info.backend_pid) + wrong
+        for _ in range(16):
+            with socket.create_connection(("127.0.0.1", machine.settings.postgres_port)) as raw:
+                raw.sendall(request)
+                assert raw.recv(1) == b""
+        assert len(cancelled) == 16
 
 
-def test_metrics_are_served(cluster: Cluster) -> None:
-    import socket
-    import urllib.request
+def test_one_port_reports_on_all_processes(machine: Machine) -> None:
+    port = machine.settings.metrics_port
+    for index in range(2):
+        machine.connect_to(index, machine.postgres).close()
+    families = list(text_string_to_metric_families(fetch(port, "/metrics")[1]))
+    (queries,) = (family for family in families if family.name == "accel_gateway_queries")
+    assert {sample.labels["process"] for sample in queries.samples} == {"0", "1"}
 
-    cluster.launch()
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = probe.getsockname()[1]
-    with gateway(cluster, "--metrics-port", str(port)) as running:
-        client, options = running.client()
-        client.do_get(ticket("select 1"), options).read_all()
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=5) as page:
-            text = page.read().decode()
-        assert 'accel_gateway_queries_total{outcome="OK",tenant="acme"} 1.0' in text
-        client.close()
+    wait_until(lambda: fetch(port, "/readyz")[0] == 200)
+    machine.apps[1].leave_balancer()
+    assert {fetch(port, "/readyz")[0] for _ in range(16)} == {503}
+    machine.apps[1].close()  # A process that has exited receives no connections.
+    wait_until(lambda: fetch(port, "/readyz")[0] == 200)
 
 
-def test_gateway_imports_neither_duckdb_nor_dask() -> None:
-    code = (
-        "import sys, flightsql_gateway.app, flightsql_gateway.__main__;"
-        "print(sorted({'duckdb', 'dask', 'distributed', 'pandas', 'pyiceberg'} & set(sys.modules)))"
-    )
-    found = subprocess.run(
-        [sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True
-    )
-    assert found.stdout.strip() == "[]"
-
-
-def test_cancelled_query_stops_on_executor(cluster: Cluster) -> None:
-    executor = cluster.launch()
-    slow = (
-        "select count(*) from sales a, sales b where (a.amount * b.amount + a.id) % 7 = 3 "
-        "and a.id + b.id > 5"
-    )
-    with gateway(cluster) as running:
-        client, options = running.client()
-        errors: list[Any] = []
-
-        def run() -> None:
-            short = flight.FlightCallOptions(
-                headers=[client.authenticate_basic_token("ann", TOKEN)], timeout=0.7
-            )
-            try:
-                client.do_get(ticket(slow), short).read_all()
-            except FLIGHT_FAILURES as error:
-                errors.append(error)
-
-        thread = threading.Thread(target=run)
-        thread.start()
-        until(lambda: in_flight(executor) == 1)
-        thread.join(20)
-        assert len(errors) == 1
-        took = until(lambda: in_flight(executor) == 0, 8)
-        assert took < 1.0
-        assert client.do_get(ticket("select 1"), options).read_all().num_rows == 1
-        client.close()
-
-
-def test_gateway_exits_with_error_without_metastore(without_store: subprocess.Popen[str]) -> None:
-    output, errors = without_store.communicate(timeout=60)
-    assert without_store.returncode == 1
-    assert "READY" not in output
-    assert "metastore" in errors
-    assert "Traceback" not in errors
+def test_a_second_gateway_cannot_share_the_ports_by_accident(machine: Machine) -> None:
+    with pytest.raises(ConfigError):
+        GatewayApp(machine.settings, machine.world.store, process=0)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import Any
@@ -120,6 +121,62 @@ def test_close_stops_all_protocols() -> None:
         for protocol in WireProtocol:
             with pytest.raises(ConnectionRefusedError):
                 socket.create_connection(("127.0.0.1", port(world, protocol)))
+
+
+def test_idle_sessions_are_told_to_reconnect() -> None:
+    with gateway() as world, closing(postgres(world)) as pg, closing(mysql(world)) as my:
+        client, options = world.client("acme", TOKEN)
+        client.list_actions(options)
+        assert world.app.close(50)
+        with pytest.raises(psycopg.errors.AdminShutdown):
+            pg.execute("SELECT 1")
+        with pytest.raises(pymysql.OperationalError) as failed:
+            my.query("SELECT 1")
+        assert failed.value.args[0] == 1053
+        with closing(client), pytest.raises(flight.FlightUnavailableError):
+            client.list_actions(options)
+
+
+def test_leaving_gateway_is_not_ready_but_accepts_connections() -> None:
+    with gateway() as world:
+        assert not world.app.why_not_ready()
+        world.app.leave_balancer()
+        assert world.app.why_not_ready()
+        for connect in CONNECT:
+            with connect(world) as connection, connection.cursor() as cursor:
+                cursor.execute("SELECT count(*) FROM flights")
+                assert cursor.fetchone()[0] == 7
+
+
+@pytest.mark.parametrize("connect", [postgres, mysql])
+def test_busy_sessions_get_only_correct_results_and_the_shutdown_error(
+    connect: Callable[[World], Any],
+) -> None:
+    counts: list[int] = []
+
+    def query_until_closed(connection: Any) -> Exception:
+        with closing(connection), pytest.raises(ERRORS) as failed:  # noqa: PT012
+            cursor = connection.cursor()
+            while True:
+                cursor.execute("SELECT count(*) FROM flights")
+                counts.append(cursor.fetchone()[0])
+        return failed.value
+
+    with gateway() as world, ThreadPoolExecutor(3) as threads:
+        connections = [connect(world) for _ in range(3)]
+        endings = [threads.submit(query_until_closed, one) for one in connections]
+        try:
+            wait_until(lambda: len(counts) > 20)
+        finally:
+            assert world.app.close(50)
+    for error in (ending.result() for ending in endings):
+        if isinstance(error, psycopg.Error):
+            # A client that reads its last result late sees only that the connection is closed.
+            assert isinstance(error, psycopg.OperationalError)
+            assert error.sqlstate in {"57P01", None}
+        else:
+            assert error.args[0] == 1053
+    assert set(counts) == {7}
 
 
 @pytest.mark.parametrize("setting", ["port", "mysql_port"])

@@ -8,8 +8,6 @@ from collections.abc import Iterator
 import pytest
 from memory_store import MemoryStore
 
-from accel_dask.errors import StoreUnavailable
-from accel_dask.executor.tickets.handler import LeaseStatus
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.ids import GatewayId, Revision, TenantId
 from accel_dask.model.member import Gateway, Share
@@ -111,15 +109,3 @@ def test_expired_lease_admits_queries_only_if_metastore_is_unreachable(
 def test_new_lease_starts_without_shares(shares: Shares) -> None:
     shares.leased(FakeLease())  # type: ignore[arg-type]
     assert shares.limit(ACME, Quota(concurrency=3)) == 0
-
-
-def test_connected_executor_rejects_partitioned_gateway() -> None:
-    standing = LeaseStatus(time.monotonic(), 300)
-    standing.check_metastore_lost()
-    standing.extend(time.monotonic() + 9)
-    with pytest.raises(StoreUnavailable, match="another gateway"):
-        standing.check_metastore_lost()
-    standing.check()
-    silent = LeaseStatus(time.monotonic(), 300)
-    silent.extend(time.monotonic() + 0.0)
-    silent.check_metastore_lost()

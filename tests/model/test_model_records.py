@@ -43,6 +43,7 @@ from accel_dask.model.ids import (
 from accel_dask.model.member import Gateway
 from accel_dask.model.routing import build_routing
 from accel_dask.model.serving.executor import Attachment, Executor, ExecutorPlan, ExecutorState
+from accel_dask.model.serving.move import Drain, DrainCause, Move, MoveCause, ShardMove
 from accel_dask.model.serving.placement import Serving
 from accel_dask.model.serving.replica import REPLICA_EDGES, Replica, ReplicaState, move
 from accel_dask.model.serving.ticket import (
@@ -132,6 +133,11 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
     world = serving_world()
     world.gateway_applies("g")
     world.request(FLIGHTS)
+    shards = (ShardMove("flights", "s0", "host-2"),)
+    world.write(
+        Drain(worker="host-1", cause=DrainCause.OPERATOR),
+        Move(tenant="acme", source="host-1", cause=MoveCause.DRAIN, shards=shards),
+    )
     kinds = set()
     for path, entry in world.view.entries.items():
         kinds.add(path[0])
@@ -146,7 +152,11 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         "polls",
         "set_switch",
         "long_history",
+        "certificate_warnings",
+        "known_gateway",
         "share",
+        "master",
+        "direct_loads",
     }
 
 

@@ -257,8 +257,9 @@ def test_a_gateway_that_drains_ends_idle_connections_and_finishes_queries(
     with closing(RawClient(world.port, TOKEN)) as idle, ThreadPoolExecutor() as threads:
         with held_query(world, client):
             threads.submit(world.app._listener.shutdown)
-            assert idle.ask() == []
-        assert client.kinds(until=b"") == b"TDCZ"
+            ((kind, error),) = idle.ask()
+            assert (kind, b"SFATAL" in error, b"C57P01" in error) == (b"E", True, True)
+        assert client.kinds(until=b"") == b"TDCZE"
 
 
 def test_stalled_client_does_not_block_other_clients(world: World, client: RawClient) -> None:

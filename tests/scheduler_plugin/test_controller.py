@@ -109,7 +109,10 @@ class FakeSource(SnapshotSource):
 
 
 class FreeThreads:
-    """Reports that no host is busy with other tasks."""
+    """Reports that every host is connected, and that none is busy with other tasks."""
+
+    def connected_hosts(self) -> frozenset[WorkerId]:
+        return frozenset(map(WorkerId, ("host-1", "host-2", "host-9")))
 
     def busy_hosts(self) -> frozenset[WorkerId]:
         return frozenset()

@@ -167,7 +167,7 @@ def test_the_summary_is_plain_json_without_secrets() -> None:
 def test_json_has_master_fields_at_the_top_level_only_in_a_master() -> None:
     world = busy_world()
     in_master, in_cli = to_json(state_of(world)), to_json(summarize(world.view, world.now_ns))
-    assert in_master.keys() - in_cli.keys() == {"is_leader", "loads", "story"}
+    assert in_master.keys() - in_cli.keys() == {"is_leader", "desired_hosts", "loads", "story"}
     assert "master" not in in_cli
 
 

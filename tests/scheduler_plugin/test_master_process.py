@@ -150,6 +150,13 @@ def test_page_tab_plot_and_metrics_are_served(master: MasterProcess) -> None:
     assert master.get("health")[0] == 200, "Dask's own routes are still there"
 
 
+def test_health_checks_need_no_credentials(master: MasterProcess) -> None:
+    stranger = {"Host": "balancer.example.com"}
+    assert master.get("metrics", headers=stranger)[0] == 403
+    for path in ("healthz", "readyz", "leader"):
+        wait_until(lambda path=path: master.get(path, headers=stranger) == (200, "ok\n"))
+
+
 def test_master_runs_at_low_priority(master: MasterProcess) -> None:
     assert master.process is not None
     pid, behind = master.process.pid, max(os.getpriority(os.PRIO_PROCESS, 0), background_nice())

@@ -22,9 +22,11 @@ TIGHT = replace(SMALL, host_mib=325)
 FAULTS = Faults(lost=0.1, delayed=0.15, doubled=0.15)
 
 
-def stormed(shape: Shape, seed: int, *, is_checked: bool = False) -> Simulation:
+def stormed(
+    shape: Shape, seed: int, *, is_checked: bool = False, firewalls: bool = False
+) -> Simulation:
     simulation = Simulation(shape, seed, is_checked=is_checked)
-    simulation.storm(60, FAULTS)
+    simulation.storm(60, FAULTS, firewalls=firewalls)
     simulation.clock.run(45)  # Wait until all hosts have returned.
     simulation.settle()
     return simulation
@@ -53,6 +55,11 @@ def test_nearly_full_hosts_are_never_overcommitted(seed: int) -> None:
 def test_many_storms(seed: int) -> None:
     check_next_publishes(stormed(SMALL, seed, is_checked=True))
     stormed(TIGHT, seed, is_checked=True)
+    check_next_publishes(stormed(SMALL, seed, is_checked=True, firewalls=True))
+
+
+def test_cluster_recovers_after_a_storm_with_firewalls() -> None:
+    check_next_publishes(stormed(SMALL, 0, is_checked=True, firewalls=True))
 
 
 def test_one_seed_gives_one_history() -> None:

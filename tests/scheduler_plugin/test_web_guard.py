@@ -30,7 +30,7 @@ class SelfAuthenticating(RequestHandler):
 
 @pytest.fixture
 def application(monkeypatch: pytest.MonkeyPatch) -> GuardedApplication:
-    monkeypatch.setattr(GuardedApplication, "web_token", TOKEN)
+    monkeypatch.setattr(GuardedApplication, "web_token", staticmethod(lambda: TOKEN))
     monkeypatch.setattr(GuardedApplication, "open_handlers", {HealthHandler, SelfAuthenticating})
     routes = [("/status", Page), ("/health", HealthHandler), ("/accel/publish", SelfAuthenticating)]
     return GuardedApplication(routes)

@@ -10,7 +10,7 @@ from typing import Any
 import duckdb
 import pyarrow as pa
 
-from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.executor.spec import ExecutorSecrets, ExecutorSpec
 from accel_dask.model.codec import encode
 from accel_dask.model.ids import EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.serving.executor import Attachment
@@ -41,7 +41,9 @@ def make_shard(shard_dir: Path, rows_sql: str = SALES) -> ShardId:
     return shard_id
 
 
-def make_spec(shard_dir: Path, *shards: ShardId, **overrides: Any) -> ExecutorSpec:
+def make_spec(
+    shard_dir: Path, *shards: ShardId, ticket_key: str = KEY.hex(), **overrides: Any
+) -> ExecutorSpec:
     """Return a spec that attaches `shards` as epoch 3 of `sales`."""
     fields: dict[str, Any] = {
         "tenant": TENANT,
@@ -51,7 +53,7 @@ def make_spec(shard_dir: Path, *shards: ShardId, **overrides: Any) -> ExecutorSp
         "attachments": tuple(Attachment("sales", EPOCH, shard) for shard in shards),
         "shard_dir": str(shard_dir),
         "quota": Quota(executor_memory_bytes=192 * MIB, concurrency=2, queue_length=2),
-        "ticket_key": KEY.hex(),
+        "secrets": ExecutorSecrets(ticket_keys=(ticket_key,)),
     }
     return ExecutorSpec(**(fields | overrides))
 

@@ -6,6 +6,7 @@ from accel_dask.config import MasterSettings
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit
 from accel_dask.model.routing import Router, build_routing
+from accel_dask.scheduler_plugin.moves.mover import Mover
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoads, wanted_loads
 from accel_dask.scheduler_plugin.reconcile import Reconciler, reconcile
 from accel_dask.scheduler_plugin.round import Round
@@ -22,6 +23,7 @@ class Followers:
 
     def __init__(self) -> None:
         self.reconciler = Reconciler()
+        self._mover = Mover()
         self._settings: MasterSettings | None = None
         self._wanted = WantedLoads()
         self._router = Router()
@@ -29,14 +31,14 @@ class Followers:
 
     def commits(self, round_: Round) -> tuple[Commit, ...]:
         if round_.settings != self._settings:  # Only tests change settings at run time.
-            self._settings, self.reconciler = round_.settings, Reconciler()
-        return self.reconciler.commits(round_)
+            self._settings, self.reconciler, self._mover = round_.settings, Reconciler(), Mover()
+        return self.reconciler.commits(round_) or self._mover.commits(round_)
 
     def checked_commits(self, round_: Round) -> tuple[Commit, ...]:
         """Return the round's commits after checking commits, loads and routes from scratch."""
         view, scratch = round_.view, listed(round_.view)
         commits = self.commits(round_)
-        expected = reconcile(round_.on(scratch))
+        expected = reconcile(round_.on(scratch)) or Mover().commits(round_.on(scratch))
         assert commits == expected, ([c.because for c in commits], [c.because for c in expected])
         assert self._wanted.of(view) == wanted_loads(scratch)
         lost = self._last_known.follow(view)

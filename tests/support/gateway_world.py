@@ -26,12 +26,13 @@ from accel_dask.executor.engine.batches import SentSchemas, plain_batch
 from accel_dask.executor.engine.threads import EngineThreads
 from accel_dask.executor.tickets.server import TicketServer
 from accel_dask.metastore.records import delete_record, ensure_meta, put_record, read_view
-from accel_dask.model.codec import decode
+from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.datasets.epoch import Epoch, EpochEvent, EpochState, ShardSummary
 from accel_dask.model.datasets.snapshot import Column, SnapshotId
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Gateway, WireProtocol
+from accel_dask.model.reachability import ProbeReply
 from accel_dask.model.serving.executor import Attachment, Executor, ExecutorPlan, ExecutorState
 from accel_dask.model.serving.placement import Placement, Serving
 from accel_dask.model.serving.ticket import (
@@ -87,6 +88,7 @@ class FakeExecutor:
         """A hook that runs before each query. It may raise or block."""
         self.between: Callable[[int], None] = lambda index: None
         """A hook that runs before each batch."""
+        self.probe_reply = ProbeReply()
         self.has_left = False
         self.database = duckdb.connect()
         for shard, rows in shards.items():
@@ -101,6 +103,7 @@ class FakeExecutor:
             self._answer,
             {FrameKind.TICKET: self.threads, FrameKind.PART: self.threads},
             lambda begun, size: verify_begun(begun, size, self.key),
+            probe_reply=lambda: encode(self.probe_reply),
         )
 
     @property

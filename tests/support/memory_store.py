@@ -28,6 +28,7 @@ from accel_dask.metastore.base import (
     Event,
     KeyValue,
     Listing,
+    MemberHealth,
     ModRevisionIs,
     NoneNewerUnder,
     NotNewer,
@@ -113,6 +114,12 @@ class MemoryStore:
                 self._lease_thread.start()
             self._changed.notify_all()
             return lease
+
+    def probe_members(self) -> tuple[MemberHealth, ...]:
+        return ()
+
+    def read_member(self, address: str, prefix: str) -> Listing:
+        return self.read(prefix)
 
     def has_revision(self, revision: int) -> bool:
         with self._changed:

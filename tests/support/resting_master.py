@@ -24,7 +24,14 @@ _SOURCE = SimpleNamespace(
     pinned_labels=lambda _: (),
     close=lambda: None,
 )
-_NO_LOADS = SimpleNamespace(want=lambda _: None, busy_hosts=frozenset)
+
+
+class _EveryHost:
+    def __contains__(self, _: object) -> bool:
+        return True
+
+
+_NO_LOADS = SimpleNamespace(want=lambda _: None, busy_hosts=frozenset, connected_hosts=_EveryHost)
 
 
 def store_at_rest(store: StateStore, shape: Shape) -> None:

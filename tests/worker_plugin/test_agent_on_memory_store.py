@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import os
 import subprocess
@@ -11,11 +12,14 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
+from free_ports import free_port
+from http_requests import fetch
 from memory_store import MemoryStore
 
 from accel_dask.config import HostSettings
@@ -53,6 +57,7 @@ from accel_dask.worker_plugin.enforcement.enforcer import Enforcer
 from accel_dask.worker_plugin.executors import keeper as keeper_module
 from accel_dask.worker_plugin.loader.result import LoaderProgress
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
+from accel_dask.worker_plugin.monitoring import host_server
 
 US = WorkerId("us")
 TENANT = TenantId("acme")
@@ -70,6 +75,7 @@ class PlayedExecutor:
         self.unanswered = 0
         self.unread: tuple[tuple[str, str], ...] = ()
         self.inspected = ()
+        self.key_ids = ()
         self.exit_reason = ""
         self.leases: list[float] = []
         self.drained_with: float | None = None
@@ -81,7 +87,9 @@ class PlayedExecutor:
     def has_ended(self) -> bool:
         return self._ended.is_set()
 
-    def extend_lease(self, deadline: float) -> None:
+    def use_secrets(self, secrets: object) -> None: ...
+
+    def extend_lease(self, deadline: float, last_change: int) -> None:
         self.leases.append(deadline)
 
     def drain(self, seconds: float) -> None:
@@ -849,3 +857,28 @@ def test_stalled_loader_is_aborted(tmp_path: Path) -> None:
         clock.now += 2
         assert " 300 s" in progress.abort_reason(process.pid, file)
         process.kill()
+
+
+def test_health_checks_follow_the_life_of_the_host(site: Site) -> None:
+    agent, port = site.agent(), free_port()
+
+    def statuses() -> tuple[int, int]:
+        return fetch(port, "/healthz")[0], fetch(port, "/readyz")[0]
+
+    with (
+        closing(asyncio.new_event_loop()) as loop,
+        closing(host_server(agent, loop, lambda: "token")) as server,
+    ):
+        server.start("127.0.0.1", port, "host.http_port")
+        assert statuses() == (200, 503)
+        site.place(site.shard())
+        agent.start()
+        wait_for("readiness", lambda: statuses() == (200, 200))
+        verified = 'accel_agent_shard_files{state="VERIFIED"} 1.0'
+        wait_for("the metric", lambda: verified in fetch(port, "/metrics", "token")[1])
+        site.store.is_away = True
+        let_it_come_round(agent)
+        assert statuses()[0] == 200
+        site.store.come_back()
+        agent.stop()
+        assert statuses() == (200, 503)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from accel_dask.worker_plugin.plugin import tolerate_scheduler_restart
+from accel_dask.worker_plugin.following import tolerate_scheduler_restart
 
 IS_UP = {"status": "ok"}
 

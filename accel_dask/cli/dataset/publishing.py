@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from fnmatch import fnmatchcase
 from typing import Annotated, Final
 
@@ -88,9 +88,21 @@ def _publish_matching(store: StateStore, pattern: str, *, wait: bool, timeout: f
         raise ConfigError(
             f"No dataset matches {pattern}. Run `accel-dask dataset list` to see all datasets."
         )
-    for key in matching:
-        _warn_if_held(declared[key])
-    requests = [notify(store, key, "operator") for key in matching]
+    publish_all(store, [declared[key] for key in matching], wait=wait, timeout=timeout)
+
+
+def publish_all(
+    store: StateStore, datasets: Sequence[Dataset], *, wait: bool, timeout: float
+) -> None:
+    """Publish `datasets` in parallel and show their progress.
+
+    Raises:
+        LoadError: If a publish fails. The other publishes are completed first.
+        WaitTimedOut: If a publish is still running after `timeout` seconds.
+    """
+    for dataset in datasets:
+        _warn_if_held(dataset)
+    requests = [notify(store, dataset.dataset_id, "operator") for dataset in datasets]
     console.print(f"Requested a publish of {counted(len(requests), 'dataset')}.")
     if not wait:
         return
@@ -106,7 +118,7 @@ def _publish_matching(store: StateStore, pattern: str, *, wait: bool, timeout: f
             console.print(f"{result.epoch} {'READY' if result.is_new else 'is up to date'}")
             for notice in result.epoch.notices:
                 console.print(f"notice: {notice}", style="yellow")
-        admin.wait_switched(mirror, *{key.tenant for key in matching})
+        admin.wait_switched(mirror, *{dataset.tenant for dataset in datasets})
     if failed:
         raise LoadError(f"{len(failed)} of {len(requests)} publishes failed: {', '.join(failed)}")
 

@@ -17,15 +17,21 @@ from accel_dask.cli.options import (
     parse_size,
 )
 from accel_dask.connectors.declaration import source_spec
+from accel_dask.connectors.secret_options import looks_secret
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
 from accel_dask.model.names import did_you_mean
 
 _OPTION: Final = "option."
 _SECRET: Final = re.compile(r"(password|passwd|token|secret|credential|key)$", re.IGNORECASE)
+_SECRET_PARAMETER: Final = re.compile(
+    r"([?&;][\w-]*(?:password|pwd|token|secret|signature|sig)=)[^&;\s]+", re.IGNORECASE
+)
 
 
-def _choice(kind: type[StrEnum]) -> Callable[[str, str], StrEnum]:
+def choice(kind: type[StrEnum]) -> Callable[[str, str], StrEnum]:
+    """Return a parser for the members of `kind`."""
+
     def read(name: str, text: str) -> StrEnum:
         try:
             return kind(text)
@@ -36,9 +42,9 @@ def _choice(kind: type[StrEnum]) -> Callable[[str, str], StrEnum]:
 
 
 def _switch(name: str, text: str) -> bool:
-    if text not in {"on", "off"}:
+    if text not in {"on", "off", "true", "false"}:
         raise ConfigError(f"{name} must be on or off, not {text!r}.")
-    return text == "on"
+    return text in {"on", "true"}
 
 
 def seconds_or_duration(name: str, text: str) -> float:
@@ -50,13 +56,13 @@ def seconds_or_duration(name: str, text: str) -> float:
 
 
 # Maps each setting to its field in `Dataset` and its parser. An empty value clears the setting.
-_SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingProxyType(
+SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingProxyType(
     {
         "columns": ("columns", lambda _, text: parse_names(text)),
         "row_filter": ("row_filter", lambda _, text: text or None),
         "sort_by": ("sort_by", lambda _, text: parse_names(text)),
         "replicas": ("replicas", parse_integer),
-        "spread": ("spread", _choice(Spread)),
+        "spread": ("spread", choice(Spread)),
         "shard_target_bytes": ("shard_target_bytes", parse_size),
         "merged_shard_bytes": ("merged_shard_bytes", parse_size),
         "poll": ("poll_seconds", seconds_or_duration),
@@ -65,7 +71,7 @@ _SETTINGS: Final[Mapping[str, tuple[str, Callable[[str, str], Any]]]] = MappingP
         "watermark": ("watermark", lambda _, text: text),
         "retain_epochs": ("retain_epochs", parse_integer),
         "retain_for": ("retain_seconds", seconds_or_duration),
-        "cold": ("cold", _choice(ColdPolicy)),
+        "cold": ("cold", choice(ColdPolicy)),
         "hot_shards": (
             "hot_shards",
             lambda name, text: parse_integer(name, text) if text else None,
@@ -109,8 +115,8 @@ def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
         name, text = parse_key_value(change)
         if name.startswith(_OPTION):
             options[name.removeprefix(_OPTION)] = text
-        elif name in _SETTINGS:
-            field, read = _SETTINGS[name]
+        elif name in SETTINGS:
+            field, read = SETTINGS[name]
             fields[field] = read(name, text)
         else:
             raise ConfigError(_unknown_setting_message(name))
@@ -121,7 +127,7 @@ def change_settings(dataset: Dataset, changes: Iterable[str]) -> Dataset:
 def _unknown_setting_message(name: str) -> str:
     if name in _OTHER_COMMANDS:
         return f"Use `accel-dask {_OTHER_COMMANDS[name]}` to change {name}."
-    known = [*_SETTINGS, f"{_OPTION}NAME"]
+    known = [*SETTINGS, f"{_OPTION}NAME"]
     hint = did_you_mean(name, known)
     return f"Unknown dataset setting {name!r}{hint} (valid settings: {', '.join(known)})"
 
@@ -132,7 +138,7 @@ def dataset_settings(dataset: Dataset) -> dict[str, str]:
 
     settings = {"connector": dataset.source.connector}
     settings |= {_OPTION + name: text for name, text in dataset.source.options}
-    settings |= {name: _text(getattr(dataset, field)) for name, (field, _) in _SETTINGS.items()}
+    settings |= {name: _text(getattr(dataset, field)) for name, (field, _) in SETTINGS.items()}
     settings["rollups"] = " | ".join(map(describe_rollup, dataset.rollups))
     fallback = dataset.fallback
     settings["fallback"] = f"{fallback.engine}, {fallback.policy}" if fallback else ""
@@ -155,11 +161,13 @@ def differences(previous: Dataset, updated: Dataset) -> dict[str, str]:
 def masked(name: str, text: str) -> str:
     """Return the value `text` of the setting `name`, with secrets replaced by `***`.
 
-    The whole value is replaced if the name indicates a secret. Otherwise, only a password in a URL
-    is replaced.
+    The whole value is replaced if the name indicates a secret. Otherwise, only a password or a
+    signature in a URL is replaced.
     """
     text = re.sub(r"(://[^:/@\s]+:)[^@/\s]+@", r"\1***@", text)
-    return "***" if text and _SECRET.search(name) else text
+    text = _SECRET_PARAMETER.sub(r"\1***", text) if "://" in text else text
+    is_secret = _SECRET.search(name) or looks_secret(name, "")
+    return "***" if text and is_secret else text
 
 
 def _text(value: object) -> str:

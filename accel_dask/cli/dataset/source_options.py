@@ -8,9 +8,8 @@ from typing import Annotated
 import typer
 
 from accel_dask.cli.options import parse_key_value
-from accel_dask.connectors.declaration import detect_connector, source_spec
+from accel_dask.connectors.declaration import check_required, detect_connector, source_spec
 from accel_dask.connectors.registry import load_connector
-from accel_dask.connectors.secret_options import base_name
 from accel_dask.errors import ConfigError
 from accel_dask.model.datasets.dataset import SourceSpec
 
@@ -115,10 +114,6 @@ def source_of(
     selected.check_option_names(flags)
     if location:
         options[selected.location_option] = location
-    missing = selected.missing_options(options | {base_name(k): v for k, v in options.items()})
-    if needs_table and missing:
-        raise ConfigError(
-            f"The {selected.name} connector requires the option {missing[0]!r}. To list its "
-            f"options, run: accel-dask source connectors {selected.name}"
-        )
+    if needs_table:
+        check_required(selected, options)
     return source_spec(selected.name, options)

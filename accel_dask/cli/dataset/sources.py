@@ -45,7 +45,7 @@ def inspect_source(dataset: Dataset) -> SourceDescription:
             that the row filter, sort order or a rollup uses.
     """
     try:
-        return _describe(dataset, None)
+        return describe_dataset(dataset, None)
     except NotAcceleratable as error:  # The source was reached, so --no-check is no help.
         raise type(error)(f"{error}\n{_UNCHANGED}") from error
     except (ConfigError, LoadError) as error:
@@ -63,7 +63,7 @@ def check_snapshot(dataset: Dataset, snapshot: str) -> None:
         SchemaUnsupported: If the snapshot lacks a column that the declaration uses.
     """
     try:
-        _describe(dataset, snapshot)
+        describe_dataset(dataset, snapshot)
     except SchemaUnsupported as error:
         name = dataset.dataset_id
         raise SchemaUnsupported(
@@ -101,10 +101,11 @@ def no_history_advice(dataset: DatasetId) -> str:
     )
 
 
-def _describe(dataset: Dataset, snapshot: str | None) -> SourceDescription:
+def describe_dataset(dataset: Dataset, snapshot: str | None) -> SourceDescription:
+    """Describe a snapshot, or the newest one, and check the dataset's settings against it."""
     from accel_dask.connectors.describe import describe_source
 
-    with console.status("Inspecting the source"):
+    with console.status(f"Inspecting the source of {dataset.dataset_id}"):
         description = describe_source(dataset, snapshot)
         _check_columns(dataset, description)
     return description

@@ -13,8 +13,8 @@ import logging
 import sys
 import uuid
 from collections.abc import Hashable, Sequence
-from contextlib import closing
 from dataclasses import dataclass, replace
+from functools import cache
 from typing import Any, Final
 
 import pyarrow as pa
@@ -34,9 +34,17 @@ from accel_dask.client.results.materialize import (
     is_exact_as_float,
     to_pandas,
 )
-from accel_dask.errors import AdmissionError, AuthError, RoutingError, UnsupportedOperation
+from accel_dask.config import load_settings
+from accel_dask.errors import (
+    AdmissionError,
+    AuthError,
+    ConfigError,
+    RoutingError,
+    UnsupportedOperation,
+)
 from accel_dask.model.serving.shard_ref import ShardRef
 from accel_dask.wire.ticket_calls import Connections
+from accel_dask.wire.tls import watch_executor_tls
 
 log = logging.getLogger(__name__)
 
@@ -114,11 +122,9 @@ class ShardReader:
             return None
         seconds = self.timeout_ms / 1000 + _SPARE_SECONDS
         try:
-            with closing(Connections()) as executors:
-                return executors.read_all(
-                    local_addresses[0], base64.b64decode(grant["ticket"]), seconds
-                )
-        except (RoutingError, AdmissionError, AuthError) as error:
+            ticket = base64.b64decode(grant["ticket"])
+            return _executors().read_all(local_addresses[0], ticket, seconds)
+        except (RoutingError, AdmissionError, AuthError, ConfigError) as error:
             log.info(
                 "Reading shard %s through the gateway because the local read failed: %s", ref, error
             )
@@ -152,6 +158,18 @@ class ShardReader:
         if is_numpy and expr.dtype.kind in _WITH_MISSING and _may_miss(expr, self.missing):
             return _WITH_MISSING[expr.dtype.kind]
         return dtype_of(kind, expr.dtype, self.dtype_backend)
+
+
+@cache
+def _executors() -> Connections:
+    """Return this process's connections to executors, which use the host's `[executor_tls]`.
+
+    Raises:
+        ConfigError: If the settings or the certificate cannot be read.
+    """
+    connections = Connections()
+    watch_executor_tls(load_settings().executor_tls, connections.use_tls)
+    return connections
 
 
 def _this_host() -> str | None:

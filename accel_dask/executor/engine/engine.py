@@ -89,7 +89,7 @@ class Engine:
         # pool, two executors could deadlock, each using all of its threads to wait for parts from
         # the other.
         self.part_threads = EngineThreads(spec.tenant, "query parts", quota.concurrency, None)
-        self.peers = Peers(spec.tenant, quota, bytes.fromhex(spec.ticket_key))
+        self.peers = Peers(spec.tenant, quota, spec.secrets.decoded_keys())
         self.connections = ConnectionPool(self.cursor)
         self.zone_offsets = ZoneOffsets(self.cursor)
         self.sent_schemas = SentSchemas()

@@ -78,10 +78,11 @@ data.
 class Peers:
     """The connections, threads and memory budget for requests to other executors. Thread-safe."""
 
-    def __init__(self, tenant: str, quota: Quota, key: bytes) -> None:
+    def __init__(self, tenant: str, quota: Quota, keys: tuple[bytes, ...]) -> None:
         self.connections: Final = Connections()
         self.memory: Final = InputMemory(tenant, input_memory_bytes(quota))
-        self.key: Final = key
+        self.keys = keys
+        """The tenant's keys for verifying tickets. They are replaced during a rotation."""
         # The threads are started on demand, and are used only for blocking calls to peers.
         self._threads = ThreadPoolExecutor(
             quota.concurrency * _THREADS_PER_QUERY + _SPARE_THREADS, "peer"
@@ -266,7 +267,7 @@ class Fetch:
 
     def _request(self, piece_fetch: _PieceFetch, source: Source) -> None:
         peers = self._peers
-        call = PartCall(peers.connections, source, self._ticket.tenant, peers.key)
+        call = PartCall(peers.connections, source, self._ticket.tenant, peers.keys)
         piece_fetch.call = call
         if call.try_send():
             self._listen(piece_fetch, call)

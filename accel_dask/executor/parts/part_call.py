@@ -48,7 +48,7 @@ class PartCall:
     """
 
     def __init__(
-        self, connections: Connections, source: Source, tenant: TenantId, key: bytes
+        self, connections: Connections, source: Source, tenant: TenantId, keys: tuple[bytes, ...]
     ) -> None:
         """Verify the signed request in `source`, and prepare to send it to `source.address`.
 
@@ -56,7 +56,7 @@ class PartCall:
             InvariantViolated: If the ticket does not request a partial result for this tenant.
         """
         self.source: Final = source
-        self.part: Final = _verified_part(source, tenant, key)
+        self.part: Final = _verified_part(source, tenant, keys)
         self.last_activity = time.monotonic()
         """The monotonic time at which data was last received from the peer."""
         self._connections: Final = connections
@@ -101,6 +101,7 @@ class PartCall:
             self._call.send_rest()
         except ExecutorUnavailable as error:
             log.warning("%s: %s", self, error)
+            self._connections.note_failure(self.source.address)
             raise self.unavailable() from error
         finally:
             with self._lock:
@@ -202,9 +203,9 @@ class PartCall:
                 self._call.close()
 
 
-def _verified_part(source: Source, tenant: TenantId, key: bytes) -> Ticket:
+def _verified_part(source: Source, tenant: TenantId, keys: tuple[bytes, ...]) -> Ticket:
     try:
-        part = decode(verify(source.ticket, key), Ticket)
+        part = decode(verify(source.ticket, *keys), Ticket)
         check_inputs(part)
     except AccelError as error:
         raise _invalid_part_error(tenant) from error

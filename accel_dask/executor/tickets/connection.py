@@ -15,7 +15,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
 
@@ -24,6 +24,7 @@ import pyarrow as pa
 from accel_dask.errors import AccelError, InvariantViolated, Unauthenticated
 from accel_dask.executor.engine.running import RunningQuery
 from accel_dask.executor.engine.threads import EngineThread, EngineThreads, Reservation
+from accel_dask.system.logs import logged_query, logging_query
 from accel_dask.wire.frames import (
     MAX_TICKET_BYTES,
     Frame,
@@ -39,6 +40,7 @@ from accel_dask.wire.frames import (
     send_now,
     set_send_seconds,
 )
+from accel_dask.wire.tls import TlsSocket
 
 log = logging.getLogger(__name__)
 
@@ -63,7 +65,7 @@ class ConnectionTracker(Protocol):
     """The server's record of which connections are authenticated and which are busy."""
 
     def mark_authenticated(self, connection: socket.socket) -> None:
-        """Record that a validly signed ticket arrived on the connection."""
+        """Record that the caller has sent a validly signed ticket or a trusted certificate."""
 
     def try_mark_busy(self, connection: socket.socket) -> bool: ...
 
@@ -81,6 +83,8 @@ class _Reply:
     """The batches that follow `pending` and have not been computed yet."""
     close: Callable[[], None]
     """Releases the query's resources once everything has been sent."""
+    query_in_log: tuple[str, str] | None = field(default_factory=logged_query.get)
+    """The query's ID and tenant for the log, because another thread may send the response."""
 
 
 Threads = Mapping[FrameKind, EngineThreads]
@@ -99,7 +103,9 @@ class TicketConnection:
         threads: Threads,
         tracker: ConnectionTracker,
         check: Check,
+        probe_reply: Callable[[], bytes] = bytes,
     ) -> None:
+        self._probe_reply = probe_reply
         self._connection = connection
         self._start_query = start_query
         self._threads = threads
@@ -124,6 +130,8 @@ class TicketConnection:
         while True:
             received, self._unread = self._unread or self._reader.read(), None
             if received.kind is FrameKind.PING:
+                if isinstance(self._connection, TlsSocket):  # The caller has a certificate.
+                    self._tracker.mark_authenticated(self._connection)
                 self._respond_to_ping()
                 continue
             threads = self._threads.get(received.kind)
@@ -153,7 +161,7 @@ class TicketConnection:
 
     def _respond_to_ping(self) -> None:
         """Respond to a ping. Pings are not authenticated, because the response contains no data."""
-        if send_now(self._connection, frame(FrameKind.PING, b"")):
+        if send_now(self._connection, frame(FrameKind.PING, self._probe_reply())):
             raise ClientDisconnected(
                 "The caller keeps sending pings without reading the responses."
             )
@@ -248,6 +256,8 @@ class TicketConnection:
                 raise
         except Exception as error:  # noqa: BLE001 - reported to the caller and logged
             return _Reply(error_frame(_client_error(error)), None, None, _nothing)
+        finally:
+            logged_query.set(None)
 
     def _has_ended(self) -> bool:
         return has_ended(self._connection)
@@ -256,7 +266,7 @@ class TicketConnection:
         """Compute and send the rest of `reply`, blocking while the caller reads."""
         query = reply.query
         deadline = query.deadline if query is not None else time.monotonic()
-        with closing(reply):
+        with closing(reply), logging_query(reply.query_in_log):
             try:
                 self._send(reply.pending, deadline)
                 if reply.rest is not None and query is not None:

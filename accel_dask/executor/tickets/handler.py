@@ -7,11 +7,20 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from accel_dask.errors import InvariantViolated, StaleEpoch, StoreUnavailable, Unauthenticated
+from accel_dask.errors import InvariantViolated, StaleEpoch, Unauthenticated
 from accel_dask.executor.engine.engine import Engine
 from accel_dask.executor.engine.running import RunningQuery
-from accel_dask.model.codec import decode
-from accel_dask.model.serving.ticket import Ticket, check_inputs, fence, verify, verify_begun
+from accel_dask.model.codec import encode
+from accel_dask.model.reachability import ProbeReply
+from accel_dask.model.serving.ticket import (
+    Ticket,
+    check_inputs,
+    decode_ticket,
+    fence,
+    verify,
+    verify_begun,
+)
+from accel_dask.system.logs import logged_query
 
 
 class LeaseStatus:
@@ -27,36 +36,26 @@ class LeaseStatus:
         share that clock.
         """
         self.is_draining = False
-        self._extended_at = lease_deadline
+        self.last_change = 0
+        """See `ProbeReply.last_change`."""
         self._grace_seconds = grace_seconds
 
     def extend(self, lease_deadline: float) -> None:
         """Record that the host has renewed its lease until `lease_deadline`."""
-        if lease_deadline > self.lease_deadline:
-            self.lease_deadline = lease_deadline
-            self._extended_at = time.monotonic()
+        self.lease_deadline = max(self.lease_deadline, lease_deadline)
 
-    def check_metastore_lost(self) -> None:
-        """Decide whether to accept a query from a gateway that cannot reach the metastore.
+    def probe_reply(self) -> bytes:
+        """Return the encoded `ProbeReply`, which is the payload of the response to a ping."""
+        return encode(ProbeReply(last_change=self.last_change, has_expired=self._has_expired()))
 
-        Such a gateway may have outdated information. Its query is accepted only if this host is
-        also disconnected from the metastore. The host counts as disconnected if more than half of
-        its lease time has passed without a renewal.
-
-        Raises:
-            StoreUnavailable: If this host can reach the metastore.
-        """
-        if time.monotonic() < (self._extended_at + self.lease_deadline) / 2:
-            raise StoreUnavailable(
-                "This gateway has lost its connection to the metastore, but other processes "
-                "are still connected. Send the query to another gateway."
-            )
+    def _has_expired(self) -> bool:
+        return time.monotonic() > self.lease_deadline + self._grace_seconds
 
     def check(self) -> None:
         """Raise `StaleEpoch` if the executor must not accept tickets."""
         if self.is_draining:
             raise StaleEpoch("This executor is being replaced. Retry the query.")
-        if time.monotonic() > self.lease_deadline + self._grace_seconds:
+        if self._has_expired():
             raise StaleEpoch(
                 "This executor no longer accepts queries, because its host's lease in the "
                 "metastore has expired. Retry the query."
@@ -69,7 +68,6 @@ class TicketHandler:
     def __init__(self, engine: Engine, lease_status: LeaseStatus) -> None:
         self._engine = engine
         self._lease_status = lease_status
-        self._key = bytes.fromhex(engine.spec.ticket_key)
         self._attached = frozenset(engine.spec.attachments)
         self._lock = threading.Lock()
         self._in_flight = 0
@@ -91,9 +89,10 @@ class TicketHandler:
             started_at: The monotonic time at which the ticket arrived.
 
         Raises:
-            Unauthenticated: If the ticket is not signed with the tenant's key.
+            Unauthenticated: If the ticket is not signed with the tenant's key, or is meant for
+                another executor.
+            VersionMismatch: If the sender's protocol version is not supported.
             StaleEpoch: If the ticket has expired, or refers to data that is not attached.
-            StoreUnavailable: If the gateway has lost the metastore but this host has not.
             AccelError: See `Engine.run`.
         """
         ticket = self._check_ticket(signed)
@@ -108,7 +107,7 @@ class TicketHandler:
 
     def check(self, header: memoryview, size: int) -> None:
         """Verify the signature of a ticket from its first bytes; see `verify_begun`."""
-        verify_begun(header, size, self._key)
+        verify_begun(header, size, *self._engine.peers.keys)
 
     def _close(self, query: RunningQuery) -> None:
         query.close()
@@ -122,18 +121,22 @@ class TicketHandler:
         """Decode a signed ticket and check that this executor may run it; see `start_query`."""
         self._lease_status.check()
         try:
-            ticket = decode(verify(signed, self._key), Ticket)
+            ticket = decode_ticket(verify(signed, *self._engine.peers.keys))
             check_inputs(ticket)
         except InvariantViolated as error:
             raise Unauthenticated(
                 "The executor could not decode the query request (ticket) that it received."
             ) from error
+        if ticket.executors and self._engine.spec.incarnation not in ticket.executors:
+            raise Unauthenticated(
+                "The query request (ticket) is meant for an executor that no longer listens at "
+                "this address."
+            )
+        logged_query.set((ticket.query_id, self._engine.spec.tenant))  # The caller resets it.
         if ticket.expires_at_ms < time.time() * 1000:
             raise StaleEpoch(
                 "The gateway's signed request (ticket) expired before it reached the executor. "
                 "Retry the query."
             )
         fence(ticket, self._engine.spec.tenant, self._attached)
-        if ticket.store_unreachable:
-            self._lease_status.check_metastore_lost()
         return ticket

@@ -6,6 +6,7 @@ import logging
 import socket
 import threading
 import time
+from collections.abc import Callable
 from typing import Final
 
 from accel_dask.errors import ExecutorUnavailable, InvariantViolated, Unauthenticated
@@ -16,7 +17,8 @@ from accel_dask.executor.tickets.connection import (
     Threads,
     TicketConnection,
 )
-from accel_dask.wire.frames import end, prepare
+from accel_dask.wire.frames import end, error_frame, prepare, send_now
+from accel_dask.wire.tls import HANDSHAKE_BYTE, ExecutorTls, TlsFailed, TlsSocket
 
 log = logging.getLogger(__name__)
 
@@ -26,7 +28,7 @@ connection for each concurrent query. Another executor needs one for each partia
 """
 MAX_UNAUTHENTICATED: Final = 64
 """The maximum number of unauthenticated connections. A connection becomes authenticated when it
-sends a validly signed ticket.
+sends a validly signed ticket, or a ping over mutual TLS.
 """
 AUTHENTICATION_SECONDS: Final = 5.0
 """The time within which a new connection must send a validly signed request. It can be short,
@@ -34,17 +36,31 @@ because gateways connect only when they have a request to send.
 """
 _SPARE_SECONDS: Final = 1.0
 _BACKLOG: Final = 128
+_DISCARDED_BYTES: Final = 64 * 1024
 
 
 class TicketServer:
     """A server with one thread per connection. It starts listening when it is constructed."""
 
-    def __init__(self, host: str, start_query: StartQuery, threads: Threads, check: Check) -> None:
+    def __init__(
+        self,
+        host: str,
+        start_query: StartQuery,
+        threads: Threads,
+        check: Check,
+        *,
+        port: int = 0,
+        tls: ExecutorTls | None = None,
+        probe_reply: Callable[[], bytes] = bytes,
+    ) -> None:
+        self.tls = tls
+        """The certificate for new connections, or None if they are not encrypted."""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._start_query = start_query
         self._threads = threads
         self._check = check
-        self._listener = socket.create_server((host, 0), family=family, backlog=_BACKLOG)
+        self._listener = socket.create_server((host, port), family=family, backlog=_BACKLOG)
+        self._probe_reply = probe_reply
         self.port: Final[int] = self._listener.getsockname()[1]
         self._is_closed = False
         self._lock = threading.Lock()
@@ -75,9 +91,11 @@ class TicketServer:
             try:
                 self._listener.settimeout(self._end_overdue())
                 connection, _ = self._listener.accept()
+                if self.tls is not None:  # The handshake runs on the connection's own thread.
+                    connection = self.tls.wrap(connection, is_server=True)
             except TimeoutError:
                 continue
-            except OSError:
+            except (OSError, MemoryError):
                 if self._is_closed:
                     return
                 log.exception("Could not accept a connection")
@@ -147,7 +165,7 @@ class TicketServer:
             self._forget(connection)
 
     def mark_authenticated(self, connection: socket.socket) -> None:
-        """Record that a validly signed ticket arrived on the connection."""
+        """Record that the caller has sent a validly signed ticket or a trusted certificate."""
         with self._lock:
             self._unauthenticated.pop(connection, None)
 
@@ -166,12 +184,38 @@ class TicketServer:
         try:
             with connection:
                 prepare(connection)
+                _check_encryption(connection)
                 TicketConnection(
-                    connection, self._start_query, self._threads, self, self._check
+                    connection,
+                    self._start_query,
+                    self._threads,
+                    self,
+                    self._check,
+                    self._probe_reply,
                 ).run()
         except ExecutorUnavailable as error:
-            log.debug("A connection ended: %s", error)
+            is_tls = isinstance(error.__cause__, TlsFailed)
+            log.log(logging.INFO if is_tls else logging.DEBUG, "A connection ended: %s", error)
         except (ClientDisconnected, OSError, InvariantViolated, Unauthenticated) as error:
             log.info("Closing a connection: %s", error)
         finally:
             self._ended(connection)
+
+
+def _check_encryption(connection: socket.socket) -> None:
+    """Wait for the caller's first byte, and check that both ends agree on whether to use TLS.
+
+    Raises:
+        ClientDisconnected: If they disagree. The caller receives the reason, without encryption.
+    """
+    first = connection.recv(1, socket.MSG_PEEK)
+    requires_tls = isinstance(connection, TlsSocket)
+    if first and (first == HANDSHAKE_BYTE) != requires_tls:
+        reason = (
+            f"The executor {'requires' if requires_tls else 'does not use'} TLS. Give all workers "
+            "and gateways the same [executor_tls] settings."
+        )
+        with socket.fromfd(connection.fileno(), connection.family, connection.type) as plain:
+            plain.recv(_DISCARDED_BYTES)  # Closing with unread data would reset the connection.
+            send_now(plain, error_frame(ExecutorUnavailable(reason)))
+        raise ClientDisconnected(reason)

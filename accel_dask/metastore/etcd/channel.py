@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import ssl
 import threading
 import time
 from collections.abc import Callable
@@ -12,12 +13,14 @@ from typing import Any, Final
 
 import grpc
 
-from accel_dask.config import StoreSettings, read_file_bytes, read_file_text
+from accel_dask.config import StoreSettings, TlsFiles, read_file_text
 from accel_dask.errors import ConfigError, OutcomeUnknown, StoreMismatch, StoreUnavailable
 from accel_dask.metastore.etcd import messages as pb
 from accel_dask.metastore.etcd.failures import Meaning, describe, details_of, meaning_of, refusal
 from accel_dask.metastore.etcd.headers import HeaderGuard
 from accel_dask.system.interruptible import off_main_thread
+from accel_dask.system.pem import Pem
+from accel_dask.system.reloading import watch_tls
 from accel_dask.system.retry import Backoff
 
 logger = logging.getLogger(__name__)
@@ -77,19 +80,35 @@ class Member:
         expected cluster. The flag is reset to False when a call to the member fails.
         """
         self.penalized_until = 0.0
-        self.channel = (
-            grpc.secure_channel(address, credentials, _CHANNEL_OPTIONS)
+        self._channels: list[Any] = []
+        self.connect(credentials)
+
+    def connect(self, credentials: Any) -> None:
+        """Make new calls use a new channel with `credentials`, or without TLS if they are None.
+
+        The previous channel stays open until the next replacement, so running calls and watches
+        are not interrupted.
+        """
+        channel = (
+            grpc.secure_channel(self.address, credentials, _CHANNEL_OPTIONS)
             if credentials
-            else grpc.insecure_channel(address, _CHANNEL_OPTIONS)
+            else grpc.insecure_channel(self.address, _CHANNEL_OPTIONS)
         )
         self._calls = {
-            name: (self.channel.stream_stream if name in _STREAMS else self.channel.unary_unary)(
+            name: (channel.stream_stream if name in _STREAMS else channel.unary_unary)(
                 f"/etcdserverpb.{service}/{name}",
                 request_serializer=request.SerializeToString,
                 response_deserializer=response.FromString,
             )
             for name, (service, request, response) in _METHODS.items()
         }
+        self._channels.append(channel)
+        if len(self._channels) > 2:
+            self._channels.pop(0).close()
+
+    def close(self) -> None:
+        for channel in self._channels:
+            off_main_thread(channel.close)
 
     def call(self, method: str, request: Any, timeout: float | None, metadata: Any) -> Any:
         """Make one call and return its response, or raise `grpc.RpcError`.
@@ -115,14 +134,25 @@ class EtcdChannel:
         self.deadlines = deadlines or Deadlines()
         self.guard = HeaderGuard()
         self._settings = settings
-        credentials = _credentials(settings)
-        self.members = tuple(Member(_address(e), credentials) for e in settings.endpoints)
+        self.members: tuple[Member, ...] = ()
+        self._certificates = watch_tls("store", _tls_files(settings), self._connect)
+        if not self.members:
+            is_secure = any(endpoint.startswith("https://") for endpoint in settings.endpoints)
+            self._connect(Pem() if is_secure else None)
         self._preferred = 0
         self._token = ""
         self._anonymous = False
         """True if a user is configured but etcd does not have authentication enabled."""
         self._token_lock = threading.Lock()
         self._closed = False
+
+    def _connect(self, pem: Pem | None) -> None:
+        """Create the channels to all members, or replace them. Without `pem`, TLS is not used."""
+        credentials = None if pem is None else _credentials(pem)
+        for member in self.members:
+            member.connect(credentials)
+        if not self.members:
+            self.members = tuple(Member(_address(e), credentials) for e in self._settings.endpoints)
 
     def read(self, method: str, request: Any) -> Any:
         """Perform a linearizable read on any member that responds, and return the response.
@@ -194,6 +224,24 @@ class EtcdChannel:
                 return member
         raise self._unavailable_error("Watch", failures)
 
+    def call(self, member: Member, method: str, request: Any, timeout: float) -> Any:
+        """Make one call to `member`, and repeat it if the authentication token has expired.
+
+        Unlike `read` and `write`, this method does not check that the member is up to date.
+        """
+        metadata = self.metadata()
+        try:
+            return member.call(method, request, timeout, metadata)
+        except grpc.RpcError as error:
+            if meaning_of(error) is not Meaning.STALE_LOGIN:
+                raise
+            self.renew_token(metadata[0][1] if metadata else "")
+            return member.call(method, request, timeout, self.metadata())
+
+    @property
+    def is_closed(self) -> bool:
+        return self._closed
+
     def metadata(self) -> tuple[tuple[str, str], ...]:
         """Return the gRPC metadata for every call except `Authenticate`."""
         if self._settings.user and not self._token and not self._anonymous:
@@ -230,8 +278,9 @@ class EtcdChannel:
 
     def close(self) -> None:
         self._closed = True
+        self._certificates.close()
         for member in self.members:
-            off_main_thread(member.channel.close)
+            member.close()
 
     def _repeat(
         self,
@@ -324,16 +373,9 @@ class EtcdChannel:
             logger.debug("etcd member %s is responding.", member.address)
 
     def _send(self, member: Member, method: str, request: Any, timeout: float) -> Any:
-        """Make one call, repeat it if the token has expired, and check the response header."""
+        """Make one call and check the response header."""
         floor = self.guard.floor()
-        metadata = self.metadata()
-        try:
-            response = member.call(method, request, timeout, metadata)
-        except grpc.RpcError as error:
-            if meaning_of(error) is not Meaning.STALE_LOGIN:
-                raise
-            self.renew_token(metadata[0][1] if metadata else "")
-            response = member.call(method, request, timeout, self.metadata())
+        response = self.call(member, method, request, timeout)
         if method in ("Range", "Txn"):
             self.guard.check(response.header, floor, member.address)
         else:
@@ -376,16 +418,20 @@ def _address(endpoint: str) -> str:
     return endpoint.strip().removeprefix("https://").removeprefix("http://").rstrip("/")
 
 
-def _credentials(settings: StoreSettings) -> Any:
-    secure = any(endpoint.startswith("https://") for endpoint in settings.endpoints)
-    if not (settings.ca_file or settings.cert_file or secure):
-        return None
+def _tls_files(settings: StoreSettings) -> TlsFiles:
     if bool(settings.cert_file) != bool(settings.key_file):
         raise ConfigError("[store] cert_file and key_file must be set together.")
+    return TlsFiles(
+        ca_file=settings.ca_file, cert_file=settings.cert_file, key_file=settings.key_file
+    )
+
+
+def _credentials(pem: Pem) -> Any:
+    pem.load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))  # gRPC accepts invalid files silently.
     return grpc.ssl_channel_credentials(
-        root_certificates=_content(settings.ca_file),
-        private_key=_content(settings.key_file),
-        certificate_chain=_content(settings.cert_file),
+        root_certificates=pem.ca or None,
+        private_key=pem.key or None,
+        certificate_chain=pem.cert or None,
     )
 
 
@@ -393,7 +439,3 @@ def _password(settings: StoreSettings) -> str:
     if not settings.password_file:
         return settings.password
     return read_file_text(settings.password_file, "the metastore password")
-
-
-def _content(file: str) -> bytes | None:
-    return read_file_bytes(file, "a certificate or key for the metastore") if file else None

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from pathlib import Path
 
 from accel_dask.config import TlsFiles
-from accel_dask.metastore.etcd.binary import EtcdBinary, clean_environment
+from accel_dask.metastore.etcd.binary import EtcdBinary, Version, clean_environment
 from accel_dask.metastore.etcd.cluster_file import HOST, ClusterFile, EtcdMember
 from accel_dask.system.supervisor import ProcessSpec
 
@@ -52,13 +53,20 @@ def _flags(
         "initial-advertise-peer-urls": cluster.peer_url(member),
         "initial-cluster": ",".join(f"{m.name}={cluster.peer_url(m)}" for m in cluster.members),
         "initial-cluster-token": cluster.token,
+    }
+    return command_line(flags | common_flags(binary.version, len(cluster.members), tls))
+
+
+def common_flags(version: Version, members: int, tls: TlsFiles | None) -> dict[str, str]:
+    """Return the flags, without leading dashes, that are the same for all members of a cluster."""
+    flags = {
         "initial-cluster-state": "new",
         "strict-reconfig-check": "true",
         # A returning member must not depose a healthy leader.
         "pre-vote": "true",
         # These are etcd's defaults, with which a lost leader is replaced in 1 to 2 s. Members on
-        # one host respond in well under 100 ms, so larger values would only slow down failover and
-        # raise the minimum lease time (1.5 election timeouts).
+        # one network respond in well under 100 ms, so larger values would only slow down failover
+        # and raise the minimum lease time (1.5 election timeouts).
         "heartbeat-interval": "100",
         "election-timeout": "1000",
         "logger": "zap",
@@ -78,9 +86,14 @@ def _flags(
                 f"{side}cert-file": tls.cert_file,
                 f"{side}key-file": tls.key_file,
             }
-    if len(cluster.members) > 1:
-        if binary.version < (3, 6, 0):
+    if members > 1:
+        if version < (3, 6, 0):
             flags["experimental-initial-corrupt-check"] = "true"
         else:
             flags["feature-gates"] = "InitialCorruptCheck=true"
+    return flags
+
+
+def command_line(flags: Mapping[str, str]) -> list[str]:
+    """Return `flags` as command-line arguments."""
     return [f"--{name}={value}" for name, value in flags.items()]

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import threading
 import time
+from collections.abc import Callable
 from typing import Final
 
 from accel_dask.config import StoreSettings
@@ -37,7 +38,7 @@ class DelegatedLease:
         self._slot = slot
         self._index = index
         self._lease_id = lease_id
-        slot.fill(lease_id, ttl_seconds, time.monotonic() + _HEARTBEAT_TIMEOUT_SECONDS)
+        slot.fill(lease_id, ttl_seconds, process.healthy_until())
 
     @property
     def renewed_at(self) -> float:
@@ -52,7 +53,7 @@ class DelegatedLease:
 
     def heartbeat(self) -> bool:
         """Report that this process is healthy, and return whether the helper is running."""
-        self._slot.heartbeat(time.monotonic() + _HEARTBEAT_TIMEOUT_SECONDS)
+        self._slot.heartbeat(self._process.healthy_until())
         return self._process.is_running()
 
     def report_unhealthy(self) -> None:
@@ -67,7 +68,10 @@ class DelegatedLease:
 class LeaseProcess:
     """Starts the helper process and restarts it if it exits. It is thread-safe."""
 
-    def __init__(self, settings: StoreSettings) -> None:
+    def __init__(
+        self, settings: StoreSettings, hang_seconds: Callable[[], float] | None = None
+    ) -> None:
+        self._hang_seconds = hang_seconds or (lambda: _HEARTBEAT_TIMEOUT_SECONDS)
         self._settings = settings
         self._memory = LeaseSlots.make()
         self._slots = LeaseSlots(self._memory)
@@ -83,6 +87,10 @@ class LeaseProcess:
     def pid(self) -> int:
         """The ID of the helper process, or 0 if there is none."""
         return self._process.pid if self._process else 0
+
+    def healthy_until(self) -> float:
+        """Return the monotonic time until which a heartbeat that is sent now allows renewals."""
+        return time.monotonic() + self._hang_seconds()
 
     def keep(self, lease_id: int, ttl_seconds: float) -> DelegatedLease | None:
         """Start renewing a lease in the helper process.

@@ -9,7 +9,6 @@ Usage: python -m accel_dask.metastore.etcd.renewal_process <socket> <memory>
 
 from __future__ import annotations
 
-import logging
 import os
 import select
 import socket
@@ -26,6 +25,7 @@ from accel_dask.metastore.etcd.channel import EtcdChannel
 from accel_dask.metastore.etcd.renewal import RENEWALS, Renewals
 from accel_dask.metastore.etcd.renewal_slots import MAX_SLOTS, LeaseSlots
 from accel_dask.model.codec import decode
+from accel_dask.system.logs import configure_logging, inherited_log_settings
 
 _MAX_PAUSE_SECONDS: Final = 0.5
 _RETRY_DIVISOR: Final = 30
@@ -91,7 +91,7 @@ def _is_stopped(pid: int) -> bool:
 
 
 def main() -> int:
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    configure_logging(inherited_log_settings(), "lease-renewal")
     with suppress(OSError):  # The parent may have lowered its priority.
         os.setpriority(os.PRIO_PROCESS, 0, 0)
     holder = socket.socket(fileno=int(sys.argv[1]))

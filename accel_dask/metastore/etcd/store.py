@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
 from typing import Any, Final, Self
 from weakref import WeakSet
 
@@ -15,6 +17,7 @@ from accel_dask.metastore.base import (
     CreateRevisionIs,
     KeyValue,
     Listing,
+    MemberHealth,
     ModRevisionIs,
     NoneNewerUnder,
     NotNewer,
@@ -25,9 +28,11 @@ from accel_dask.metastore.base import (
 from accel_dask.metastore.etcd import messages as pb
 from accel_dask.metastore.etcd.channel import Deadlines, EtcdChannel
 from accel_dask.metastore.etcd.lease import EtcdLease
+from accel_dask.metastore.etcd.probe import probe_member, range_on
 from accel_dask.metastore.etcd.renewal_client import LeaseProcess
 from accel_dask.metastore.etcd.watch import EtcdWatch, KeySpace
 from accel_dask.metastore.transactions import check_transaction
+from accel_dask.system.interruptible import begin
 
 logger = logging.getLogger(__name__)
 
@@ -47,14 +52,15 @@ class EtcdStore:
         deadlines: Deadlines | None = None,
         *,
         renew_in_subprocess: bool = False,
+        hang_seconds: Callable[[], float] | None = None,
     ) -> None:
-        """Initialize the client. With `renew_in_subprocess`, a helper process renews the leases."""
+        """Initialize the client. See `open_store` for the options that concern leases."""
         self._channel = EtcdChannel(settings, deadlines)
         self._keys = KeySpace(settings.prefix)
         self._lock = threading.Lock()
         self._leases: WeakSet[EtcdLease] = WeakSet()
         self._watches: WeakSet[EtcdWatch] = WeakSet()
-        self._renewing = LeaseProcess(settings) if renew_in_subprocess else None
+        self._renewing = LeaseProcess(settings, hang_seconds) if renew_in_subprocess else None
         self._closed = False
 
     def read(self, prefix: str = "", *, keys_only: bool = False) -> Listing:
@@ -111,6 +117,21 @@ class EtcdStore:
         with self._lock:
             self._leases.add(lease)
         return lease
+
+    def probe_members(self) -> tuple[MemberHealth, ...]:
+        probes: list[Future[MemberHealth]] = []
+        for member in self._channel.members:
+            probes.append(Future())
+            probe = partial(probe_member, self._channel, member, self._keys.key(""))
+            begin(probe, "etcd-probe", probes[-1])
+        return tuple(probe.result() for probe in probes)
+
+    def read_member(self, address: str, prefix: str) -> Listing:
+        member = next(member for member in self._channel.members if member.address == address)
+        first, end = self._keys.span(prefix)
+        request = pb.RangeRequest(key=first, range_end=end, serializable=True)
+        response = range_on(self._channel, member, request, self._channel.deadlines.read)
+        return Listing(response.header.revision, tuple(map(self._keys.key_value, response.kvs)))
 
     def has_revision(self, revision: int) -> bool:
         try:

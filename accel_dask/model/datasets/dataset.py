@@ -101,7 +101,9 @@ class Dataset:
     partition columns.
     """
     replicas: int = 1
-    """The number of hosts that store each shard. It is capped at the number of hosts."""
+    """The number of hosts that store each shard. If there are fewer hosts, each host stores a
+    replica, and the status shows a warning.
+    """
     spread: Spread = Spread.TOGETHER
     """How the shards are distributed across hosts."""
     shard_target_bytes: int = SHARD_TARGET_BYTES

@@ -141,7 +141,9 @@ def parse_rollup(text: str) -> Rollup:
             f"Invalid rollup {text!r}. Use the form NAME: DIMENSIONS; MEASURES, for example "
             "\"name: date_trunc('day', ts), carrier; count(*), sum(delay)\"."
         )
-    return Rollup(name=name.strip(), dimensions=_elements(dimensions), measures=_elements(measures))
+    return Rollup(
+        name=name.strip(), dimensions=split_list(dimensions), measures=split_list(measures)
+    )
 
 
 def read_rollups(text: str) -> tuple[Rollup, ...]:
@@ -185,6 +187,13 @@ def check_rollups(dataset: DatasetId, rollups: Sequence[Rollup]) -> None:
     Raises:
         ConfigError: If a rollup is invalid.
     """
+    check_rollup_names(dataset, rollups)
+    for rollup in rollups:
+        check_rollup(dataset, rollup)
+
+
+def check_rollup_names(dataset: DatasetId, rollups: Sequence[Rollup]) -> None:
+    """Raise `ConfigError` if there are too many rollups, or if two have the same name."""
     if len(rollups) > MAX_ROLLUPS:
         raise ConfigError(
             f"Dataset {dataset} has {len(rollups)} rollups, but the limit is {MAX_ROLLUPS}. "
@@ -192,33 +201,37 @@ def check_rollups(dataset: DatasetId, rollups: Sequence[Rollup]) -> None:
         )
     names = Counter(folded(rollup.name) for rollup in rollups)
     for rollup in rollups:
-        where = f"Dataset {dataset}, rollup {rollup.name!r}"
-        if not re.fullmatch(r"[A-Za-z][A-Za-z0-9_]{0,62}", rollup.name):
-            raise ConfigError(
-                f"{where}: The name must begin with a letter and contain only letters, digits "
-                "and underscores."
-            )
         if names[folded(rollup.name)] > 1:
             raise ConfigError(
-                f"{where}: The name is used by more than one rollup. Give each rollup a "
-                "different name."
+                f"Dataset {dataset}, rollup {rollup.name!r}: The name is used by more than one "
+                "rollup. Give each rollup a different name."
             )
-        if not rollup.measures:
-            raise ConfigError(f"{where}: At least one measure is required.")
-        if len(rollup.dimensions) + len(rollup.measures) > MAX_PARTS:
-            raise ConfigError(
-                f"{where}: A rollup can have at most {MAX_PARTS} dimensions and measures in total."
-            )
-        columns = Counter(folded(_dimension(where, text).column) for text in rollup.dimensions)
-        duplicate = next((name for name, count in columns.items() if count > 1), None)
-        if duplicate is not None:
-            raise ConfigError(
-                f"{where}: Column {duplicate!r} is used in two dimensions. Keep only the "
-                "dimension with the smaller time unit. The rollup will still work for queries "
-                "that group by larger units."
-            )
-        for text in rollup.measures:
-            _measure(where, text)
+
+
+def check_rollup(dataset: DatasetId, rollup: Rollup) -> None:
+    """Raise `ConfigError` if the name, a dimension or a measure of `rollup` is invalid."""
+    where = f"Dataset {dataset}, rollup {rollup.name!r}"
+    if not re.fullmatch(r"[A-Za-z][A-Za-z0-9_]{0,62}", rollup.name):
+        raise ConfigError(
+            f"{where}: The name must begin with a letter and contain only letters, digits "
+            "and underscores."
+        )
+    if not rollup.measures:
+        raise ConfigError(f"{where}: At least one measure is required.")
+    if len(rollup.dimensions) + len(rollup.measures) > MAX_PARTS:
+        raise ConfigError(
+            f"{where}: A rollup can have at most {MAX_PARTS} dimensions and measures in total."
+        )
+    columns = Counter(folded(_dimension(where, text).column) for text in rollup.dimensions)
+    duplicate = next((name for name, count in columns.items() if count > 1), None)
+    if duplicate is not None:
+        raise ConfigError(
+            f"{where}: Column {duplicate!r} is used in two dimensions. Keep only the "
+            "dimension with the smaller time unit. The rollup will still work for queries "
+            "that group by larger units."
+        )
+    for text in rollup.measures:
+        _measure(where, text)
 
 
 def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) -> RollupTable:
@@ -281,7 +294,7 @@ def resolve_rollups(
     return tuple(resolved)
 
 
-def _elements(text: str) -> tuple[str, ...]:
+def split_list(text: str) -> tuple[str, ...]:
     """Split a list at the commas that are outside parentheses and quotes."""
     elements, depth, quote, start = [], 0, "", 0
     for at, letter in enumerate(text):

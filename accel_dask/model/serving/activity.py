@@ -60,6 +60,8 @@ class DatasetFailure:
     count: int
     query_id: str
     """The ID of the latest failed query."""
+    in_a_row: int = 0
+    """The number of queries that have failed since an executor last ran a query on the dataset."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

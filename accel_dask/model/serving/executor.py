@@ -13,6 +13,7 @@ from typing import ClassVar, Final, NamedTuple
 from accel_dask.model.datasets.measurements import InspectionResult
 from accel_dask.model.ids import (
     EpochNumber,
+    ExecutorId,
     Path,
     Revision,
     ShardId,
@@ -81,6 +82,10 @@ class ExecutorPlan:
         return by_epoch
 
     @property
+    def executor_id(self) -> ExecutorId:
+        return ExecutorId(self.worker, self.tenant, self.generation)
+
+    @property
     def path(self) -> Path:
         return executor_plan_path(self.worker, self.tenant, self.generation)
 
@@ -121,6 +126,12 @@ class Executor:
     """For a cold executor, the epochs whose source files it cannot read. Each is a pair of
     `dataset@epoch` and the error message.
     """
+    key_ids: tuple[str, ...] = ()
+    """The `key_id` of each ticket key that the executor accepts."""
+
+    @property
+    def executor_id(self) -> ExecutorId:
+        return ExecutorId(self.worker, self.tenant, self.generation)
 
     @property
     def path(self) -> Path:

@@ -19,9 +19,11 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from accel_dask.errors import InvariantViolated, StaleEpoch, Unauthenticated
+from accel_dask.errors import InvariantViolated, StaleEpoch, Unauthenticated, VersionMismatch
+from accel_dask.model.codec import decode
 from accel_dask.model.ids import EpochNumber, ShardId, TenantId
 from accel_dask.model.serving.executor import Attachment
+from accel_dask.model.versions import PROTOCOL, are_compatible
 
 DATA_TABLE: Final = "data"
 """The name of the table that contains a shard file's rows."""
@@ -99,6 +101,7 @@ class Ticket:
     """A request to one executor to run a query or a part of a query."""
 
     version: int
+    """The sender's protocol version. See `model/versions.py`."""
     query_id: str
     tenant: TenantId
     sql: str
@@ -131,13 +134,42 @@ class Ticket:
     """Whether this ticket computes a partial result for another executor. Such a ticket has no
     inputs of its own, and does not count toward the concurrency limit of ordinary queries.
     """
-    store_unreachable: bool = False
-    """Whether the gateway that sent this ticket has lost its connection to the metastore.
+    executors: tuple[str, ...] = ()
+    """The incarnations of the executors that may run the ticket, or empty if any executor may.
 
-    In that case, other gateways may have taken over the sender's share of the tenant's concurrency
-    limit. To enforce the limit, an executor rejects such a ticket if the executor's host can still
-    reach the metastore.
+    An address does not identify an executor, because a later executor can reuse the port.
     """
+
+
+@dataclass(frozen=True, slots=True)
+class _AnyTicket:
+    """The only field that the tickets of all protocol versions are certain to have."""
+
+    version: int
+
+
+def decode_ticket(payload: bytes) -> Ticket:
+    """Decode a ticket whose signature has been verified.
+
+    Raises:
+        VersionMismatch: If the sender's protocol version is not compatible with this one.
+        InvariantViolated: If the ticket is malformed.
+    """
+    try:
+        ticket = decode(payload, Ticket)
+    except InvariantViolated:
+        _check_version(decode(payload, _AnyTicket).version)
+        raise
+    _check_version(ticket.version)
+    return ticket
+
+
+def _check_version(version: int) -> None:
+    if not are_compatible(version, PROTOCOL):
+        raise VersionMismatch(
+            f"The gateway uses protocol {version}, but the executor's host uses protocol "
+            f"{PROTOCOL}. Protocol versions may differ by at most 1. Upgrade the older process."
+        )
 
 
 def shard_database(shard_id: ShardId) -> str:
@@ -169,6 +201,11 @@ def tenant_key(cluster_key: bytes, tenant: TenantId) -> bytes:
     return purpose_key(cluster_key, f"ticket/{tenant}")
 
 
+def key_id(key: bytes) -> str:
+    """Return a short name for `key` that does not reveal it."""
+    return purpose_key(key, "id")[:4].hex()
+
+
 def sign(payload: bytes, key: bytes) -> bytes:
     """Return `payload` prefixed with its signature."""
     if _SIGNATURE_BYTES + len(payload) <= MAX_SMALL_BYTES:
@@ -177,13 +214,13 @@ def sign(payload: bytes, key: bytes) -> bytes:
     return _digest(head, purpose_key(key, _LARGE)) + head + payload
 
 
-def verify(signed: bytes, key: bytes) -> bytes:
-    """Verify `signed` and return its payload.
+def verify(signed: bytes, *keys: bytes) -> bytes:
+    """Verify that `signed` was signed with one of `keys`, and return its payload.
 
     Raises:
-        Unauthenticated: If the signature does not match the key or the payload.
+        Unauthenticated: If the signature does not match a key or the payload.
     """
-    verify_begun(signed, len(signed), key)
+    verify_begun(signed, len(signed), *keys)
     if len(signed) <= MAX_SMALL_BYTES:
         return signed[_SIGNATURE_BYTES:]
     payload = signed[HEAD_BYTES:]
@@ -192,8 +229,8 @@ def verify(signed: bytes, key: bytes) -> bytes:
     return payload
 
 
-def verify_begun(head: bytes | memoryview, size: int, key: bytes) -> None:
-    """Verify the signature of a signed payload of `size` bytes.
+def verify_begun(head: bytes | memoryview, size: int, *keys: bytes) -> None:
+    """Verify that a signed payload of `size` bytes was signed with one of `keys`.
 
     Args:
         head: The entire signed payload if it is small. For a large one, the first `HEAD_BYTES` are
@@ -204,8 +241,11 @@ def verify_begun(head: bytes | memoryview, size: int, key: bytes) -> None:
     """
     is_small = size <= MAX_SMALL_BYTES
     covered = head[_SIGNATURE_BYTES : None if is_small else HEAD_BYTES]
-    digest = _digest(covered, key if is_small else purpose_key(key, _LARGE))
-    if not hmac.compare_digest(head[:_SIGNATURE_BYTES], digest):
+    for key in keys:
+        digest = _digest(covered, key if is_small else purpose_key(key, _LARGE))
+        if hmac.compare_digest(head[:_SIGNATURE_BYTES], digest):
+            break
+    else:
         raise _not_valid()
     if not is_small and _SIZE.unpack_from(covered)[0] != size - HEAD_BYTES:
         raise _not_valid()

@@ -17,7 +17,7 @@ def is_resident(scan: Scan, context: PlanContext) -> bool:
     """Return whether every shard of the scan is in memory on some executor.
 
     For a scan of a rollup, these are the rollup's files. Their base shards may be cold. Executors
-    in `context.avoid` do not count.
+    that are unreachable or in `context.avoid` do not count.
     """
     return _is_attached(scan.route, scan.shards, context.avoid)
 
@@ -27,7 +27,7 @@ def _is_attached(route: DatasetRoute, indexes: tuple[int, ...], avoid: frozenset
     # A plain tuple equals the `Attachment` with the same fields, and is much cheaper to create.
     missing = {(name, epoch, shards[index].shard_id) for index in indexes}
     for executor in route.executors:
-        if not executor.is_cold and executor.address not in avoid:
+        if not (executor.is_cold or executor.is_unreachable or executor.address in avoid):
             missing = missing - executor.attachments
     return not missing
 

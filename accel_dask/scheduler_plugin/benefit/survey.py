@@ -16,6 +16,7 @@ from accel_dask.model.datasets.dataset import Dataset, Spread
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.heat import DatasetLedger
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
+from accel_dask.model.moves import active_move, open_hosts
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.rollups import EpochRollups, MissingCause, RollupState
 from accel_dask.scheduler_plugin.benefit.ledgers import Served, served
@@ -42,6 +43,8 @@ def pause_reason(view: ClusterView, current: Served, now_ns: int) -> str:
     dataset, epoch, placement = current
     if view.open_epoch(dataset.dataset_id) is not None:
         return "a new epoch is being published"
+    if active_move(view, dataset.tenant) is not None:
+        return "the tenant's replicas are moving to another host"
     failed = placement.failed_admission
     if failed and not failed.is_too_large and abs(now_ns - failed.at_ns) < PAUSE_SECONDS * 1e9:
         return f"shard {failed.shard_id} could not be loaded: {failed.reason}"
@@ -141,7 +144,7 @@ def eligible_hosts(view: ClusterView, current: Served) -> tuple[WorkerId, ...]:
 
 def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
     if dataset.spread is not Spread.TOGETHER:
-        return tuple(sorted(view.workers))
+        return tuple(sorted(open_hosts(view, dataset.tenant)))
     try:
         return place(view, dataset, [_PROBE])[0][1]
     except QuotaExceeded:
@@ -166,7 +169,8 @@ def incoming_shards(
     new = sorted((s for s in shards if s.shard_id not in loaded), key=lambda s: -s.source_bytes)
     if not new:
         return
-    hosts, replicas = _new_hosts(view, dataset), min(dataset.wanted_replicas, len(view.workers))
+    hosts = _new_hosts(view, dataset)
+    replicas = min(dataset.wanted_replicas, len(open_hosts(view, dataset.tenant)))
     growth = max(1.0, _growth(view, view.serving_epoch(dataset.dataset_id)))
     for factor, overhead in ((growth * _SAFETY, _FILE_OVERHEAD_BYTES), (growth, 0), (1.0, 0)):
         sizes = (round(shard.source_bytes * factor) + overhead for shard in new)

@@ -132,7 +132,8 @@ def next_number(view: ClusterView, dataset: DatasetId) -> EpochNumber:
         used.append(last.number)
     plans = view.indexed(PLANS_BY_TENANT, dataset.tenant)
     used += [number for plan in plans for name, number in plan.by_epoch if name == dataset.name]
-    return EpochNumber(1 + max(used, default=0))
+    first = view.meta.first_epoch if view.meta else 1
+    return EpochNumber(max(first, 1 + max(used, default=0)))
 
 
 def can_start(view: ClusterView, request: PublishRequest) -> bool:
@@ -161,12 +162,12 @@ def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
     if dataset is None or serving is None or serving.snapshot_id is None:
         return None
     is_served = snapshot_to_publish(dataset, request) == serving.snapshot_id.snapshot
-    if not is_served or serving.declaration != _digest(dataset):
+    if not is_served or serving.declaration != declaration_digest(dataset):
         return None
     return _nothing_new(round_, request, serving) if _can_stay(view, serving, dataset) else None
 
 
-def _digest(dataset: Dataset) -> str:
+def declaration_digest(dataset: Dataset) -> str:
     """Return a hash of the dataset settings that determine an epoch's contents and placement.
 
     The hash must stay the same when a new version of accel-dask adds a setting. A changed hash
@@ -389,7 +390,7 @@ def _new_epoch(round_: Round, planned: PlannedPublish) -> Epoch:
         shards=shard_summaries(tasks),
         cold=planned.dataset.cold,
         hot_shards=planned.dataset.hot_shards,
-        declaration=_digest(planned.dataset),
+        declaration=declaration_digest(planned.dataset),
         row_filter=planned.dataset.row_filter,
         source_query=_source_query(planned),
         plan_digest=planned.plan_digest,

@@ -1,6 +1,7 @@
 """Retains replaced epochs in memory for `AS OF` queries and rollbacks.
 
-A retained epoch is never reloaded, and is retired as soon as a serving epoch needs its memory.
+A retained epoch moves with its tenant's other replicas. It is not reloaded after a host is lost,
+and is retired as soon as a serving epoch needs its memory.
 
 The functions in this module have no side effects.
 """
@@ -16,6 +17,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put, apply_commit
 from accel_dask.model.datasets.epoch import Epoch, EpochState, advance
 from accel_dask.model.ids import Path, TenantId, WorkerId
+from accel_dask.model.moves import without_incoming
 from accel_dask.model.serving.executor import MAX_PLAN_BYTES, attachment_bytes
 from accel_dask.model.serving.placement import Placement, placement_path
 from accel_dask.model.serving.replica import Replica
@@ -23,8 +25,9 @@ from accel_dask.scheduler_plugin.round import (
     Round,
     has_restricted_data,
     is_declared,
-    is_loaded,
+    missing_pairs,
     retained_behind,
+    uncovered_shards,
 )
 
 
@@ -55,8 +58,16 @@ def expiry(round_: Round, epoch: Epoch) -> Iterator[Commit]:
         yield retire_retained(round_, epoch, f"retain_epochs is {dataset.max_retained}")
     elif dataset.retain_seconds and round_.ages.exceeds(epoch.path, dataset.retain_seconds):
         yield retire_retained(round_, epoch, f"retain_for is {dataset.retain_seconds:g} s")
-    elif not is_loaded(view, epoch):
+    elif _has_lost_shards(view, epoch):
         yield retire_retained(round_, epoch, "a host has lost some of its shards")
+
+
+def _has_lost_shards(view: ClusterView, epoch: Epoch) -> bool:
+    placement = view.placement(epoch.dataset_id, epoch.number)
+    if placement is None:
+        return True
+    missing = missing_pairs(view, without_incoming(view, placement))
+    return bool(missing or uncovered_shards(view, placement))
 
 
 def retained_of(view: ClusterView, tenant: TenantId) -> list[Epoch]:

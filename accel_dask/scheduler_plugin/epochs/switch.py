@@ -22,6 +22,7 @@ from accel_dask.model.tenant import tenant_path
 from accel_dask.scheduler_plugin.epochs.residency import describe_placement
 from accel_dask.scheduler_plugin.epochs.retention import replaced
 from accel_dask.scheduler_plugin.epochs.watermarks import watermark_of
+from accel_dask.scheduler_plugin.reach import Reach, reach_of_epoch
 from accel_dask.scheduler_plugin.round import (
     Round,
     executors_of,
@@ -41,7 +42,7 @@ preconditions. Both limits are slightly below the metastore's limits for one tra
 def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:
     """Return the commit that switches queries to all of `epochs` at once.
 
-    Return None if any of the epochs is not ready yet.
+    Return None if any of the epochs is not ready yet, or if gateways have not reached it.
     """
     view = round_.view
     changes: list[Put] = []
@@ -51,6 +52,8 @@ def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:
     for epoch in epochs:
         plans, placement = executors_of(view, epoch), view.placement(epoch.dataset_id, epoch.number)
         if plans is None or placement is None or not is_loaded(view, epoch):
+            return None
+        if reach_of_epoch(round_, epoch, plans) is not Reach.REACHED:
             return None
         because = (
             f"{counted(len(epoch.shards), 'shard')} attached by {counted(len(plans), 'executor')}"

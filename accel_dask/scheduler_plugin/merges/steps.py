@@ -17,6 +17,7 @@ from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochEvent, Epoc
 from accel_dask.model.datasets.load_plan import LoadPlan
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, WorkerId
+from accel_dask.model.moves import active_move, draining_hosts, open_hosts
 from accel_dask.model.serving.merge import Merge, merge_path
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
@@ -76,6 +77,8 @@ def next_step(round_: Round, key: DatasetId) -> Step | None:
     dataset, serving, tenant = view.dataset(key), view.serving_epoch(key), view.tenant(key.tenant)
     if not (dataset and serving and tenant and dataset.merges_shards) or len(serving.shards) < 2:
         return None
+    if active_move(view, key.tenant) is not None:
+        return None
     is_at_rest = _is_at_rest(round_, serving)
     merge = view.find(Merge, merge_path(key))
     if merge is None:
@@ -130,6 +133,8 @@ def propose(view: ClusterView, step: Begin) -> Merge | None:
     try:
         workers = dict(place(view, as_served, [*others, _unnamed(size)]))[_UNNAMED]
     except QuotaExceeded:
+        return None
+    if not draining_hosts(view).isdisjoint(workers):
         return None
     merge = Merge(
         tenant=dataset.tenant,
@@ -270,13 +275,15 @@ def _why_obsolete(view: ClusterView, merge: Merge) -> str:
     served = {shard.shard_id for shard in serving.shards}
     if not served.issuperset(merge.parts):
         return f"{serving} {'serves it' if merge.shard_id in served else 'has different shards'}"
+    if active_move(view, key.tenant) or not draining_hosts(view).isdisjoint(merge.workers):
+        return "the tenant's replicas are moving to another host"
     for worker in merge.workers:
         if worker not in view.workers:
             return f"host {worker} was lost"
         replica = view.find(Replica, replica_path(worker, merge.shard_id))
         if replica is not None and replica.state is ReplicaState.FAILED:
             return f"it failed on {worker}: {replica.error_code}: {replica.reason}"
-    if len(merge.workers) != min(serving.replicas, len(view.workers)):
+    if len(merge.workers) != min(serving.replicas, len(open_hosts(view, key.tenant))):
         return f"{serving} has a different number of replicas"
     if len({replica.row_checksum for replica in view.ready_replicas(merge.shard_id)}) > 1:
         return "its hosts have different rows"

@@ -20,6 +20,7 @@ from distributed.dashboard.scheduler import applications, template_variables
 from distributed.http.utils import RequestHandler
 
 from accel_dask.errors import ConfigError
+from accel_dask.scheduler_plugin.pages.checks import CHECKS_PATTERN, CheckHandler
 from accel_dask.scheduler_plugin.pages.plots import (
     RATE,
     TITLES,
@@ -148,4 +149,5 @@ class StateHandler(RequestHandler):
 routes: list[tuple[str, type, dict[str, Any]]] = [
     (r"accel/state.json", StateHandler, {}),
     (r"accel/publish", PublishHandler, {}),
+    (CHECKS_PATTERN, CheckHandler, {}),
 ]

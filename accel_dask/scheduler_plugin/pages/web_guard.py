@@ -7,7 +7,7 @@ application. `check_guarded` verifies that the replacement took effect.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
@@ -21,16 +21,18 @@ from accel_dask.system.access import (
     WebRequest,
     cookie_of,
     has_valid_token,
-    read_token,
     why_not_read,
 )
+from accel_dask.system.reloading import WatchedToken
 
 
 class GuardedApplication(RoutingApplication):
     """Dask's web application with access control."""
 
-    web_token = ""
-    """The token that requests must present. If it is empty, only local requests are allowed."""
+    web_token: Callable[[], str] = str
+    """Returns the token that requests must present. If it is empty, only local requests are
+    allowed.
+    """
     open_handlers: frozenset[type] = frozenset()
     """Handlers that are public or do their own authentication."""
 
@@ -38,13 +40,12 @@ class GuardedApplication(RoutingApplication):
         handler = super().find_handler(request, **kwargs)
         if getattr(handler, "handler_class", None) in self.open_handlers:
             return handler
-        if self.web_token and request.method == "GET":
+        token = self.web_token()
+        if token and request.method == "GET":
             presented = dict(parse_qsl(request.query)).get("token", "")
-            if has_valid_token(
-                WebRequest(peer="", authorization=f"Bearer {presented}"), self.web_token
-            ):
+            if has_valid_token(WebRequest(peer="", authorization=f"Bearer {presented}"), token):
                 return self.get_handler_delegate(request, _LoginHandler)
-        reason = why_not_read(web_request(request), self.web_token)
+        reason = why_not_read(web_request(request), token)
         if reason:
             return self.get_handler_delegate(request, _ForbiddenHandler, {"reason": reason})
         return handler
@@ -79,7 +80,7 @@ class _LoginHandler(_RedactingHandler):
         assert isinstance(application, GuardedApplication)
         self.set_cookie(
             _cookie_name(self.request),
-            cookie_of(application.web_token),
+            cookie_of(application.web_token()),
             httponly=True,
             samesite="Lax",
         )
@@ -97,7 +98,7 @@ def guard_pages(web: WebSettings, open_handlers: Iterable[type]) -> None:
     Raises:
         ConfigError: If the configured token file is unreadable or empty.
     """
-    GuardedApplication.web_token = read_token(web.token_file)
+    GuardedApplication.web_token = WatchedToken("web.token_file", web.token_file)
     GuardedApplication.open_handlers = frozenset(open_handlers)
     node: Any = distributed.node
     node.RoutingApplication = GuardedApplication

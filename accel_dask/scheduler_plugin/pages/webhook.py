@@ -26,7 +26,7 @@ class PublishHandler(RequestHandler):
     async def post(self) -> None:
         try:
             plugin = plugin_of(self.server)
-            refusal = why_not_publish(self.request, plugin.publish_token)
+            refusal = why_not_publish(self.request, plugin.publish_token())
             if refusal is not None:
                 status, reason = refusal
                 write_json(self, status, {"code": AuthError.code, "message": reason})

@@ -26,6 +26,7 @@ from accel_dask.model.guarantees import (
 )
 from accel_dask.model.ids import ShardId, TenantId, WorkerId
 from accel_dask.model.member import Worker
+from accel_dask.model.moves import draining_hosts, open_hosts
 from accel_dask.model.rollup_files import rollup_bytes_on
 from accel_dask.model.serving.executor import ExecutorKind
 from accel_dask.model.serving.placement import Placement
@@ -116,6 +117,8 @@ class Ledger:
         self.quota = found.quota if found else Quota()
         self._view = view
         self.hosts: tuple[WorkerId, ...] = tuple(view.workers)
+        self.open_hosts = open_hosts(view, tenant)
+        """The hosts that may receive new replicas. See `model.moves.open_hosts`."""
         used = _tenant_usage(view, tenant)
         self.sizes: Mapping[ShardId, int] = used.sizes | {
             shard.shard_id: expected_bytes(view, shard) for shard in shards
@@ -163,21 +166,25 @@ class Ledger:
         """Choose the hosts for a tenant's cold executors, and reserve memory on them.
 
         Hosts that already have a cold executor planned are preferred. Other hosts with enough free
-        memory follow, in the order given by `ranked`.
+        memory follow, in the order given by `ranked`. A draining host keeps its cold executor only
+        if no other host can run one.
         """
         declared = view.tenant(tenant)
         quota = declared.quota if declared else Quota()
         size = quota.cold_memory_bytes
         plans = view.indexed(COLD_PLANS_BY_TENANT, tenant)
         planned = ranked(tenant, {plan.worker for plan in plans if plan.worker in view.workers})
+        draining = draining_hosts(view)
+        staying = [worker for worker in planned if worker not in draining]
         others = (
             worker
-            for worker in ranked(tenant, self.hosts if len(planned) < COLD_HOSTS else ())
+            for worker in ranked(tenant, self.hosts if len(staying) < COLD_HOSTS else ())
             if worker not in planned
+            and worker not in draining
             and self.host_free_bytes(worker) >= size
             and self._has_cpu(worker, tenant, quota)
         )
-        chosen = tuple(islice(chain(planned, others), COLD_HOSTS))
+        chosen = tuple(islice(chain(staying, others), COLD_HOSTS)) or tuple(planned[:COLD_HOSTS])
         for worker in chosen:
             self._promise(worker, tenant, ExecutorKind.COLD, quota.cpu_guarantee_percent, size)
         if tenant == self.tenant:
@@ -276,7 +283,7 @@ class Ledger:
 @derived()
 def _short_of_cold_hosts(view: ClusterView) -> frozenset[TenantId]:
     """Return the tenants that allow cold reads but have too few cold executors planned."""
-    live = set(view.workers)
+    live = set(view.workers) - draining_hosts(view)
     planned = {(p.tenant, p.worker) for p in view.indexed(COLD_PLANS_BY_TENANT) if p.worker in live}
     counts = Counter(tenant for tenant, _ in planned)
     tenants = map(TenantId, set(view.names(COLD_EPOCHS)).intersection(view.names(Tenant)))

@@ -11,6 +11,7 @@ from __future__ import annotations
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.ids import DatasetId, TenantId, WorkerId
+from accel_dask.model.moves import draining_hosts
 from accel_dask.model.serving.executor import Attachment, ExecutorPlan
 from accel_dask.model.tenant import Tenant
 from accel_dask.model.views.view import derived
@@ -29,7 +30,8 @@ def cold_hosts(view: ClusterView, tenant: TenantId, /) -> tuple[WorkerId, ...]:
     if not view.indexed(COLD_EPOCHS, tenant) or view.tenant(tenant) is None:
         return ()
     planned = {plan.worker for plan in cold_plans_of(view, tenant)}
-    if len(planned) >= COLD_HOSTS or len(planned) == len(view.workers):
+    is_enough = len(planned) >= COLD_HOSTS or len(planned) == len(view.workers)
+    if is_enough and planned.isdisjoint(draining_hosts(view)):
         # Enough hosts are already planned, so there is no need to look at free memory.
         return tuple(ranked(tenant, planned)[:COLD_HOSTS])
     return Ledger(view, tenant).cold_hosts

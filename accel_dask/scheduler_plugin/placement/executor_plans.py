@@ -37,10 +37,12 @@ from accel_dask.scheduler_plugin.placement.cold_plans import (
     cold_hosts,
     is_spare_cold,
 )
+from accel_dask.scheduler_plugin.reach import Reach, reach_of_executor
 from accel_dask.scheduler_plugin.round import (
     Round,
     ShardsByEpoch,
     attachments_of,
+    cold_plans_of,
     executor_of,
     host_is_same,
     is_intact,
@@ -181,7 +183,7 @@ def _on_live_host(
         else:
             target = _next_plan(view, worker, tenant, desired, quota, kind)
             changes.append(Put(target))
-    removed = _removable(view, plans, target)
+    removed = _removable(round_, plans, target)
     changes += [Delete(plan.path) for plan in removed]
     if not changes:
         return None
@@ -289,22 +291,37 @@ def _next_plan(
 
 
 def _removable(
-    view: ClusterView, plans: tuple[ExecutorPlan, ...], target: ExecutorPlan | None
+    round_: Round, plans: tuple[ExecutorPlan, ...], target: ExecutorPlan | None
 ) -> list[ExecutorPlan]:
     """Return the executor plans that can be deleted because queries no longer need them.
 
     The plans are returned oldest first. `target` is the plan to keep, and is never returned.
     """
-    retained = list(plans)
+    view, retained = round_.view, list(plans)
     removable = []
     for plan in plans:
         if plan is target:
             continue
-        others = [other for other in retained if other is not plan and is_up(view, other)]
+        others = [other for other in retained if _can_replace(round_, other, plan)]
         if all(_is_spare(view, plan, a, others, target) for a in plan.attachments):
             removable.append(plan)
             retained.remove(plan)
     return removable
+
+
+def _can_replace(round_: Round, other: ExecutorPlan, plan: ExecutorPlan) -> bool:
+    """Return whether the executor of `other` can take over the queries of `plan`'s executor.
+
+    An executor that gateways can reach is never given up for one that they have not reached.
+    """
+    view = round_.view
+    if other is plan or not is_up(view, other):
+        return False
+    return (
+        not is_up(view, plan)
+        or reach_of_executor(round_, other) is Reach.REACHED
+        or reach_of_executor(round_, plan) is Reach.UNREACHED
+    )
 
 
 def _is_spare(
@@ -371,6 +388,11 @@ def _requirements(
         yield executor_path(worker, tenant, plan.generation)
     if kind is ExecutorKind.HOT:
         yield from replicas_unchanged(view, ((worker, a.shard_id) for a in sorted(desired)))
+    elif plans and not desired:
+        # Otherwise two hosts could each stop their cold executor in favor of the other's.
+        for other in cold_plans_of(view, tenant):
+            yield other.path
+            yield host_is_same(view, other.worker)
 
 
 def _describe(

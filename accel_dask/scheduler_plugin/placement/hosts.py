@@ -1,8 +1,9 @@
 """Chooses the hosts of each shard, for a new epoch or when hosts join or leave.
 
-Shards never move unnecessarily: a shard on a live host stays there. A lost host's replicas are
-assigned to other hosts. If no other host has room, the replicas stay assigned to the lost host
-until it returns.
+A shard on a live host stays there; only the `moves` package takes it away. A lost host's replicas
+are assigned to other hosts. If no other host has room, the replicas stay assigned to the lost host
+until it returns. A new replica goes to a host that is draining, or that shares a zone with another
+replica, only if no other host has room.
 
 The functions in this module have no side effects.
 """
@@ -11,8 +12,11 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
+from operator import itemgetter
 from typing import Final
 
 from accel_dask.errors import QuotaExceeded
@@ -21,11 +25,14 @@ from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Spread
 from accel_dask.model.datasets.epoch import EpochState, ShardSummary
 from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
+from accel_dask.model.moves import active_move, draining_hosts, zone_sharers, zones
 from accel_dask.model.serving.placement import Placement
+from accel_dask.model.views.view import derived
 from accel_dask.scheduler_plugin.placement.budget import Ledger, memory_remedies, ranked
 
 Hosts = tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
 """The hosts of each shard, as in `Placement.hosts`."""
+_Drawbacks = tuple[bool, int]
 
 SAMPLE_HOSTS: Final = 64
 """The number of hosts that are compared at a time in the search for a host with free memory."""
@@ -59,6 +66,11 @@ def place(
         raise QuotaExceeded(
             f"Cannot load {dataset.dataset_id} because no host is alive. Start a worker host."
         )
+    if not ledger.open_hosts:
+        raise QuotaExceeded(
+            f"Cannot load {dataset.dataset_id} because every host is draining. Start a worker "
+            "host, or run `accel-dask worker resume`."
+        )
     before = dict(current.hosts) if current else {}
     if dataset.spread is Spread.TOGETHER:
         hosts = _together(view, ledger, dataset, shards, before)
@@ -86,8 +98,8 @@ def _together(
         if all(worker in before.get(shard_id, ()) for shard_id in shard_ids)
     )
     chosen = [worker for worker in named if worker in view.workers]
-    wanted = min(dataset.replicas, len(ledger.hosts))
-    candidates = _together_candidates(view, ledger, dataset)
+    wanted = min(dataset.replicas, len(ledger.open_hosts))
+    candidates = _together_candidates(view, ledger, dataset, chosen)
     while len(chosen) < wanted and (candidate := next(candidates, None)):
         worker, is_fixed = candidate
         if worker in chosen:
@@ -106,7 +118,7 @@ def _together(
 
 
 def _together_candidates(
-    view: ClusterView, ledger: Ledger, dataset: Dataset
+    view: ClusterView, ledger: Ledger, dataset: Dataset, chosen: Collection[WorkerId]
 ) -> Iterator[tuple[WorkerId, bool]]:
     """Yield the live hosts in order of preference for a dataset with `spread=together`.
 
@@ -116,7 +128,10 @@ def _together_candidates(
     All of a tenant's `spread=together` datasets use this order, so they end up on one set of hosts.
     Hosts that store the most such datasets come first. Ties go to the host that stores more bytes
     of them. The other hosts follow in groups (see `_samples`), and each group is ordered by free
-    memory.
+    memory. `chosen` contains the hosts that the caller has accepted so far.
+
+    While the datasets move, their old host is used until the move drops it. The move adds the new
+    host to each new epoch.
     """
     datasets: dict[WorkerId, set[DatasetId]] = {}
     members: dict[WorkerId, set[ShardId]] = {}
@@ -136,18 +151,40 @@ def _together_candidates(
             worker,
         )
 
-    for worker in sorted((worker for worker in datasets if worker in view.workers), key=rank):
+    move = active_move(view, dataset.tenant)
+    surplus = move.surplus(move.group_target) if move else None
+    current = [worker for worker in ledger.open_hosts if worker in datasets]
+    for worker in sorted((worker for worker in current if worker != surplus), key=rank):
         yield worker, bool(datasets[worker] - {dataset.dataset_id})
-    short = []
+    later: list[tuple[tuple[bool, bool, int], WorkerId]] = []
     for sample in _samples(ledger):
         for _, worker in sorted(
             (-ledger.host_free_bytes(w), w) for w in sample if w not in datasets
         ):
-            if ledger.shortage(worker, group):
-                short.append(worker)
+            is_draining, sharers = _drawbacks(view, worker, chosen)
+            drawbacks = (is_draining, bool(ledger.shortage(worker, group)), sharers)
+            if any(drawbacks):
+                later.append((drawbacks, worker))
             else:
                 yield worker, False
-    yield from ((worker, False) for worker in short)
+    yield from ((worker, False) for _, worker in sorted(later, key=itemgetter(0)))
+    yield from ((worker, False) for worker in current if worker == surplus)
+
+
+def _drawbacks(view: ClusterView, worker: WorkerId, others: Collection[WorkerId]) -> _Drawbacks:
+    """Return whether a host is draining, and how many of a shard's `others` are in its zone.
+
+    Zones do not count once every zone has a replica.
+    """
+    sharers = zone_sharers(view, worker, others)
+    if sharers and len(set(map(zones(view).get, others)) - {None}) == _zone_count(view):
+        sharers = 0
+    return worker in draining_hosts(view), sharers
+
+
+@derived()
+def _zone_count(view: ClusterView) -> int:
+    return len(set(zones(view).values()))
 
 
 def _samples(ledger: Ledger) -> list[list[WorkerId]]:
@@ -157,7 +194,7 @@ def _samples(ledger: Ledger) -> list[list[WorkerId]]:
     first has no room. The result is nearly as good as comparing all hosts. The cached decision also
     depends on fewer hosts, so it is recomputed less often.
     """
-    hosts = ranked(ledger.tenant, ledger.hosts)
+    hosts = ranked(ledger.tenant, ledger.open_hosts)
     return [hosts[first : first + SAMPLE_HOSTS] for first in range(0, len(hosts), SAMPLE_HOSTS)]
 
 
@@ -190,17 +227,21 @@ def _spread(
     The largest shards are placed first, each on the hosts that have the fewest bytes of this epoch
     so far.
     """
-    wanted = min(dataset.wanted_replicas, len(ledger.hosts))
-    placed_bytes = dict.fromkeys(ledger.hosts, 0)
+    wanted = min(dataset.wanted_replicas, len(ledger.open_hosts))
+    placed_bytes = Counter(dict.fromkeys(ledger.open_hosts, 0))
+    move = active_move(view, dataset.tenant)
     order = sorted(shards, key=lambda s: (-ledger.sizes[s.shard_id], s.shard_id))
     chosen: dict[ShardId, list[WorkerId]] = {}
     for shard in order:
-        chosen[shard.shard_id] = _existing_hosts(
-            view, ledger, shard.shard_id, before, wanted, placed_bytes
+        key = (dataset.name, shard.shard_id)
+        surplus = move.surplus(move.shard_targets.get(key)) if move else None
+        stay = [worker for worker in before.get(shard.shard_id, ()) if worker in view.workers]
+        chosen[shard.shard_id] = (
+            stay or _existing_hosts(view, ledger, shard.shard_id, placed_bytes, surplus)[:wanted]
         )
         for worker in chosen[shard.shard_id]:
             placed_bytes[worker] += ledger.sizes[shard.shard_id]
-    _add_replicas(ledger, dataset, chosen, wanted, placed_bytes)
+    _add_replicas(ledger, dataset, chosen, wanted, placed_bytes, partial(_drawbacks, view))
     # Keep lost hosts in the placement, except for an EVERYWHERE dataset. The shards of an
     # EVERYWHERE dataset are placed on a returning host anyway.
     at_most = 0 if dataset.spread is Spread.EVERYWHERE else dataset.replicas
@@ -216,6 +257,7 @@ def _add_replicas(
     chosen: dict[ShardId, list[WorkerId]],
     wanted: int,
     placed_bytes: dict[WorkerId, int],
+    drawbacks: Callable[[WorkerId, Collection[WorkerId]], _Drawbacks],
 ) -> None:
     """Assign more hosts to each shard until it has `wanted` replicas.
 
@@ -229,14 +271,21 @@ def _add_replicas(
     # Delay reading a host's free memory until the search reaches the host's group.
     heap = sorted((placed_bytes[w], number, -math.inf, w) for w, number in sample_of.items())
     for shard_id, assigned in chosen.items():
-        popped = []
+        popped, later = [], list[WorkerId]()
         while len(assigned) < wanted:
-            if not heap:
+            if heap:
+                while heap[0][2] == -math.inf:
+                    heapq.heapreplace(heap, rank(heap[0][-1]))
+                worker = heapq.heappop(heap)[-1]
+                popped.append(worker)
+                if any(drawbacks(worker, assigned)):
+                    later.append(worker)
+                    continue
+            elif later:
+                worker = min(later, key=lambda w: drawbacks(w, assigned))
+                later.remove(worker)
+            else:
                 raise _no_room(dataset, _shortages(ledger, (shard_id,), assigned))
-            while heap[0][2] == -math.inf:
-                heapq.heapreplace(heap, rank(heap[0][-1]))
-            worker = heapq.heappop(heap)[-1]
-            popped.append(worker)
             if worker not in assigned and not ledger.shortage(worker, (shard_id,)):
                 ledger.add(worker, (shard_id,))
                 placed_bytes[worker] += ledger.sizes[shard_id]
@@ -249,25 +298,19 @@ def _existing_hosts(
     view: ClusterView,
     ledger: Ledger,
     shard_id: ShardId,
-    before: dict[ShardId, tuple[WorkerId, ...]],
-    wanted: int,
     placed_bytes: dict[WorkerId, int],
+    surplus: WorkerId | None,
 ) -> list[WorkerId]:
-    """Return the live hosts that already have the shard and should keep it.
+    """Return the hosts that have the shard for another of the tenant's epochs, best first.
 
-    Normally, these are the live hosts in the shard's current placement. If that placement has no
-    live host, the tenant's other epochs may also contain the shard. Up to `wanted` hosts are then
-    taken from those epochs.
+    `surplus` is the host of an additional replica that exists only while the shard moves.
     """
-    stay = [worker for worker in before.get(shard_id, ()) if worker in view.workers]
-    if stay:
-        return stay
     ready = {replica.worker for replica in view.ready_replicas(shard_id)}
     holding = [
         w for w, on_host in ledger.of_tenant.items() if shard_id in on_host and w in placed_bytes
     ]
-    holding.sort(key=lambda w: (w not in ready, placed_bytes[w], w))
-    return holding[:wanted]
+    holding.sort(key=lambda w: (w == surplus, w not in ready, placed_bytes[w], w))
+    return holding
 
 
 def _with_absent(
@@ -289,7 +332,7 @@ def _in_order(workers: Iterable[WorkerId]) -> tuple[WorkerId, ...]:
 
 def _shortages(ledger: Ledger, shards: Iterable[ShardId], taken: Sequence[WorkerId]) -> str:
     shard_ids = tuple(shards)
-    shortages = (ledger.shortage(w, shard_ids) for w in ledger.hosts if w not in taken)
+    shortages = (ledger.shortage(w, shard_ids) for w in ledger.open_hosts if w not in taken)
     first = list(islice(filter(None, shortages), _MAX_LISTED_HOSTS + 1))
     if len(first) > _MAX_LISTED_HOSTS:
         first[-1] = "the other hosts have no room either"

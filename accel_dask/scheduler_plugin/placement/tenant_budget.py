@@ -14,6 +14,7 @@ from accel_dask.model.datasets.dataset import Dataset, Spread
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
 from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.model.member import Worker
+from accel_dask.model.moves import active_move
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.views.view import derived
@@ -44,11 +45,11 @@ def admit(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -
         hosts, scope = 1, "on one host"
     else:
         anywhere = set().union(*ledger.of_tenant.values())
-        used_bytes = sum(ledger.tenant_bytes(host) for host in ledger.hosts)
+        used_bytes = sum(ledger.tenant_bytes(host) for host in ledger.open_hosts)
         new_bytes = ledger.bytes_of(new - anywhere) * min(
-            dataset.wanted_replicas, len(ledger.hosts)
+            dataset.wanted_replicas, len(ledger.open_hosts)
         )
-        hosts = len(ledger.hosts)
+        hosts = len(ledger.open_hosts)
         scope = f"on {counted(hosts, 'host')}"
     budget = tenant.quota.shard_bytes_per_host * hosts
     if used_bytes + new_bytes <= budget or not new_bytes:
@@ -63,7 +64,12 @@ def admit(view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]) -
 
 
 def is_memory_being_freed(view: ClusterView, dataset: Dataset) -> bool:
-    """Return whether memory will soon be freed by deleting a RETIRING epoch or unused shards."""
+    """Return whether memory will soon be freed.
+
+    Memory is freed when a RETIRING epoch or unused shards are deleted, and when a move ends.
+    """
+    if active_move(view, dataset.tenant) is not None:
+        return True
     if any(epoch.state is EpochState.RETIRING for epoch in view.records(Epoch, dataset.tenant)):
         return True
     return any(_has_unwanted_files(view, worker) for worker in view.workers)

@@ -15,6 +15,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId, WorkerId
+from accel_dask.model.moves import active_move
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.model.views.incremental import Incremental
@@ -75,7 +76,8 @@ def _dataset_loads(view: ClusterView, tenant: TenantId, name: str) -> list[Wante
     loads: list[WantedLoad] = []
     for epoch in view.epochs_of(dataset) if is_declared(view, dataset) else ():
         placement = view.placement(dataset, epoch.number)
-        if epoch.state in _LOADED_STATES and placement is not None:
+        is_moving = epoch.state is EpochState.RETAINED and active_move(view, tenant) is not None
+        if (epoch.state in _LOADED_STATES or is_moving) and placement is not None:
             loads += _loads_of(view, epoch, placement)
     return loads or None
 

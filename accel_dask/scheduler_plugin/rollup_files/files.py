@@ -10,6 +10,7 @@ from typing import Final
 from accel_dask.errors import QuotaExceeded
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.ids import ShardId, WorkerId
+from accel_dask.model.moves import draining_hosts
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, replica_path
 from accel_dask.model.serving.rollups import (
@@ -74,7 +75,9 @@ class RollupFiles:
         """Stop building rollup files for a replaced epoch, and keep only the attached files."""
         files = []
         for shard_id, file in stored.by_id.items():
-            ready = self._intact(shard_id, file)
+            # A file on a host without its base shard would keep that host from being drained.
+            hosts = self.placement.workers_of(file.base)
+            ready = tuple(w for w in self._intact(shard_id, file) if w in hosts or self._stays(w))
             files.append(file._replace(hosts=ready, ready=ready))
         return _with_files(stored, tuple(files))
 
@@ -124,20 +127,24 @@ class RollupFiles:
                 if worker not in file.ready and worker in view.workers:
                     yield file.base, shard_id in view.ready_shards(worker)
 
+    def _stays(self, worker: WorkerId) -> bool:
+        return worker not in draining_hosts(self.round.view)
+
     def _intact(self, shard_id: ShardId, file: RollupFile) -> tuple[WorkerId, ...]:
         return tuple(w for w in file.ready if is_intact(self.round.view, w, shard_id))
 
     def _with_hosts(self, shard_id: ShardId, file: RollupFile) -> RollupFile:
         """Assign a rollup file to the hosts of its base shard, because a query may read both.
 
-        If the base shard is cold, the file stays on its hosts. Building the file on another host
-        would require reading the source again.
+        If the base shard is cold, the file stays on its hosts unless they are draining. Building
+        the file on another host requires reading the source again.
         """
         live, ready = self.round.view.workers, self._intact(shard_id, file)
         hosts = self.placement.workers_of(file.base)
         if not hosts:
-            hosts = tuple(w for w in file.hosts if w in live) or self._cold_hosts or file.hosts
-        elif set(hosts).isdisjoint(ready):  # Keep the old replicas until a new one is ready.
+            staying = tuple(w for w in file.hosts if w in live and self._stays(w))
+            hosts = staying or self._cold_hosts or file.hosts
+        if set(hosts).isdisjoint(ready):  # Keep the old replicas until a new one is ready.
             hosts += tuple(worker for worker in ready if worker in live)
         return file._replace(hosts=hosts, ready=tuple(w for w in hosts if w in ready))
 
@@ -145,10 +152,13 @@ class RollupFiles:
     def _cold_hosts(self) -> tuple[WorkerId, ...]:
         """The hosts for new rollup files of cold shards. Hosts with more hot shards come first."""
         view, tenant, placed = self.round.view, self.epoch.tenant, self.placement.by_host
-        hosts = sorted((w for w in placed if w in view.workers), key=lambda w: (-len(placed[w]), w))
+        hosts = [worker for worker in placed if worker in view.workers and self._stays(worker)]
+        hosts.sort(key=lambda worker: (-len(placed[worker]), worker))
         if not hosts:
             ledger = Ledger(view, tenant)
-            hosts = [worker for worker in ranked(tenant, ledger.hosts) if ledger.room(worker) > 0]
+            hosts = [
+                w for w in ranked(tenant, ledger.hosts) if self._stays(w) and ledger.room(w) > 0
+            ]
             hosts.sort(key=lambda worker: not view.plans_on(worker, tenant))
         return tuple(hosts[: self.epoch.replicas])
 

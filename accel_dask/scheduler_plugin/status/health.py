@@ -8,7 +8,7 @@ not a problem.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from accel_dask.connectors.declaration import plain_secrets
@@ -23,19 +23,33 @@ from accel_dask.errors import (
 )
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
-from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.datasets.dataset import EVERY_HOST, Dataset
 from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.freshness import stale_seconds
 from accel_dask.model.guarantees import add_placement, shard_sizes
 from accel_dask.model.history import LONG_HISTORY_PATH, LongHistory
 from accel_dask.model.ids import DatasetId, ShardId, TenantId, WorkerId
 from accel_dask.model.member import Gateway
+from accel_dask.model.moves import open_hosts
 from accel_dask.model.routing import DatasetRoute, build_routing
 from accel_dask.model.serving.activity import DatasetFailure
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.tenant import MIB, Tenant
 from accel_dask.scheduler_plugin.placement.budget import mib
+from accel_dask.scheduler_plugin.status.certificates import check_certificates
+from accel_dask.scheduler_plugin.status.conditions import Condition
+from accel_dask.scheduler_plugin.status.evidence import (
+    NO_PROBES,
+    Probes,
+    check_gateways,
+    check_metastore,
+    check_paths,
+    is_in_grace_period,
+    serving_gateways,
+)
+from accel_dask.scheduler_plugin.status.members import check_detached_hosts, check_versions
+from accel_dask.scheduler_plugin.status.placement_checks import check_drains, check_zones
 from accel_dask.scheduler_plugin.status.tables import age
 from accel_dask.scheduler_plugin.status.waiting import (
     describe_publish,
@@ -49,6 +63,11 @@ from accel_dask.scheduler_plugin.status_records import (
 
 _SLOW_REQUEST_NS: Final = 60 * 10**9
 """A publish request that has been pending for longer than this is reported as a problem."""
+_FAILURES_IN_A_ROW: Final = 3
+"""Failed queries become an error once this many have failed without a success in between."""
+_ENGINE_ERRORS: Final = frozenset(
+    e.code for e in (EngineUnavailable, EngineFailed, EngineDisagrees)
+)
 _REMEDIES: Final = {
     **dict.fromkeys(
         (ExecutorUnavailable.code, NotResident.code, StaleEpoch.code),
@@ -63,19 +82,25 @@ _REMEDIES: Final = {
 """The advice that is shown for failing queries, by error code."""
 
 
-def problems(view: ClusterView, now_ns: int) -> tuple[Problem, ...]:
+def problems(view: ClusterView, now_ns: int, probes: Probes = NO_PROBES) -> tuple[Problem, ...]:
     """Return all problems of the cluster, errors first."""
-    findings = [*_check_cluster(view), *above_budget(view)]
     routes = build_routing(view).datasets
+    gateways = serving_gateways(view, probes)
+    in_grace = {key for key, route in routes.items() if is_in_grace_period(view, route, gateways)}
+    findings = [
+        *check_metastore(probes),
+        *_check_cluster(view, gateways, has_unregistered_hosts=bool(in_grace)),
+        *check_detached_hosts(view, now_ns),
+        *check_gateways(view, probes),
+        *check_paths(view, gateways, routes),
+    ]
     for dataset in view.records(Dataset):
         key = dataset.dataset_id
-        findings += _check_dataset(view, dataset, routes.get(key), now_ns)
-    findings += [
-        *_check_cold_reads(view),
-        *_check_failed_queries(view),
-        *_check_fallback_engines(view),
-        *_check_mismatches(view),
-    ]
+        findings += _check_dataset(
+            view, dataset, routes.get(key), now_ns, is_in_grace=key in in_grace
+        )
+    findings += _check_failed_queries(view, gateways)
+    findings += [problem for check in _CHECKS for problem in check(view)]
     return tuple(sorted(findings, key=lambda problem: problem.severity is not Severity.ERROR))
 
 
@@ -89,7 +114,8 @@ def missing_replicas(view: ClusterView, epoch: Epoch) -> int:
         return 0
     cold = placement.cold_shards.union(placement.warming)
     hot = [shard.shard_id for shard in epoch.shards if shard.shard_id not in cold]
-    wanted = max(1, min(epoch.replicas, len(view.workers)))
+    hosts = len(open_hosts(view, epoch.tenant))
+    wanted = max(1, hosts if epoch.replicas == EVERY_HOST else epoch.replicas)
     return sum(max(0, wanted - len(view.ready_replicas(shard))) for shard in hot)
 
 
@@ -130,7 +156,7 @@ def above_budget(view: ClusterView) -> Iterator[Problem]:
 
 
 def _above_budget(tenant: Tenant, usage: str, field: str, needed_bytes: int) -> Problem:
-    return _warning(
+    return Condition.ABOVE_QUOTA.problem(
         f"tenant {tenant.tenant}",
         f"has {usage}: loaded data is still served, but new data is rejected",
         f"load less data, or raise the quota: accel-dask tenant quota {tenant.tenant} "
@@ -138,31 +164,25 @@ def _above_budget(tenant: Tenant, usage: str, field: str, needed_bytes: int) -> 
     )
 
 
-def _error(subject: object, problem: str, advice: str) -> Problem:
-    return Problem(severity=Severity.ERROR, subject=str(subject), problem=problem, advice=advice)
-
-
-def _warning(subject: object, problem: str, advice: str) -> Problem:
-    return Problem(severity=Severity.WARNING, subject=str(subject), problem=problem, advice=advice)
-
-
-def _check_cluster(view: ClusterView) -> Iterator[Problem]:
-    if not list(view.records(Gateway)):
-        yield _error(
+def _check_cluster(
+    view: ClusterView, gateways: Sequence[Gateway], *, has_unregistered_hosts: bool
+) -> Iterator[Problem]:
+    if not gateways:
+        yield Condition.NO_GATEWAY.problem(
             "the cluster", "has no gateway, so clients cannot run queries", "start a gateway"
         )
-    if not view.workers:
-        yield _error(
+    if not view.workers and not has_unregistered_hosts:
+        yield Condition.NO_HOST.problem(
             "the cluster", "has no worker host, so no data is loaded", "start a worker host"
         )
     if view.leader is None:
-        yield _warning(
+        yield Condition.NO_LEADER.problem(
             "the cluster",
             "has no leading master: queries still run, but nothing can be published",
             "start a Dask scheduler, or check its log",
         )
     if history := view.find(LongHistory, LONG_HISTORY_PATH):
-        yield _warning(
+        yield Condition.ETCD_NOT_COMPACTED.problem(
             "etcd",
             f"retains more than {history.hours} hours of history: publishing will stop when its "
             "database is full",
@@ -175,7 +195,7 @@ def _check_rollups(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
     for stored in record.rollups if record else ():
         if stored.missing_because and not stored.is_automatic:
             name = stored.rollup.name
-            yield _warning(
+            yield Condition.ROLLUP_MISSING.problem(
                 route.dataset_id,
                 f"lacks its rollup {name}: {stored.missing_because}",
                 "fix the cause, or drop the rollup: accel-dask dataset rollup "
@@ -184,7 +204,12 @@ def _check_rollups(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
 
 
 def _check_dataset(
-    view: ClusterView, dataset: Dataset, route: DatasetRoute | None, now_ns: int
+    view: ClusterView,
+    dataset: Dataset,
+    route: DatasetRoute | None,
+    now_ns: int,
+    *,
+    is_in_grace: bool,
 ) -> Iterator[Problem]:
     key = dataset.dataset_id
     failed = view.last_failure(key)
@@ -192,16 +217,16 @@ def _check_dataset(
     publish = f"accel-dask publish {key}"
     if route is None:
         if failed is not None:
-            yield _error(
+            yield Condition.DATASET_NOT_SERVED.problem(
                 key, f"is not served: {failed.reason}", f"fix the cause, then run: {publish}"
             )
         elif not is_publishing:
-            yield _warning(key, "was never published", publish)
+            yield Condition.NEVER_PUBLISHED.problem(key, "was never published", publish)
     else:
         served = route.snapshot_id.snapshot if route.snapshot_id else None
         if failed is not None:
             is_held = dataset.hold is not None and dataset.hold.snapshot == served
-            yield _warning(
+            yield Condition.PUBLISH_FAILED.problem(
                 key,
                 f"stays at epoch {route.epoch} because the newest publish failed: {failed.reason}",
                 "it is held at its current snapshot; to load newer data, run: accel-dask "
@@ -209,24 +234,24 @@ def _check_dataset(
                 if is_held
                 else f"fix the cause, then run: {publish}",
             )
-        yield from _check_serving(view, route)
+        yield from _check_serving(view, route, is_in_grace=is_in_grace)
         yield from _check_staleness(view, dataset, now_ns)
         yield from _check_rollups(view, route)
         epoch = view.serving_epoch(key)
         if epoch is not None and epoch.incomplete:
-            yield _warning(
+            yield Condition.DATA_INCOMPLETE.problem(
                 key,
                 f"may be missing data: {epoch.incomplete}",
                 f"rewrite or remove the affected data, then run: {publish}",
             )
         if dataset.hold is not None and dataset.hold.snapshot != served and not is_publishing:
-            yield _warning(
+            yield Condition.HOLD_NOT_SERVED.problem(
                 key,
                 f"is held at {dataset.hold.snapshot} but serves {served}",
                 f"{publish}; or, to follow the source again: accel-dask dataset release {key}",
             )
     for name in plain_secrets(dataset):
-        yield _warning(
+        yield Condition.PLAIN_SECRET.problem(
             key,
             f"has a secret stored in plain text in the metastore: option.{name}",
             f"put a new secret in an environment variable {VARIABLE_PREFIX}... of the "
@@ -236,11 +261,13 @@ def _check_dataset(
     request = view.publish_request(key)
     if request is not None and now_ns - request.requested_at_ns > _SLOW_REQUEST_NS:
         waits_for = request_waits_for(view, request)
-        yield _warning(key, f"is waiting to be published: {waits_for}", "check the scheduler's log")
+        yield Condition.PUBLISH_WAITING.problem(
+            key, f"is waiting to be published: {waits_for}", "check the scheduler's log"
+        )
     poll = view.polls.get(key)
     if dataset.poll_seconds > 0 and dataset.hold is None and poll is not None and poll.failures:
         times = "time" if poll.failures == 1 else "times"
-        yield _warning(
+        yield Condition.POLL_FAILED.problem(
             key,
             f"could not be polled, {poll.failures} {times} in a row: {poll.error}",
             "check its source; polling continues automatically",
@@ -255,7 +282,7 @@ def _check_staleness(view: ClusterView, dataset: Dataset, now_ns: int) -> Iterat
     key = dataset.dataset_id
     stale = stale_seconds(view, key, now_ns)
     if stale > dataset.max_staleness_seconds and (publishing := describe_publish(view, key)):
-        yield _warning(
+        yield Condition.PUBLISH_LATE.problem(
             key,
             f"is late, {age(stale)} behind its source with a max_staleness of "
             f"{age(dataset.max_staleness_seconds)}: {publishing}",
@@ -264,13 +291,23 @@ def _check_staleness(view: ClusterView, dataset: Dataset, now_ns: int) -> Iterat
         )
 
 
-def _check_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
+def _check_serving(
+    view: ClusterView, route: DatasetRoute, *, is_in_grace: bool
+) -> Iterator[Problem]:
     key = route.dataset_id
     epoch = view.serving_epoch(key)
     assert epoch is not None, "only serving epochs have routes"
     waits_for = waiting_for(view, epoch)
+    if is_in_grace:
+        yield Condition.DATASET_IN_GRACE_PERIOD.problem(
+            key,
+            "is served by executors that have lost contact with the metastore, and that stop "
+            "after host.executor_grace_seconds",
+            "check the hosts' logs, and the network between the hosts and etcd",
+        )
+        return
     if route.missing_because:
-        yield _error(
+        yield Condition.DATASET_LOST.problem(
             key,
             f"cannot be queried: {route.missing_because}" + (f"; {waits_for}" if waits_for else ""),
             "missing shards reload automatically if possible; otherwise fix the source, or "
@@ -280,10 +317,12 @@ def _check_serving(view: ClusterView, route: DatasetRoute) -> Iterator[Problem]:
     missing = missing_replicas(view, epoch)
     if missing or waits_for:
         message = f"{missing} replicas of its shards are missing" if missing else ""
-        yield _warning(
+        yield Condition.REPLICAS_MISSING.problem(
             key,
             "is served, but " + "; ".join(text for text in (message, waits_for) if text),
-            "wait, or add memory: missing replicas reload automatically when memory is free",
+            f"start more hosts, or lower replicas from {epoch.replicas} to {len(view.workers)}"
+            if len(view.workers) < epoch.replicas < EVERY_HOST
+            else "wait, or add memory: missing replicas reload automatically when memory is free",
         )
 
 
@@ -301,17 +340,21 @@ def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
         placement = view.placement(key, epoch.number)
         # If all shards are in memory, the source files are needed only during an executor outage.
         is_needed = placement is not None and bool(placement.cold_shards or placement.warming)
-        yield (_error if is_needed else _warning)(
+        condition = Condition.COLD_SHARDS_UNREADABLE if is_needed else Condition.SOURCE_UNREADABLE
+        yield condition.problem(
             key,
             f"could not be read by {', '.join(sorted(hosts))}: {because}",
             f"restore access to its files, or publish the current ones: accel-dask publish {key}",
         )
 
 
-def _check_failed_queries(view: ClusterView) -> Iterator[Problem]:
-    """Yield a warning for each dataset whose queries fail because of a cluster problem."""
+def _check_failed_queries(view: ClusterView, gateways: Sequence[Gateway]) -> Iterator[Problem]:
+    """Yield a problem for each dataset whose queries fail because of a cluster problem.
+
+    It is an error if a gateway could not run any recent query on the dataset's executors.
+    """
     failures: dict[tuple[str, str], list[tuple[Gateway, DatasetFailure]]] = {}
-    for gateway in view.records(Gateway):
+    for gateway in gateways:
         for failure in gateway.activity.dataset_failures:
             key = DatasetId(TenantId(failure.tenant), failure.dataset)
             serving = view.serving(key)
@@ -323,8 +366,13 @@ def _check_failed_queries(view: ClusterView) -> Iterator[Problem]:
                 continue
             failures.setdefault((subject, failure.code), []).append((gateway, failure))
     for (subject, code), reports in sorted(failures.items()):
-        gateway, example = reports[0]
-        yield _warning(
+        gateway, example = max(reports, key=lambda report: report[1].in_a_row)
+        is_outage = (
+            example.dataset
+            and example.in_a_row >= _FAILURES_IN_A_ROW
+            and code not in _ENGINE_ERRORS
+        )
+        yield (Condition.QUERIES_FAILING if is_outage else Condition.SOME_QUERIES_FAILED).problem(
             subject,
             f"has failing queries: {sum(failure.count for _, failure in reports)} ended with "
             f"{code}, such as query {example.query_id} at {gateway.address}",
@@ -338,7 +386,7 @@ def _check_fallback_engines(view: ClusterView) -> Iterator[Problem]:
     for gateway in view.records(Gateway):
         for load in gateway.engines:
             if load.breaker == "open":
-                yield _warning(
+                yield Condition.ENGINE_BREAKER_OPEN.problem(
                     load.engine,
                     f"receives no queries from {gateway.gateway} for tenant {load.tenant}, "
                     f"because its circuit breaker is open: {load.because}",
@@ -352,18 +400,31 @@ def _check_mismatches(view: ClusterView) -> Iterator[Problem]:
         for found in gateway.mismatches:
             evidence = f"{gateway.gateway} compared it with the rows, and {found.difference}"
             if found.rollup:
-                yield _warning(
+                yield Condition.WRONG_RESULT.problem(
                     DatasetId(found.tenant, found.dataset),
                     f"no longer uses rollup {found.rollup}, which gave a wrong result: {evidence}",
                     "report this as a bug, with the gateway's log; the rollup stays disabled until "
                     "it is dropped or that gateway restarts",
                 )
             else:
-                yield _warning(
+                yield Condition.WRONG_RESULT.problem(
                     f"tenant {found.tenant}",
                     f"had a wrong result in the result cache, now disabled: {evidence}",
                     "report this as a bug, with the gateway's log",
                 )
+
+
+_CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
+    check_versions,
+    above_budget,
+    _check_cold_reads,
+    _check_fallback_engines,
+    _check_mismatches,
+    check_certificates,
+    check_drains,
+    check_zones,
+)
+"""The checks that need only the cluster view. See `conditions.py` for how to add one."""
 
 
 def headline(findings: Sequence[Problem], served: int, publishing: int) -> str:

@@ -39,6 +39,13 @@ class AccelCollector(Collector):
         yield _scalar(
             "accel_view_revision", "Latest metastore revision seen by this master", state.revision
         )
+        yield _gauge(
+            "accel_condition",
+            "Number of problems that accel-dask status reports for the subject. The series is "
+            "absent if there is none",
+            Counter((one.code, one.severity.value, one.subject) for one in state.problems).items(),
+            ("code", "severity", "subject"),
+        )
         yield from _datasets(state.datasets)
         yield _gauge(
             "accel_epochs",
@@ -50,6 +57,11 @@ class AccelCollector(Collector):
             "accel_publish_requests", "Number of pending publish requests", len(state.requests)
         )
         yield from _hosts(state.hosts)
+        yield _scalar(
+            "accel_hosts_desired",
+            "Number of hosts that the datasets and queries need, for autoscalers",
+            state.master.desired_hosts if state.master else 0,
+        )
         yield _gauge(
             "accel_executors",
             "Number of executors by state",
@@ -88,6 +100,7 @@ def _datasets(rows: Sequence[DatasetRow]) -> Iterator[Metric]:
         "Size of the serving epoch's shard files, counting one replica of each",
         lambda r: r.bytes,
     )
+    yield gauge("missing_replicas", "Number of missing replicas", lambda r: r.missing_replicas)
     yield gauge("age_seconds", "Time since the epoch began serving", lambda r: r.since_seconds)
     yield gauge(
         "data_age_seconds",
@@ -137,5 +150,5 @@ def _gateways(rows: Sequence[GatewayRow]) -> Iterator[Metric]:
 
     yield _scalar("accel_gateways", "Number of live gateways", len(rows))
     yield gauge("queries_per_second", "Queries per second", lambda r: r.queries_per_second)
-    yield gauge("p50_ms", "Median query latency in milliseconds", lambda r: r.p50_ms)
-    yield gauge("p99_ms", "99th percentile of query latency in milliseconds", lambda r: r.p99_ms)
+    yield gauge("p50_seconds", "Median query latency", lambda r: r.p50_ms / 1000)
+    yield gauge("p99_seconds", "99th percentile of query latency", lambda r: r.p99_ms / 1000)

@@ -5,8 +5,8 @@ The functions in this module have no side effects.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import asdict
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, replace
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset, PublishRequest
@@ -22,7 +22,14 @@ from accel_dask.model.serving.merge import Merge, merge_path
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.slot_shares import concurrency_of
 from accel_dask.scheduler_plugin.round import executor_of
+from accel_dask.scheduler_plugin.status.evidence import (
+    NO_PROBES,
+    Probes,
+    is_in_grace_period,
+    serving_gateways,
+)
 from accel_dask.scheduler_plugin.status.health import headline, missing_replicas, problems
+from accel_dask.scheduler_plugin.status.members import master_rows
 from accel_dask.scheduler_plugin.status.queries import (
     failure_rows,
     query_rows,
@@ -58,19 +65,21 @@ def summarize(
     now_ns: int,
     residency: ResidencyReport | None = None,
     master: MasterStatus | None = None,
+    probes: Probes = NO_PROBES,
 ) -> Summary:
     """Return the state of the cluster for operators.
 
-    Two optional arguments supply information that `view` does not contain. `residency` reports
-    which shards are in memory. `master` is the calling master's own status.
+    The optional arguments supply information that `view` does not contain. `residency` reports
+    which shards are in memory. `master` is the calling master's own status. `probes` holds
+    the results of contacting etcd's members and the gateways directly.
     """
     leader = view.leader
-    findings = problems(view, now_ns)
+    findings = problems(view, now_ns, probes)
     routes = build_routing(view).datasets
-    gateways = tuple(view.records(Gateway))
+    gateways = serving_gateways(view, probes)
     statistics = tenant_statistics(gateways)
     datasets = tuple(
-        _dataset(view, dataset, routes.get(dataset.dataset_id), now_ns)
+        _dataset(view, dataset, routes.get(dataset.dataset_id), gateways, now_ns)
         for dataset in view.records(Dataset)
     )
     served = sum(row.state == "served" for row in datasets)
@@ -83,6 +92,7 @@ def summarize(
         revision=view.revision,
         leader=leader.master if leader else "",
         leader_address=leader.address if leader else "",
+        masters=master_rows(view),
         datasets=datasets,
         epochs=tuple(_epoch(view, epoch, now_ns) for epoch in view.records(Epoch)),
         requests=tuple(_request(view, request, now_ns) for request in view.records(PublishRequest)),
@@ -109,8 +119,14 @@ def summarize(
 
 
 def _dataset(
-    view: ClusterView, dataset: Dataset, route: DatasetRoute | None, now_ns: int
+    view: ClusterView,
+    dataset: Dataset,
+    route: DatasetRoute | None,
+    gateways: Sequence[Gateway],
+    now_ns: int,
 ) -> DatasetRow:
+    if route is not None and is_in_grace_period(view, route, gateways):
+        route = replace(route, missing_because="")
     serving = view.serving(dataset.dataset_id)
     epoch = view.serving_epoch(dataset.dataset_id)
     shards = epoch.shards if epoch else ()
@@ -287,6 +303,7 @@ def _host(view: ClusterView, worker: Worker) -> HostRow:
         enforcement=worker.enforcement,
         isolation=worker.isolation,
         version=worker.version,
+        protocol=worker.protocol,
     )
 
 
@@ -295,6 +312,8 @@ def _gateway(gateway: Gateway, now_ns: int) -> GatewayRow:
         gateway=gateway.gateway,
         address=gateway.address,
         endpoints=gateway.endpoints or (gateway.address,),
+        version=gateway.version,
+        protocol=gateway.protocol,
         applied_revision=gateway.applied_revision,
         up_seconds=_age(gateway.started_ns, now_ns) if gateway.started_ns else None,
         queries=gateway.queries,

@@ -21,6 +21,7 @@ from accel_dask.scheduler_plugin.status_records import (
     FallbackEngineRow,
     GatewayRow,
     HostRow,
+    MasterRow,
     QueryRow,
     RequestRow,
     ResidencyRow,
@@ -311,6 +312,17 @@ _EPOCHS: Final[tuple[Column[EpochRow], ...]] = (
     _extra("cold", lambda row: str(row.shards_cold), NUMBER),
     _extra("snapshot", lambda row: row.snapshot, CODE),
 )
+_VERSION: Final[Column[MasterRow | HostRow | GatewayRow]] = Column(
+    "version", lambda row: row.version
+)
+_MASTERS: Final[tuple[Column[MasterRow], ...]] = (
+    Column("master", lambda row: row.master, NAME),
+    Column("role", lambda row: "leader" if row.is_leader else "standby"),
+    Column("Dask scheduler", lambda row: row.address, NAME),
+    _VERSION,
+    Column("protocol", lambda row: str(row.protocol), NUMBER),
+    _extra("Dask version", lambda row: row.dask_version),
+)
 _HOSTS: Final[tuple[Column[HostRow], ...]] = (
     _HOST,
     Column("address", lambda row: row.address),
@@ -318,6 +330,7 @@ _HOSTS: Final[tuple[Column[HostRow], ...]] = (
     Column("executors", lambda row: mib(row.executor_bytes), NUMBER),
     Column("of", lambda row: mib(row.memory_bytes), NUMBER),
     Column("in memory", lambda row: "yes" if row.in_memory else Cell("no", WARNING)),
+    _VERSION,
     _extra("used", lambda row: _bar(row.shard_bytes, row.executor_bytes, whole=row.memory_bytes)),
     _extra("replicas READY", lambda row: f"{row.shards:,}", NUMBER),
     _extra("FAILED", lambda row: f"{row.failed:,}", NUMBER),
@@ -349,6 +362,7 @@ _GATEWAYS: Final[tuple[Column[GatewayRow], ...]] = (
     *_COUNTS,
     Column("per second", lambda row: f"{row.queries_per_second:,.1f}", NUMBER),
     *_LATENCIES,
+    _VERSION,
     _extra("by tenant", _per_tenant, LONG),
     _extra("name", lambda row: row.gateway, NAME),
     _extra("at revision", lambda row: str(row.applied_revision), NUMBER),
@@ -459,6 +473,7 @@ TABLES: Final[tuple[StatusTable[Any], ...]] = (
     EPOCHS,
     RESIDENCY,
     MOVES,
+    StatusTable("Masters", lambda s: s.masters, _MASTERS),
     StatusTable("Hosts", lambda s: s.hosts, _HOSTS, "No live hosts."),
     StatusTable("Enforcement", lambda s: s.hosts, _ENFORCEMENT, is_detail=True),
     StatusTable("Executors", lambda s: s.executors, _EXECUTORS, "No executors.", is_detail=True),

@@ -15,17 +15,20 @@ from accel_dask.model.datasets.dataset import ColdPolicy, PublishRequest
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.polls import POLLS_PATH, Polls
 from accel_dask.model.ids import DatasetId, ShardId
+from accel_dask.model.moves import without_incoming
 from accel_dask.model.rollup_files import awaited_shards
 from accel_dask.model.serving.executor import ExecutorState
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState, replica_path
 from accel_dask.scheduler_plugin.epochs.sets import has_turn, placed_before, set_waits_for
 from accel_dask.scheduler_plugin.placement.budget import Ledger
+from accel_dask.scheduler_plugin.reach import describe_unreached
 from accel_dask.scheduler_plugin.round import (
     attachments_of,
     cold_plans_of,
     cold_serving_plans,
     executor_of,
+    executors_of,
     gateways_behind,
     is_declared,
     is_loaded,
@@ -48,9 +51,12 @@ def waiting_for(view: ClusterView, epoch: Epoch) -> str:
     placement = view.placement(epoch.dataset_id, epoch.number)
     if placement is None or epoch.state in {EpochState.FAILED, EpochState.RETAINED}:
         return ""
+    if epoch.state is EpochState.READY:  # Replicas that a move is adding are not missing.
+        placement = without_incoming(view, placement)
     reasons = []
     if epoch.state is EpochState.VALIDATING:
         reasons.append(_for_executors(view, epoch, placement))
+        reasons.append(describe_unreached(view, epoch, executors_of(view, epoch) or ()))
     elif epoch.state is EpochState.LOADING and is_loaded(view, epoch):
         others = set_waits_for(view, epoch) or "it will switch with its tenant's next batch"
         reasons.append(f"loaded; {others}")

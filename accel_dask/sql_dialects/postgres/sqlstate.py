@@ -64,6 +64,7 @@ _BY_CLASS: Final[dict[type, str]] = {
     errors.EpochRetired: "40001",
     errors.StaleEpoch: "40001",
     errors.NotResident: "55000",
+    errors.GatewayShuttingDown: "57P01",
     errors.RoutingError: "58000",
     errors.FallbackError: "58000",
     errors.StoreError: "57P03",

@@ -13,6 +13,7 @@ import logging
 import os
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -27,15 +28,22 @@ from accel_dask.errors import (
     StoreError,
     StoreUnavailable,
 )
-from accel_dask.executor.spec import HOOK_VARIABLE, ExecutorSpec
+from accel_dask.executor.spec import HOOK_VARIABLE, ExecutorSecrets, ExecutorSpec
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.ids import Revision, ShardId, TenantId, WorkerId
-from accel_dask.model.member import Worker
+from accel_dask.model.member import Worker, unexpired
+from accel_dask.model.reachability import LastChange
 from accel_dask.model.serving.executor import Executor, ExecutorKind, ExecutorPlan
+from accel_dask.model.serving.move import Drain, DrainCause
 from accel_dask.model.serving.ticket import tenant_key
+from accel_dask.system.health import ProcessHealth, why_stuck
+from accel_dask.system.pem import Pem
 from accel_dask.worker_plugin.agent.cold_sources import ColdSources
+from accel_dask.worker_plugin.agent.direct_loads import HostDirectLoads
+from accel_dask.worker_plugin.agent.hand_over import hand_over
 from accel_dask.worker_plugin.agent.loads import HostLoads
 from accel_dask.worker_plugin.agent.merges import HostMerges
 from accel_dask.worker_plugin.agent.registration import HostRegistration
@@ -61,6 +69,7 @@ from accel_dask.worker_plugin.executors.pool import ExecutorHost, new_incarnatio
 from accel_dask.worker_plugin.executors.running_executor import RunningExecutor
 from accel_dask.worker_plugin.known_files import ShardFiles
 from accel_dask.worker_plugin.loader.shard_dir import ShardDir
+from accel_dask.worker_plugin.readiness import why_behind
 from accel_dask.worker_plugin.rollup_builds import BuildRollups
 
 logger = logging.getLogger(__name__)
@@ -88,8 +97,13 @@ class HostAgent:
         shard_dir: ShardDir,
         executors: ExecutorHost,
         enforcer: Enforcer,
+        tls: Callable[[], Pem | None] = lambda: None,
     ) -> None:
-        """Create the agent. `executors` must call `executor_ended` whenever an executor exits."""
+        """Create the agent. `executors` must call `executor_ended` whenever an executor exits.
+
+        `tls` returns the executors' current certificate, or None if they do not use TLS.
+        """
+        self._tls = tls
         self.worker: WorkerId = record.worker
         self._store = store
         self._settings = settings
@@ -98,7 +112,8 @@ class HostAgent:
         self.enforcer = enforcer
         self._starts = threading.BoundedSemaphore(_STARTS_AT_ONCE)
         self._files = ShardFiles(shard_dir)
-        self._mirror = Mirror(store, lambda _: self._wake.set())
+        self._last_change = LastChange()
+        self._mirror = Mirror(store, self._view_changed)
         self._registration = HostRegistration(
             store, record, settings.lease_seconds, self._may_renew, self._lease_lost
         )
@@ -113,6 +128,7 @@ class HostAgent:
             self._file_changed,
             enforcer,
         )
+        self._direct_loads = HostDirectLoads(store, self.worker, self.loads.load)
         self._merges = HostMerges(store, self.loads)
         self._rollups = HostRollups(store, self.worker, self.loads, self._file_changed)
         self._confined = ConfinedExecutors(
@@ -126,8 +142,16 @@ class HostAgent:
         self._stopping = threading.Event()
         self._last_round_at = time.monotonic()
         self._last_warning = ""
+        self._registered_at = time.monotonic()
+        self._caught_up_as = Revision(0)
+        """The incarnation in which the host was last found to serve all of its shards."""
         self._directory_lock = -1
         self._thread = threading.Thread(target=self._run, name="host-agent", daemon=True)
+
+    @property
+    def view(self) -> ClusterView:
+        """The latest view of the cluster."""
+        return self._mirror.view
 
     # Life cycle
 
@@ -138,6 +162,7 @@ class HostAgent:
             ConfigError: If the shard directory is unusable or belongs to another agent, or another
                 host has the same worker name.
             StoreError: If the metastore did not respond in time.
+            VersionMismatch: If the cluster runs an incompatible version.
         """
         self._shard_dir.create()
         self._directory_lock = _lock_directory(self._shard_dir.path, self.worker)
@@ -153,8 +178,20 @@ class HostAgent:
             self._shard_dir.path,
         )
         self._mirror.start(_START_SECONDS)
+        check_compatible(self._mirror.view)
         self._register_first(self._mirror.view)
+        self._registered_at = time.monotonic()
         self._thread.start()
+
+    def hand_over(self) -> None:
+        """Keep serving until the master has moved this host's replicas, or cannot move them."""
+        hand_over(
+            self._store,
+            lambda: self._mirror.view,
+            self.worker,
+            self._settings.shutdown_seconds,
+            self.is_metastore_reachable,
+        )
 
     def stop(self) -> None:
         """Deregister the host, let its executors finish their queries, and stop the agent.
@@ -185,6 +222,37 @@ class HostAgent:
             self._directory_lock = -1
         logger.info("The host agent of worker %s has stopped", self.worker)
 
+    def health(self) -> ProcessHealth:
+        """Return the host's health checks."""
+        return ProcessHealth(
+            role="host",
+            why_not_alive=self._why_not_alive,
+            why_not_ready=self.why_not_ready,
+            last_contact=lambda: self._mirror.last_contact,
+        )
+
+    def _why_not_alive(self) -> str:
+        if self._stopping.is_set():  # The loop has ended, and the executors are draining.
+            return ""
+        return why_stuck("The host agent", self._last_round_at)
+
+    def why_not_ready(self) -> str:
+        """Return why the host is not ready, or "" if it is registered and has caught up.
+
+        A host catches up once after each registration. Later loads do not affect its readiness.
+        """
+        if self._stopping.is_set():
+            return "The host is shutting down."
+        view, incarnation = self._mirror.view, self.incarnation()
+        registered = view.workers.get(self.worker)
+        if registered is None or registered.create_revision != incarnation:
+            return "The host is not registered in the metastore."
+        if self._caught_up_as != incarnation:
+            if reason := why_behind(view, self.worker, time.monotonic() - self._registered_at):
+                return reason
+            self._caught_up_as = incarnation
+        return ""
+
     def inventory(self) -> dict[str, Any]:
         """Return the host's shards, loads and executors as JSON-compatible data, for operators."""
         scanned = self._files.scan()
@@ -199,6 +267,10 @@ class HostAgent:
             "executors": [keeper.describe() for keeper in self._all_keepers()],
             "enforcement": self.enforcer.report(),
         }
+
+    def _view_changed(self, view: ClusterView) -> None:
+        self._wake.set()
+        self._last_change.follow(view)
 
     def _file_changed(self) -> None:
         """Notify each `ExecutorKeeper` that a shard load has ended.
@@ -217,9 +289,21 @@ class HostAgent:
     def is_metastore_reachable(self) -> bool:
         return time.monotonic() - self._mirror.last_contact < _FRESH_SECONDS
 
-    def launch(self, plan: ExecutorPlan) -> RunningExecutor:
+    def last_change(self) -> Revision:
+        return self._last_change.revision
+
+    def secrets(self, tenant: TenantId) -> ExecutorSecrets | None:
         meta = self._mirror.view.meta
         if meta is None:
+            return None
+        keys = (bytes.fromhex(meta.ticket_key), *unexpired(meta.accepted_keys, time.time() * 1000))
+        return ExecutorSecrets(
+            ticket_keys=tuple(tenant_key(key, tenant).hex() for key in keys), tls=self._tls()
+        )
+
+    def launch(self, plan: ExecutorPlan) -> RunningExecutor:
+        secrets = self.secrets(plan.tenant)
+        if secrets is None:
             raise InvariantViolated(
                 "Cannot start an executor, because the metastore lacks the cluster's meta "
                 "record. That record contains the key for verifying query requests."
@@ -237,7 +321,7 @@ class HostAgent:
             unread=tuple(failure for executor in earlier for failure in executor.unread),
             inspections=self._sources.inspections(self._mirror.view, plan) if is_cold else (),
             quota=plan.quota.for_cold() if is_cold else plan.quota,
-            ticket_key=tenant_key(bytes.fromhex(meta.ticket_key), plan.tenant).hex(),
+            secrets=secrets,
             host=self._settings.host,
             grace_seconds=self._settings.executor_grace_seconds,
             statement_hook=os.environ.get(HOOK_VARIABLE, ""),
@@ -299,6 +383,7 @@ class HostAgent:
                 self._execute(instruction, view)
         if self.is_metastore_reachable():
             self._stay_registered(view)
+            self._direct_loads.follow(view)
         for instruction in instructions:
             if self._stopping.is_set():
                 return
@@ -392,6 +477,9 @@ class HostAgent:
 
     def _register_first(self, view: ClusterView) -> None:
         stale = [e.path for e in view.records(Executor) if e.worker == self.worker]
+        # If the previous process was killed while it was draining, its lease is still valid.
+        drains = view.records(Drain, self.worker)
+        stale += [drain.path for drain in drains if drain.cause is not DrainCause.OPERATOR]
         deadline = time.monotonic() + self._settings.lease_seconds + _FRESH_SECONDS
         while True:
             try:
@@ -418,6 +506,7 @@ class HostAgent:
             )
             self._registration.forget()
         if self._registration.ensure():
+            self._registered_at = time.monotonic()
             for keeper in self._all_keepers():
                 keeper.poke()
             self._wake.set()

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from accel_dask.errors import AccelError, ExecutorUnavailable, StoreError, StoreUnavailable
+from accel_dask.executor.spec import ExecutorSecrets
 from accel_dask.metastore.base import Lease, StateStore
 from accel_dask.metastore.records import commit_records
 from accel_dask.model.commit import Commit, Incarnation, Put
@@ -56,11 +57,17 @@ class HostContext(Protocol):
     def is_metastore_reachable(self) -> bool:
         """Return whether the metastore responded recently. If not, a request would likely block."""
 
+    def last_change(self) -> Revision:
+        """Return the revision of the latest change that gateways must not miss."""
+
     def launch(self, plan: ExecutorPlan) -> RunningExecutor:
         """Start the executor that `plan` describes, and wait until it is READY.
 
         The host must call `ExecutorKeeper.poke` when the executor exits.
         """
+
+    def secrets(self, tenant: TenantId) -> ExecutorSecrets | None:
+        """Return the current keys for the tenant's executors, or None if they are unknown."""
 
     def start_failed(self, plan: ExecutorPlan) -> None:
         """Handle an executor that failed to start."""
@@ -233,9 +240,11 @@ class ExecutorKeeper:
                 logger.warning("The %s exited unexpectedly: %s", self, running.exit_reason)
                 self._running = None
                 return
+            if (secrets := self._host.secrets(self.plan.tenant)) is not None:
+                running.use_secrets(secrets)
             self._register_if_needed()
             if self._lease is not None and self._registered is not None:
-                running.extend_lease(self._lease.valid_until())
+                running.extend_lease(self._lease.valid_until(), self._host.last_change())
             self._wake.wait(_TICK_SECONDS)
 
     def _may_renew(self) -> bool:
@@ -293,6 +302,7 @@ class ExecutorKeeper:
             resident_bytes=self._resident_bytes(running),
             unread=running.unread,
             inspected=running.inspected,
+            key_ids=running.key_ids,
         )
 
     def _resident_bytes(self, running: RunningExecutor) -> int:

@@ -18,12 +18,14 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from accel_dask.errors import AccelError, ExecutorUnavailable, error_class
 from accel_dask.executor.control import Message, to_line
 from accel_dask.executor.spec import ExecutorSpec
 from accel_dask.model.codec import encode
+from accel_dask.worker_plugin.executors.ports import ExecutorPorts
 from accel_dask.worker_plugin.executors.process_record import ProcessRecords
 from accel_dask.worker_plugin.executors.running_executor import OnExit, RunningExecutor
 from accel_dask.worker_plugin.executors.zygote_process import ZygoteProcess
@@ -53,12 +55,14 @@ class ExecutorHost:
         on_exit: OnExit | None = None,
         ping_seconds: float = 1.0,
         hung_seconds: float = 5.0,
+        ports: range = range(0),
     ) -> None:
         """Create the pool. No other host may use `run_dir`.
 
         `on_exit(executor, reason)` is called on a new thread whenever an executor exits after
-        having been READY.
+        having been READY. Executors listen on `ports`, or on any free port if the range is empty.
         """
+        self._ports = ExecutorPorts(ports) if ports else None
         self._records = ProcessRecords(run_dir / "processes")
         self._on_exit = on_exit
         self._ping_seconds = ping_seconds
@@ -99,6 +103,7 @@ class ExecutorHost:
         Raises:
             AccelError: If the executor reported a startup error, such as `ShardDamaged`.
             ExecutorUnavailable: If it exited or did not become READY in time.
+            ResourceExhausted: If all ports of the range are in use.
         """
         requested_at = time.monotonic()
         deadline = requested_at + timeout_seconds
@@ -167,8 +172,11 @@ class ExecutorHost:
     def _fork(
         self, zygote: ZygoteProcess, spec: ExecutorSpec, requested_at: float
     ) -> RunningExecutor:
+        port = self._ports.reserve(spec.host) if self._ports else None
+        if port is not None:
+            spec = replace(spec, port=port.port)
         ours, theirs = socket.socketpair()
-        executor = RunningExecutor(spec, ours, requested_at)
+        executor = RunningExecutor(spec, ours, requested_at, port)
         with self._lock:
             if self._is_closing:
                 raise ExecutorUnavailable("The host is shutting down.")

@@ -15,10 +15,12 @@ from typing import Any
 
 from accel_dask.errors import AccelError
 from accel_dask.executor.control import LineBuffer, Message, to_line
-from accel_dask.executor.spec import ExecutorSpec
+from accel_dask.executor.spec import ExecutorSecrets, ExecutorSpec
 from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.measurements import InspectionResult
+from accel_dask.model.serving.ticket import key_id
 from accel_dask.system.pidfd import kill_pidfd, open_pidfd
+from accel_dask.system.reserved_port import ReservedPort
 
 log = logging.getLogger(__name__)
 
@@ -32,8 +34,16 @@ class RunningExecutor:
     `ExecutorHost.launch` returns the handle once the executor is READY.
     """
 
-    def __init__(self, spec: ExecutorSpec, control: socket.socket, requested_at: float) -> None:
+    def __init__(
+        self,
+        spec: ExecutorSpec,
+        control: socket.socket,
+        requested_at: float,
+        port: ReservedPort | None = None,
+    ) -> None:
+        """Create the handle. It releases the reservation `port` when the executor exits."""
         self.spec = spec
+        self._port = port
         self.incarnation = spec.incarnation
         cold = "" if spec.cold is None else "cold "
         self.label = f"{cold}executor of tenant {spec.tenant}, generation {spec.generation}"
@@ -73,6 +83,9 @@ class RunningExecutor:
         """The results of the executor's startup checks on the source files of new epochs. Only cold
         executors report these.
         """
+        self.key_ids = tuple(key_id(key) for key in spec.secrets.decoded_keys())
+        """The `key_id` of each ticket key that the executor is known to accept."""
+        self._secrets = spec.secrets
         self._pings = 0
 
     def __repr__(self) -> str:
@@ -80,9 +93,18 @@ class RunningExecutor:
 
     # Methods called by the host agent
 
-    def extend_lease(self, deadline: float) -> None:
-        """Allow the executor to serve until the monotonic `deadline` plus its grace period."""
-        self._send({"lease": deadline})
+    def extend_lease(self, deadline: float, last_change: int = 0) -> None:
+        """Allow the executor to serve until the monotonic `deadline` plus its grace period.
+
+        The executor reports `last_change` to the gateways that probe it; see `ProbeReply`.
+        """
+        self._send({"lease": deadline, "last_change": last_change})
+
+    def use_secrets(self, secrets: ExecutorSecrets) -> None:
+        """Send the executor its keys, unless it already has them."""
+        if secrets != self._secrets:
+            self._secrets = secrets
+            self._send({"secrets": encode(secrets).decode()})
 
     def drain(self, seconds: float = 30.0) -> None:
         """Tell the executor to reject new queries and exit.
@@ -152,6 +174,8 @@ class RunningExecutor:
             case {"failed": {"code": code, "message": text}}:
                 self.failure = (code, text)
                 self.exit_reason = text
+            case {"key_ids": key_ids}:
+                self.key_ids = tuple(key_ids)
             case {"exiting": reason}:
                 self.exit_reason = reason
             case {"link": str() as location}:
@@ -202,6 +226,8 @@ class RunningExecutor:
                 os.close(self._pidfd)
                 self._pidfd = -1
             self.control.close()
+            if self._port is not None:
+                self._port.close()
             self.is_ready = False
             self._ended.set()
             self.settled.set()

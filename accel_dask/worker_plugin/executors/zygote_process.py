@@ -8,6 +8,7 @@ from typing import Final
 
 from accel_dask.executor.control import LineBuffer, Message, to_line
 from accel_dask.system.launch import start_helper
+from accel_dask.system.logs import LOG_VARIABLES
 from accel_dask.system.speedups import OFF_VARIABLE
 
 _MODULE: Final = "accel_dask.executor.zygote"
@@ -16,6 +17,7 @@ _MODULE: Final = "accel_dask.executor.zygote"
 _INHERITED_VARIABLES: Final = (
     "PATH", "LANG", "LC_ALL", "LD_LIBRARY_PATH", "LD_PRELOAD", "PYTHONPATH", "PYTHONHOME",
     "VIRTUAL_ENV", "PYTHONDONTWRITEBYTECODE", "PYTHONPYCACHEPREFIX", OFF_VARIABLE,
+    *LOG_VARIABLES,
 )  # fmt: skip
 _FIXED_VARIABLES: Final = {
     "HOME": "/",

@@ -6,6 +6,7 @@ its result as JSON lines. It imports few modules, because it is started often.
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 import sys
@@ -116,6 +117,8 @@ def main() -> int:
     os.umask(0o077)  # Files that DuckDB creates must also be private to this user.
     result_fd = os.dup(1)
     os.dup2(2, 1)  # Keep output from libraries out of the result stream.
+    logging.basicConfig(format="%(message)s")  # The host copies standard error to its own log.
+    logging.getLogger("accel_dask").setLevel(logging.INFO)
     order = decode(sys.stdin.buffer.read(), LoadOrder)
     try:
         if order.rollups:

@@ -22,6 +22,7 @@ logger = logging.getLogger(__name__)
 
 _COMMAND: Final = (sys.executable, "-m", "accel_dask.worker_plugin.loader.main")
 _STDERR_TAIL: Final = 2_000
+_LOGGED_LINES: Final = 50
 _SPILL: Final = re.compile(r"[0-9a-f]{32}\.(\d+)\.spill")
 
 
@@ -75,6 +76,9 @@ def loader_result(
             output = job.run(encode(order), poll)
     finally:
         _clean_after(order, job.pid)
+    fields = {"role": "loader", "tenant": order.tenant, "dataset": order.dataset}
+    for line in output.stderr.decode(errors="replace").splitlines()[-_LOGGED_LINES:]:
+        logger.info("Loader of %s: %s", order, line, extra=fields)
     return _result(order, output)
 
 

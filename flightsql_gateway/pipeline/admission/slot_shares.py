@@ -5,10 +5,9 @@ A *share* is the number of a tenant's queries that one gateway may run at a time
 the share from memory and checks that its lease has not expired.
 
 Once the lease may have expired, the gateway admits no queries, with one exception. If the metastore
-does not respond to renewals, it may be down for the whole cluster. The gateway then continues with
-its last shares and sets a flag in its tickets. An executor rejects flagged tickets if its own host
-can reach the metastore. In that case only this gateway is cut off, and other gateways may have
-taken over its shares.
+does not respond to renewals, the gateway continues with its last shares for as long as its routing
+table is safe to use (see `RoutingCache.current`). If only this gateway is cut off, other gateways
+take over the same slots. Each executor still enforces the tenant's limit on its own host.
 """
 
 from __future__ import annotations

@@ -56,7 +56,7 @@ class Slot:
     __slots__ = (
         "_admission",
         "is_held",
-        "is_spare",
+        "is_typical",
         "line",
         "predicted_seconds",
         "queue_ms",
@@ -76,8 +76,10 @@ class Slot:
         self.predicted_seconds: Final = predicted_seconds
         self.taken_at: Final = taken_at
         self.is_held = True
-        self.is_spare = False
-        """Whether a background query holds the slot."""
+        self.is_typical = True
+        """Whether the query's duration is used to predict waits. That is not the case for
+        background queries, and for queries that were delayed by a failure.
+        """
         self._admission = admission
 
     def release(self) -> None:
@@ -153,7 +155,7 @@ class AdmissionController:
             if free <= 1 or (predicted := queue.enter(line)) is None:
                 return None
             slot = Slot(self, line, predicted, time.monotonic(), 0.0)
-            slot.is_spare = True
+            slot.is_typical = False
             return slot
 
     def share(self, tenant: TenantId, quota: Quota) -> int:
@@ -245,7 +247,7 @@ class AdmissionController:
             if slot.is_held:
                 slot.is_held = False
                 self._queue.end(
-                    slot.line, slot.predicted_seconds, seconds, is_typical=not slot.is_spare
+                    slot.line, slot.predicted_seconds, seconds, is_typical=slot.is_typical
                 )
                 self._admit_waiting()
 

@@ -66,6 +66,8 @@ class Order:
 
     Its second argument lists the addresses of executors to avoid if possible.
     """
+    on_trouble: Callable[[], None] = lambda: None
+    """Called whenever the query is delayed by an executor that is missing, failed or silent."""
 
 
 class Execution:
@@ -75,17 +77,16 @@ class Execution:
         self,
         routing: RoutingCache,
         clients: ExecutorClients,
-        store_unreachable: Callable[[], bool] = lambda: False,
+        suspect: Callable[[str], None] = lambda _: None,
         retry_seconds: float = 5.0,
     ) -> None:
         """Create the execution stage.
 
-        `store_unreachable` returns whether the gateway has lost contact with the metastore. Its
-        result is sent to executors in each ticket.
+        `suspect` is called with the address of each executor that a query fails to reach.
         """
         self.retry_seconds = retry_seconds
         """How long a query may wait for an available executor. Its deadline also applies."""
-        self._store_unreachable = store_unreachable
+        self._suspect = suspect
         self._routing = routing
         self._clients = clients
 
@@ -103,9 +104,8 @@ class Execution:
             parameters=order.parameters,
             describe_only=order.describe_only,
             key=self._routing.ticket_key(),
-            store_unreachable=self._store_unreachable(),
         )
-        run = _Run(context, self._clients, order, scope, self._routing.is_gone)
+        run = _Run(context, self._clients, order, scope, self._is_gone)
         give_up_at = min(time.monotonic() + self.retry_seconds, scope.deadline)
         pause = _FIRST_PAUSE_SECONDS
         while True:
@@ -114,6 +114,7 @@ class Execution:
             try:
                 return run.attempt(table)
             except (NotResident, StaleEpoch, ExecutorUnavailable) as error:
+                order.on_trouble()
                 if time.monotonic() + pause >= give_up_at or run.lost >= MAX_LOST:
                     raise
                 log.info("Query %s is waiting for an executor: %s", order.query_id, error)
@@ -122,6 +123,11 @@ class Execution:
             if time.monotonic() >= give_up_at:  # This error is more useful than DeadlineExceeded.
                 raise last_error
             pause = min(2 * pause, _MAX_PAUSE_SECONDS)
+
+    def _is_gone(self, address: str) -> None:
+        self._clients.note_failure(address)
+        self._suspect(address)
+        self._routing.is_gone(address)
 
 
 class _Run:
@@ -254,7 +260,11 @@ class _Run:
 
     def _rank(self, route: ExecutorRoute) -> tuple[bool, bool, int]:
         clients, address = self._clients, route.address
-        return clients.was_silent(address), route.is_cold, clients.in_flight(address)
+        return (
+            route.is_unreachable or clients.was_silent(address),
+            route.is_cold,
+            clients.in_flight(address),
+        )
 
     def _send(self, candidate: _Candidate) -> None:
         plan, route = candidate
@@ -263,6 +273,7 @@ class _Run:
         self._race.send(plan, route, ticket)
 
     def _send_to_next(self, others: Iterator[_Candidate]) -> bool:
+        self._order.on_trouble()
         candidate = next(others, None) if self.lost < MAX_LOST else None
         if candidate is not None:
             self._send(candidate)
@@ -281,6 +292,7 @@ class _Run:
             # The gateway's signature was rejected, not the user's credentials. Either the cluster
             # key changed or a different process listens at that address.
             log.warning("The executor at %s rejected the ticket: %s", route.address, error)
+            self._on_gone(route.address)
             return ExecutorUnavailable(
                 "The executor rejected the gateway's ticket. Retry the query."
             )

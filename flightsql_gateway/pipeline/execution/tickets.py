@@ -10,9 +10,9 @@ import pyarrow as pa
 
 from accel_dask.model.codec import encode
 from accel_dask.model.serving.ticket import Input, Piece, Source, Ticket, sign, tenant_key
+from accel_dask.model.versions import PROTOCOL
 from accel_dask.query_planner.plan import Fragment, Part, PartInput, QueryPlan
 
-TICKET_VERSION: Final = 1
 COUNTED_ROWS: Final = 5_000_000
 """The threshold for counting scanned rows, in rows per executor.
 
@@ -30,7 +30,6 @@ class TicketContext:
     describe_only: bool
     key: bytes
     """The cluster's secret key. Each tenant's ticket signing key is derived from it."""
-    store_unreachable: bool = False
 
 
 def ticket_of(
@@ -42,7 +41,7 @@ def ticket_of(
     """
     timeout_ms = max(int(remaining_seconds * 1000), 1)
     ticket = Ticket(
-        version=TICKET_VERSION,
+        version=PROTOCOL,
         query_id=context.query_id,
         tenant=plan.tenant,
         sql=fragment.sql,
@@ -56,7 +55,7 @@ def ticket_of(
         max_cpu_ms=plan.limits.max_cpu_ms,
         measure=is_worth_counting(plan),
         describe_only=context.describe_only,
-        store_unreachable=context.store_unreachable,
+        executors=tuple(candidate.incarnation for candidate in fragment.candidates),
     )
     key = tenant_key(context.key, plan.tenant)
     if not fragment.inputs:
@@ -101,7 +100,7 @@ def _piece(ticket: Ticket, source: PartInput, part: Part, context: TicketContext
         max_result_rows=source.max_rows,
         max_result_bytes=source.max_bytes,
         is_part=True,
-        store_unreachable=False,
+        executors=tuple(candidate.incarnation for candidate in part.candidates),
     )
     signed = sign(encode(own), tenant_key(context.key, ticket.tenant))
     return Piece(

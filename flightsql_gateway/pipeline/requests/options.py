@@ -47,6 +47,8 @@ REQUEST: Final = "x-accel-request"
 
 A name consists of 8 to 64 letters, digits or dashes.
 """
+_TRACEPARENT: Final = "traceparent"
+_MAX_TRACEPARENT: Final = 128
 _PIN: Final = re.compile(r"([^@,]{1,200})@(\d{1,18})")
 _SHARD: Final = re.compile(r"([^@,]{1,200})@(\d{1,18})/([0-9A-Za-z]{1,64})")
 _NAME: Final = re.compile(r"[0-9A-Za-z-]{8,64}")
@@ -69,6 +71,8 @@ class Options:
     """Whether the query may read rollups. If False, the result cache is also bypassed."""
     name: str = ""
     """The name by which the user can cancel the query, or empty."""
+    traceparent: str = ""
+    """The W3C trace context of the client's span, or empty."""
 
     def restricted(self, *, use_cache: bool, use_rollups: bool) -> Options:
         """Return these options with the result cache, rollups or both disabled.
@@ -93,7 +97,7 @@ def read_options(headers: Mapping[str, Iterable[str]], tenant: str) -> Options:
     Raises:
         InvalidQuery: If a header has an invalid value.
     """
-    if not any(name.startswith(PREFIX) for name in headers):  # the common case
+    if _TRACEPARENT not in headers and not any(name.startswith(PREFIX) for name in headers):
         return DEFAULTS
     text = ",".join(headers.get(SHARD, ())).strip()
     shard = parse_shard(text, tenant) if text else None
@@ -113,6 +117,7 @@ def read_options(headers: Mapping[str, Iterable[str]], tenant: str) -> Options:
         use_cache=_is_on(headers, RESULT_CACHE),
         use_rollups=_is_on(headers, ROLLUPS),
         name=name,
+        traceparent=next(iter(headers.get(_TRACEPARENT, ())), "")[:_MAX_TRACEPARENT],
     )
 
 

@@ -30,8 +30,8 @@ class FlightCall:
     session_id: str
     receipts: Receipts
     bindings: Bindings
-    handle_key: bytes
-    """The key that signs tickets and prepared-statement handles."""
+    handle_keys: tuple[bytes, ...]
+    """The keys that are accepted in tickets and prepared-statement handles. The first one signs."""
     is_cancelled: Callable[[], bool]
     temporary_token: Callable[[], str]
     """Issues an expiring bearer token for the caller."""

@@ -36,14 +36,14 @@ def issue(handle: StatementHandle, key: bytes) -> bytes:
     return sign(encode(handle), key)
 
 
-def redeem(data: bytes, tenant: TenantId, key: bytes) -> StatementHandle:
+def redeem(data: bytes, tenant: TenantId, *keys: bytes) -> StatementHandle:
     """Verify and decode a handle that a user of `tenant` has sent.
 
     Raises:
         InvalidQuery: If the handle was not issued by this cluster, or belongs to another tenant.
     """
     try:
-        handle = decode(verify(data, key), StatementHandle)
+        handle = decode(verify(data, *keys), StatementHandle)
     except (InvariantViolated, Unauthenticated) as error:
         raise InvalidQuery(
             "The statement handle is not valid on this cluster. Prepare or send the statement "

@@ -42,7 +42,7 @@ def create(body: bytes, call: FlightCall) -> bytes:
         if plan.parameters:
             result.parameter_schema = _parameter_schema(plan).serialize().to_pybytes()
             handle = replace(handle, name=uuid.uuid4().hex)
-    result.prepared_statement_handle = issue(handle, call.handle_key)
+    result.prepared_statement_handle = issue(handle, call.handle_keys[0])
     return messages.wrap(result)
 
 
@@ -78,7 +78,7 @@ def bind(command: Any, call: FlightCall, reader: flight.MetadataRecordBatchReade
         call.bindings.store(bound)
     result = messages.new(
         "DoPutPreparedStatementResult",
-        prepared_statement_handle=issue(bound, call.handle_key),
+        prepared_statement_handle=issue(bound, call.handle_keys[0]),
     )
     data: bytes = result.SerializeToString()
     return data
@@ -92,7 +92,7 @@ def close(body: bytes, call: FlightCall) -> None:
 
 
 def _redeemed(handle: bytes, call: FlightCall) -> StatementHandle:
-    return redeem(handle, call.principal.tenant, call.handle_key)
+    return redeem(handle, call.principal.tenant, *call.handle_keys)
 
 
 def _one_row(reader: flight.MetadataRecordBatchReader) -> pa.RecordBatch:

@@ -85,9 +85,10 @@ def _send_receipt(result: QueryResult, context: flight.ServerCallContext) -> Non
 
 def logged_refusal(error: Exception, context: flight.ServerCallContext, **flags: bool) -> Exception:
     """Log `error` and return the exception to raise for it. `flags` are passed to `refusal`."""
+    session = context.get_middleware(handshake.MIDDLEWARE)
+    fields = {"tenant": session.principal.tenant, "query_id": getattr(error, "query_id", "")}
     if isinstance(error, AccelError):
-        log.info("%s: %s", error.code, error)
+        log.info("%s", error.for_logs(), extra=fields)
     else:
-        log.error("A Flight call failed unexpectedly.", exc_info=error)
-    agent = context.get_middleware(handshake.MIDDLEWARE).user_agent
-    return refusal(error, context, agent, **flags)
+        log.error("A Flight call failed unexpectedly.", exc_info=error, extra=fields)
+    return refusal(error, context, session.user_agent, **flags)

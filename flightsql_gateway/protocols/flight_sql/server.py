@@ -13,12 +13,8 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 import pyarrow as pa
 from pyarrow import flight
 
-from accel_dask.config import read_file_bytes
-from accel_dask.errors import ConfigError, InvalidQuery, UnsupportedQuery
+from accel_dask.errors import InvalidQuery, UnsupportedQuery
 from accel_dask.model.serving.ticket import purpose_key
-from flightsql_gateway.authentication.authenticator import Authenticator
-from flightsql_gateway.observability.receipts import Receipts
-from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.pipeline.requests.options import read_options
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.flight_sql import (
@@ -43,7 +39,7 @@ from flightsql_gateway.protocols.flight_sql.metadata import (
 )
 from flightsql_gateway.protocols.flight_sql.open_sessions import OpenSessions
 from flightsql_gateway.protocols.flight_sql.responses import logged_refusal, stream_of
-from flightsql_gateway.routing.cache import RoutingCache
+from flightsql_gateway.protocols.flight_sql.shared_port import TEMPORARY_HOST, share_port
 
 T = TypeVar("T")
 
@@ -141,6 +137,8 @@ class ServerAddress:
     port: int
     certificate: bytes = b""
     private_key: bytes = b""
+    is_shared: bool = False
+    """Whether other processes listen on the same address."""
 
     @property
     def location(self) -> str:
@@ -149,57 +147,31 @@ class ServerAddress:
         return f"{scheme}://{host}:{self.port}"
 
 
-def serve(parts: GatewayParts) -> FlightSqlServer:
-    """Start the Flight SQL server.
-
-    Raises:
-        ConfigError: If the address cannot be bound or the certificate cannot be read.
-    """
-    settings = parts.settings
-    address = ServerAddress(host=settings.host, port=settings.port)
-    if settings.tls_cert_file:
-        address = replace(
-            address,
-            certificate=read_file_bytes(settings.tls_cert_file, "tls_cert_file"),
-            private_key=read_file_bytes(settings.tls_key_file, "tls_key_file"),
-        )
-    try:
-        return FlightSqlServer(
-            address, parts.pipeline, parts.routing, parts.authenticator, parts.receipts
-        )
-    except (OSError, pa.ArrowException) as error:
-        raise ConfigError(
-            f"Cannot listen on {address.location}: {error}. Check that the port is free and that "
-            "the certificate, if any, is valid."
-        ) from error
-
-
 class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
     """A Flight SQL server that starts listening when it is constructed."""
 
     def __init__(
-        self,
-        address: ServerAddress,
-        pipeline: Pipeline,
-        routing: RoutingCache,
-        authenticator: Authenticator,
-        receipts: Receipts,
+        self, address: ServerAddress, parts: GatewayParts, previous: FlightSqlServer | None = None
     ) -> None:
+        """Start the server. It shares its sessions with the server `previous`, if there is one."""
         # Set the attributes first, because the base class accepts calls once it is constructed.
-        self._pipeline = pipeline
-        self._routing = routing
-        self._authenticator = authenticator
-        self._receipts = receipts
-        self._sessions = OpenSessions(pipeline)
-        self._bindings = Bindings(pipeline.tenants)
+        self._pipeline = pipeline = parts.pipeline
+        self._routing = parts.routing
+        self._authenticator = authenticator = parts.authenticator
+        self._receipts = parts.receipts
+        self.sessions: OpenSessions = previous.sessions if previous else OpenSessions(pipeline)
+        self.bindings: Bindings = previous.bindings if previous else Bindings(pipeline.tenants)
         certificates = [(address.certificate, address.private_key)] if address.certificate else None
+        first = replace(address, host=TEMPORARY_HOST, port=0) if address.is_shared else address
         super().__init__(
-            address.location,
+            first.location,
             auth_handler=handshake.NoHandshake(),
             tls_certificates=certificates,
             middleware={handshake.MIDDLEWARE: handshake.SessionMiddlewareFactory(authenticator)},
         )
-        self.url: Final = replace(address, port=self.port).location
+        if address.is_shared:
+            share_port(self.port, address.host, address.port)
+        self.url: Final = replace(address, port=address.port or self.port).location
 
     # Flight RPC methods
 
@@ -299,7 +271,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         if name in _METADATA:
             return flight.RecordBatchStream(_METADATA[name].result(command, call))
         if name == "TicketStatementQuery":
-            handle = redeem(command.statement_handle, call.principal.tenant, call.handle_key)
+            handle = redeem(command.statement_handle, call.principal.tenant, *call.handle_keys)
         elif name == "CommandStatementQuery":  # A command used as a ticket saves a round trip.
             handle = statement_query.handle_of(command, call)
             if call.apply_command(handle.sql):
@@ -370,16 +342,16 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         tenant, peer = session.principal.tenant, context.peer()
         self._authenticator.admit_connection(tenant, peer)
         session_id = session.session_id or peer
-        stored = self._sessions.find(session.principal, session_id)
+        stored = self.sessions.find(session.principal, session_id)
         return FlightCall(
             principal=session.principal,
             table=table,
             pipeline=self._pipeline,
-            sessions=self._sessions,
+            sessions=self.sessions,
             session_id=session_id,
             receipts=self._receipts,
-            bindings=self._bindings,
-            handle_key=purpose_key(self._routing.ticket_key(), "handle"),
+            bindings=self.bindings,
+            handle_keys=tuple(purpose_key(key, "handle") for key in self._routing.accepted_keys()),
             is_cancelled=context.is_cancelled,
             temporary_token=lambda: self._authenticator.temporary_token(session.login),
             user_agent=session.user_agent,

@@ -26,7 +26,7 @@ def ticket(handle: StatementHandle, call: FlightCall) -> bytes:
     The query is planned when the ticket is redeemed, using the routing table at that time.
     """
     call.pipeline.check(_request(handle, call), call.is_cancelled)
-    signed = issue(handle, call.handle_key)
+    signed = issue(handle, call.handle_keys[0])
     return messages.wrap(messages.new("TicketStatementQuery", statement_handle=signed))
 
 

@@ -29,6 +29,7 @@ _ERROR_CODES: Final[dict[type, tuple[int, str]]] = {
     errors.AdmissionError: (1226, "42000"),
     errors.EpochRetired: (1213, "40001"),
     errors.QueryCancelled: (1317, "70100"),
+    errors.GatewayShuttingDown: (1053, "08S01"),
     errors.AccelError: (1105, "HY000"),
 }
 """The MySQL error number and SQLSTATE for each error class."""
@@ -139,6 +140,8 @@ class Channel:
         self.send(make_eof(Capabilities.CLIENT_PROTOCOL_41, status))
 
     def send_error(self, error: AccelError) -> None:
+        if isinstance(error, errors.GatewayShuttingDown):
+            self._sequence = 1  # The client reads this packet as the response to its next command.
         number, state = next(_ERROR_CODES[c] for c in type(error).__mro__ if c in _ERROR_CODES)
         text = f"#{state}{error.code}: {error}"
         self.send(b"\xff" + uint_2(number) + text.encode(errors="replace"))

@@ -11,8 +11,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from accel_dask.errors import InvalidQuery
+from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from flightsql_gateway.protocols.tcp.link import Link
+from flightsql_gateway.siblings import Siblings
 
 
 @dataclass(slots=True)
@@ -33,8 +35,10 @@ class Process:
 class Processes:
     """The open connections, by ID. Thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, siblings: Siblings) -> None:
         self._open: dict[int, Process] = {}
+        self._siblings = siblings
+        siblings.handle("mysql.kill", self._kill_here)
 
     @contextmanager
     def open(self, link: Link) -> Iterator[Process]:
@@ -59,9 +63,18 @@ class Processes:
             InvalidQuery: If the connection does not exist or belongs to another user. The message
                 is the same in both cases.
         """
-        process = self._open.get(number)
-        if process is None or process.principal != principal:
+        arguments = principal.user, principal.tenant, number, query_only
+        is_found = self._kill_here(*arguments) or (
+            number < 2**31 and self._siblings.any_accepts("mysql.kill", *arguments)
+        )
+        if not is_found:
             raise InvalidQuery(f"User {principal.user} has no connection {number} on this gateway.")
+
+    def _kill_here(self, user: str, tenant: TenantId, number: int, query_only: bool) -> bool:
+        process = self._open.get(number)
+        if process is None or process.principal != Principal(user, tenant):
+            return False
         process.is_killed = True
         if not query_only:
             process.link.hang_up()
+        return True

@@ -71,7 +71,7 @@ def endpoint(parts: GatewayParts) -> Endpoint:
 class _Server:
     def __init__(self, parts: GatewayParts) -> None:
         self._parts = parts
-        self._processes = Processes()
+        self._processes = Processes(parts.siblings)
 
     def converse(self, link: Link, connections: ConnectionLimiter) -> Steps:
         channel = Channel(link)

@@ -2,20 +2,62 @@
 
 from __future__ import annotations
 
+import hmac
 import secrets
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from flightsql_gateway.protocols.tcp.link import Link
+from flightsql_gateway.siblings import Siblings
+
+
+class BackendKeys:
+    """Finds a connection by its process ID, in any process of this gateway. Thread-safe."""
+
+    def __init__(self, siblings: Siblings) -> None:
+        self.open: Final[dict[int, BackendKey]] = {}
+        """The keys of this process's connections, by process ID."""
+        self._siblings = siblings
+        siblings.handle("postgres.cancel", self._cancel_here)
+        siblings.handle("postgres.signal", self._signal_here)
+
+    def cancel(self, process_id: int, secret: bytes) -> None:
+        """Cancel the running statement of a connection, if `secret` is its secret key."""
+        if not self._cancel_here(process_id, secret):
+            self._siblings.any_accepts("postgres.cancel", process_id, secret)
+
+    def signal(self, sender: Principal, process_id: int, *, hang_up: bool) -> bool:
+        """Do what `BackendKey.signal` describes on behalf of the user `sender`."""
+        arguments = sender.user, sender.tenant, process_id, hang_up
+        return self._signal_here(*arguments) or (
+            0 < process_id < 2**31 and self._siblings.any_accepts("postgres.signal", *arguments)
+        )
+
+    def _cancel_here(self, process_id: int, secret: bytes) -> bool:
+        key = self.open.get(process_id)
+        if key is None or not hmac.compare_digest(key.secret, secret):
+            return False
+        key.cancel()
+        return True
+
+    def _signal_here(self, user: str, tenant: TenantId, process_id: int, hang_up: bool) -> bool:
+        key = self.open.get(process_id)
+        if key is None or key.principal != Principal(user, tenant):
+            return False
+        key.cancel()
+        if hang_up:
+            key.link.hang_up()
+        return True
 
 
 class BackendKey:
     """A connection's process ID, secret key and cancellation state. Thread-safe."""
 
-    def __init__(self, keys: dict[int, BackendKey], link: Link, principal: Principal) -> None:
+    def __init__(self, keys: BackendKeys, link: Link, principal: Principal) -> None:
         """Register the key in `keys` under its process ID until `close` is called."""
         self.secret: Final = secrets.token_bytes(4)
         self.principal: Final = principal
@@ -26,7 +68,7 @@ class BackendKey:
         # A random ID reveals nothing about other tenants, and an attacker must guess it in addition
         # to the secret.
         self.process_id = 0
-        while not self.process_id or keys.setdefault(self.process_id, self) is not self:
+        while not self.process_id or keys.open.setdefault(self.process_id, self) is not self:
             self.process_id = secrets.randbits(31)
 
     @contextmanager
@@ -55,13 +97,7 @@ class BackendKey:
         If `hang_up` is set, also close that connection. Return False if the connection does not
         exist or belongs to another user.
         """
-        other = self._keys.get(process_id)
-        if other is None or other.principal != self.principal:
-            return False
-        other.cancel()
-        if hang_up:
-            other.link.hang_up()
-        return True
+        return self._keys.signal(self.principal, process_id, hang_up=hang_up)
 
     def close(self) -> None:
-        del self._keys[self.process_id]
+        del self._keys.open[self.process_id]

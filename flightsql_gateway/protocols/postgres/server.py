@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hmac
 import re
 import struct
 from contextlib import closing
@@ -18,7 +17,7 @@ from flightsql_gateway.pipeline.running import client_limit
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.postgres import messages
 from flightsql_gateway.protocols.postgres.backend import Backend
-from flightsql_gateway.protocols.postgres.cancel import BackendKey
+from flightsql_gateway.protocols.postgres.cancel import BackendKey, BackendKeys
 from flightsql_gateway.protocols.postgres.messages import Body
 from flightsql_gateway.protocols.postgres.runner import Runner
 from flightsql_gateway.protocols.postgres.scram import MECHANISM, Exchange
@@ -45,15 +44,13 @@ def endpoint(parts: GatewayParts) -> Endpoint:
 class _Server:
     def __init__(self, parts: GatewayParts) -> None:
         self._parts = parts
-        self._keys: dict[int, BackendKey] = {}
+        self._keys = BackendKeys(parts.siblings)
 
     def converse(self, link: Link, connections: ConnectionLimiter) -> Steps:
         try:
             code, body = _first_packet(link)
             if code == _CANCEL:
-                key = self._keys.get(body.numbers("I")[0])
-                if key is not None and hmac.compare_digest(key.secret, body.take(4)):
-                    key.cancel()
+                self._keys.cancel(body.numbers("I")[0], body.take(4))
                 return
             requested = _startup(link, code, body)
             login = _log_in(link, connections, requested.pop("user", ""))

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from accel_dask.errors import DeadlineExceeded
+from accel_dask.errors import DeadlineExceeded, GatewayShuttingDown
 from flightsql_gateway.pipeline.requests.cancellation import ClientLimit
 
 T = TypeVar("T")
@@ -36,6 +36,12 @@ _TLS_RECORD_BYTES: Final = 16 * 1024
 OpenSSL's buffers never shrink, so larger writes would increase each connection's memory use.
 """
 _DEFAULT_WRITE_LIMIT: Final = ClientLimit(60.0, "The client did not read the result for 60 s.")
+_FAREWELL_LIMIT: Final = ClientLimit(1.0, "The client did not read its last response for 1 s.")
+_FAREWELL_SECONDS: Final = 0.25
+"""The minimum time between a session's last response and the error that ends the session.
+
+If libpq receives both at once, it treats the error as a notice, and its caller sees no SQLSTATE.
+"""
 _STALL_SECONDS: Final = 3600.0
 """How long a connection stays open after its client has stopped reading.
 
@@ -69,6 +75,7 @@ class Link:
         self._unread = bytearray()
         self._backlog: list[memoryview] = []
         """The output that has not been sent yet. It must be sent before any new output."""
+        self._idle_since = 0.0
         self._is_idle = self._is_stalled = self._is_draining = False
 
     def fileno(self) -> int:
@@ -170,8 +177,11 @@ class Link:
 
     def hang_up(self) -> None:
         """Shut down the connection, so that all current and future reads and writes fail."""
+        self._shut_down(socket.SHUT_RDWR)
+
+    def _shut_down(self, how: int) -> None:
         with self._closing, suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
+            self._socket.shutdown(how)
 
     def close(self) -> None:
         # Without the lock, `hang_up` could use the descriptor after another connection reuses it.
@@ -179,19 +189,37 @@ class Link:
             self._socket.close()
 
     def begin_idle(self) -> None:
-        """Mark the connection as waiting for a command, which allows `drain` to close it."""
-        self._is_idle = True
-        if self._is_draining:
-            raise ConnectionAbortedError("The gateway is shutting down.")
+        """Mark the connection as waiting for a command, which allows `drain` to end the session.
+
+        Raises:
+            GatewayShuttingDown: If `drain` was called. Until `end_idle` returns, reads raise this
+                error too. The caller must send it to the client and close the connection.
+        """
+        self._is_idle, self._idle_since = True, time.monotonic()
+        self._check_not_draining()
 
     def end_idle(self) -> None:
+        """Mark the connection as running a command. Raises the same error as `begin_idle`."""
         self._is_idle = False
+        self._check_not_draining()
 
     def drain(self) -> None:
-        """Close the connection once it is idle or its client has stopped reading."""
+        """End the session once the connection is idle or its client has stopped reading."""
         self._is_draining = True
-        if self._is_idle or self._is_stalled:
+        if self._is_stalled:
             self.hang_up()
+        elif self._is_idle:
+            self._shut_down(socket.SHUT_RD)  # This wakes the reader, which can still write.
+
+    def _check_not_draining(self) -> None:
+        if self._is_draining:
+            time.sleep(max(self._idle_since + _FAREWELL_SECONDS - time.monotonic(), 0))
+            with suppress(BlockingIOError):
+                self._socket.recv(_READ_BYTES)  # Closing with unread input would send a reset.
+            self.write_limit = _FAREWELL_LIMIT
+            raise GatewayShuttingDown(
+                "The gateway is shutting down. Reconnect and send the statement again."
+            )
 
     def _receive_now(self) -> bool:
         """Move received data into the read buffer, without blocking.
@@ -258,6 +286,7 @@ class Link:
                 self._readable.poll(min(remaining, _MAX_POLL_SECONDS) * 1000)
                 continue
             if not data:
+                self._check_not_draining()
                 raise ConnectionResetError("The client closed the connection.")
             return data
 

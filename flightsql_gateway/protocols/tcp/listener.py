@@ -15,7 +15,6 @@ import logging
 import resource
 import selectors
 import socket
-import ssl
 import threading
 import time
 from collections import deque
@@ -24,7 +23,6 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from accel_dask.config import GatewaySettings
 from accel_dask.errors import AccelError, ConfigError
 from accel_dask.model.member import WireProtocol
 from flightsql_gateway.protocols.base import GatewayParts
@@ -70,16 +68,17 @@ class Listener:
         """Bind every endpoint and start accepting connections.
 
         Raises:
-            ConfigError: If a port cannot be bound or the certificate cannot be loaded. No port
-                stays bound in that case.
+            ConfigError: If a port cannot be bound. No port stays bound in that case.
         """
         settings = parts.settings
-        self._tls = _tls_context(settings)
+        self._certificate = parts.certificate
         self.urls: Final[dict[WireProtocol, str]] = {}
         self._listening: dict[socket.socket, Conversation] = {}
         with ExitStack() as sockets:
             for protocol, endpoint in endpoints.items():
-                listening, self.urls[protocol] = _bind(settings.host, endpoint)
+                listening, self.urls[protocol] = _bind(
+                    settings.host, endpoint, is_shared=parts.siblings.share_ports
+                )
                 self._listening[sockets.enter_context(listening)] = endpoint.converse
             self._sockets = sockets.pop_all()
         _raise_open_file_limit()
@@ -185,7 +184,7 @@ class Listener:
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_SECONDS)
-        link = Link(connected, self._tls)
+        link = Link(connected, self._certificate.context)
         self._open.add(link)
         self._connections.add(link)
         self._start_thread(link, self._listening[listening](link, self._connections))
@@ -233,13 +232,15 @@ class Listener:
             self._wake()
 
 
-def _bind(host: str, endpoint: Endpoint) -> tuple[socket.socket, str]:
+def _bind(host: str, endpoint: Endpoint, *, is_shared: bool) -> tuple[socket.socket, str]:
     """Return a listening socket for `endpoint` and its URL."""
     is_v6 = ":" in host
     address = f"{endpoint.scheme}://[{host}]" if is_v6 else f"{endpoint.scheme}://{host}"
     family = socket.AF_INET6 if is_v6 else socket.AF_INET
     try:
-        listening = socket.create_server((host, endpoint.port), family=family, backlog=MAX_PENDING)
+        listening = socket.create_server(
+            (host, endpoint.port), family=family, backlog=MAX_PENDING, reuse_port=is_shared
+        )
     except OSError as error:
         raise ConfigError(
             f"Cannot listen on {address}:{endpoint.port}: {error}. Check that the host address "
@@ -247,22 +248,6 @@ def _bind(host: str, endpoint: Endpoint) -> tuple[socket.socket, str]:
         ) from error
     listening.setblocking(False)
     return listening, f"{address}:{listening.getsockname()[1]}"
-
-
-def _tls_context(settings: GatewaySettings) -> ssl.SSLContext | None:
-    if not settings.tls_cert_file:
-        return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.options |= ssl.OP_NO_RENEGOTIATION
-    context.num_tickets = 0
-    try:
-        context.load_cert_chain(settings.tls_cert_file, settings.tls_key_file)
-    except OSError as error:
-        raise ConfigError(
-            f"Cannot load the TLS certificate {settings.tls_cert_file} (tls_cert_file) with the "
-            f"key {settings.tls_key_file} (tls_key_file): {error}"
-        ) from error
-    return context
 
 
 def _raise_open_file_limit() -> None:

@@ -12,8 +12,10 @@ from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
 from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.guarantees import promises_of
 from accel_dask.model.ids import DatasetId
+from accel_dask.model.moves import active_move, without_incoming
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.serving.executor import ExecutorPlan
+from accel_dask.model.serving.move import ACTIVE_STATES, Move, MoveState
 from accel_dask.model.serving.placement import Placement, Serving
 from accel_dask.model.serving.replica import Replica
 from accel_dask.model.sets import members_of
@@ -30,7 +32,7 @@ def violations(
         yield from dataset_contradictions(after, dataset)
     for _, was, now in changes[Placement]:
         if now is not None:
-            yield from _of_placement(before, after, was and was.record, now.record)
+            yield from _of_placement(before, after, was and was.record, now.record, tables)
     for _, was, now in changes[Serving]:
         if now is not None:
             yield from _of_switch(after, was and was.record, now.record)
@@ -52,16 +54,41 @@ def _of_switch(after: ClusterView, was: Serving | None, now: Serving) -> Iterato
 
 
 def _of_placement(
-    before: ClusterView, after: ClusterView, was: Placement | None, now: Placement
+    before: ClusterView,
+    after: ClusterView,
+    was: Placement | None,
+    now: Placement,
+    tables: Iterable[RoutingTable],
 ) -> Iterator[str]:
-    for worker, shards in was.by_host.items() if was else ():
-        if worker in after.workers and set(shards) - now.cold_shards - set(now.shards_on(worker)):
+    move = active_move(before, now.tenant)
+    # A move that is canceled takes back the replicas that it has added.
+    for worker, shards in without_incoming(before, was).by_host.items() if was else ():
+        leaving = set(shards) - now.cold_shards - set(now.shards_on(worker))
+        if worker not in after.workers or not leaving:
+            continue
+        if move is None or move.source != worker or move.state is MoveState.COPYING:
             yield f"shards of {now.dataset_id} leave {worker}, which is alive"
+        elif any(not _is_routed(before, table, now, leaving, worker) for table in tables):
+            yield f"shards of {now.dataset_id} leave {worker} before gateways have another host"
     for worker in filter(after.workers.__contains__, now.by_host):
         offered = after.workers[worker].record.memory_bytes
         promised = promises_of(after, worker).memory_bytes
         if promised > offered and promised > promises_of(before, worker).memory_bytes:
             yield f"{worker} has promised {promised:,} bytes of {offered:,}"
+
+
+def _is_routed(
+    view: ClusterView, table: RoutingTable, placement: Placement, shards: set[str], source: str
+) -> bool:
+    """Return whether a gateway that reads the epoch finds `shards` on other hosts than `source`."""
+    route = table.datasets.get(placement.dataset_id)
+    if route is None or route.epoch != placement.epoch:
+        return True
+    if view.epoch(placement.dataset_id, placement.epoch).state is EpochState.RETIRING:
+        return True
+    others = (e for e in route.executors if e.worker != source and not e.is_cold)
+    key = (placement.dataset, placement.epoch)
+    return shards <= {a.shard_id for e in others for a in e.attachments if a[:2] == key}
 
 
 def _of_ended_plans(before: ClusterView, after: ClusterView) -> Iterator[str]:
@@ -81,6 +108,7 @@ def unfinished(view: ClusterView, tables: Iterable[RoutingTable]) -> Iterator[st
     """Yield the work and cleanup that a healthy cluster has not finished yet."""
     yield from (f"{r.dataset_id} is to be published" for r in view.records(PublishRequest))
     yield from (f"{switch.path} is under way" for switch in view.records(SetSwitch))
+    yield from (f"{m.path} is {m.state}" for m in view.records(Move) if m.state in ACTIVE_STATES)
     for epoch in view.records(Epoch):
         if epoch.state in (*OPEN_STATES, EpochState.RETAINED, EpochState.RETIRING):
             yield f"{epoch} is {epoch.state}"

@@ -27,21 +27,24 @@ from accel_dask.model.commit import (
 from accel_dask.model.datasets.dataset import Dataset, PublishRequest
 from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.member import LEADER_PATH, Gateway, Leader, Worker
+from accel_dask.model.reachability import ProbeReply
 from accel_dask.model.routing import Router
 from accel_dask.model.serving.executor import Executor, ExecutorPlan
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.scheduler_plugin.ages import ChangeTimes
 from accel_dask.scheduler_plugin.epochs.opening import can_start, open_epoch, refuse
+from accel_dask.scheduler_plugin.moves.mover import Rebalancer
 from accel_dask.scheduler_plugin.placement.wanted import WantedLoad, WantedLoads
 from accel_dask.scheduler_plugin.round import Round
 from accel_dask.worker_plugin import desired
 from flightsql_gateway.membership.registration import _awaited_revision
+from flightsql_gateway.routing.paths import Paths
 from simulator.heat import HeatStore, VirtualBalancer
 from simulator.network import Network, Process
 from simulator.population import executor_for, replica_of
 
-SETTINGS = MasterSettings(residency_seconds=5, turnover_per_hour=100)
+SETTINGS = MasterSettings(residency_seconds=5, turnover_per_hour=100, rebalance_seconds=0)
 _BATCH = 200
 """The number of records that a host writes in one commit."""
 
@@ -57,6 +60,7 @@ class Master(Process):
         heat: HeatStore,
         *,
         is_checked: bool,
+        settings: MasterSettings,
     ) -> None:
         super().__init__(network)
         network.write(delete=[LEADER_PATH])
@@ -68,10 +72,11 @@ class Master(Process):
         self.opening_seconds: list[float] = []
         self.is_at_rest = False
         followers = Followers()
-        self._commits = followers.checked_commits if is_checked else followers.reconciler.commits
+        self._commits = followers.checked_commits if is_checked else followers.commits
         self._source, self._load = source, load
         self._change_times = ChangeTimes()
         self._balancer = VirtualBalancer(heat)
+        self._settings, self._rebalancer = settings, Rebalancer()
         self._wanted = WantedLoads()
         self._decided: dict[int, Commit] = {}
 
@@ -81,10 +86,12 @@ class Master(Process):
     def decide(self, view: ClusterView) -> Iterable[Commit]:
         now, started = self.network.clock.now, time.process_time()
         now_ns = int((1e9 + now + self.ahead_seconds) * SECOND)
-        round_ = Round(view, now_ns, SETTINGS, self.token, self._change_times.observe(view, now))
+        round_ = Round(
+            view, now_ns, self._settings, self.token, self._change_times.observe(view, now)
+        )
         commits = self._commits(round_)
         self.reconcile_seconds.append(time.process_time() - started)
-        commits = commits or self._answer(round_)
+        commits = commits or self._rebalancer.commits(round_) or self._answer(round_)
         loads = () if commits else self._wanted.of(view)
         for load in loads:
             self._load(load)
@@ -219,21 +226,44 @@ class Host(Process):
 
 
 class RoutingGateway(Process):
-    """Maintains a routing table and reports its revision to the master."""
+    """Maintains a routing table, probes executors, and reports both to the master."""
 
     def __init__(self, network: Network, name: str) -> None:
         super().__init__(network)
+        self.is_blocked: Callable[[Executor], bool] = lambda _: False
+        """Returns whether a firewall drops this gateway's packets to an executor."""
         self._record = Gateway(gateway=name, address="grpc://", applied_revision=0)
-        network.write(self._record)
         self._router = Router()
+        self._paths = Paths()
         self._view = network.view
-        self._awaited = 0
+        self._awaited = self._probed = 0
+        self._probe(network.view)
         self.table = self._router.table(network.view)
+        network.write(replace(self._record, **self._paths.report()._asdict()))
+
+    def sample(self) -> None:
+        """Run the probes that a gateway sends once per second."""
+        self._paths.schedule_samples()
+        self.wake()
+
+    def _probe(self, view: ClusterView) -> None:
+        if self._paths.follow(view):
+            self._probed = view.revision
+        while due := self._paths.take_due():
+            for target in due:
+                is_blocked = self.is_blocked(target.executor)
+                self._paths.record(target, None if is_blocked else ProbeReply())
 
     def decide(self, view: ClusterView) -> Iterator[Commit]:
-        self.table = self._router.table(view)
+        self._probe(view)
+        self.table = self._router.table(view, unreachable=self._paths.unreachable())
         self._awaited = max(self._awaited, _awaited_revision(self._view, view))
         self._view = view
-        if view.find(Gateway, self._record.path).applied_revision < self._awaited:
-            record = replace(self._record, applied_revision=view.revision)
+        stored, report = view.find(Gateway, self._record.path), self._paths.report()
+        if (
+            stored.applied_revision < self._awaited
+            or stored.probed_revision < self._probed
+            or (stored.unreachable, stored.unreached) != (report.unreachable, report.unreached)
+        ):
+            record = replace(self._record, applied_revision=view.revision, **report._asdict())
             yield Commit(requirements=(), changes=(Put(record),), because=record.gateway)

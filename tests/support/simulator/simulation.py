@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from dataclasses import replace
 from functools import partial
 
 from simulated_world import shard_task
@@ -18,11 +19,13 @@ from accel_dask.model.datasets.load_plan import LoadTask
 from accel_dask.model.heat import HeatReport, Scanned
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.member import Worker
+from accel_dask.model.serving.executor import Executor
+from accel_dask.model.serving.move import Drain, DrainCause, drain_path
 from accel_dask.model.serving.placement import Placement
 from simulator.checks import unfinished, violations
 from simulator.heat import HeatStore
 from simulator.network import Faults, Network
-from simulator.population import SHARD_BYTES, Shape, shard_id, view_at_rest
+from simulator.population import SHARD_BYTES, Shape, shard_id, view_at_rest, worker_of
 from simulator.processes import SETTINGS, Host, Master, RoutingGateway
 
 _DEPOSED_SECONDS = 0.05
@@ -39,6 +42,7 @@ class Simulation:
         *,
         is_checked: bool = False,
         view: ClusterView | None = None,
+        rebalance_seconds: float = 0,
     ) -> None:
         """Create the cluster, from `view` if the idle records of `shape` are already available.
 
@@ -55,6 +59,8 @@ class Simulation:
         self.masters: list[Master] = []
         self._heat = HeatStore()
         self._is_checked = is_checked
+        self._has_firewalls = False
+        self._settings = replace(SETTINGS, rebalance_seconds=rebalance_seconds)
         self._elect()
         network.observers.append(self._committed)
         self._tick()
@@ -106,6 +112,28 @@ class Simulation:
             if not host.incarnation:
                 host.boot()
 
+    def block(self, gateways: Iterable[RoutingGateway], rule: Callable[[Executor], bool]) -> None:
+        """Replace the firewall of `gateways` by one that blocks the executors that match `rule`."""
+        self._has_firewalls = True
+        for gateway in gateways:
+            gateway.is_blocked = rule
+
+    def block_new_executors(self, gateways: Iterable[RoutingGateway]) -> None:
+        """Let `gateways` reach only the executors that are planned now."""
+        revision = self.view.revision
+        self.block(gateways, lambda executor: executor.generation > revision)
+
+    def add_host(self, name: str, **fields: object) -> None:
+        record = replace(worker_of(self.shape, name), **fields)
+        self.network.write(record)
+        self.hosts[name] = Host(self.network, record)
+
+    def drain(self, host: str) -> None:
+        self.network.write(Drain(worker=host, cause=DrainCause.OPERATOR))
+
+    def resume(self, host: str) -> None:
+        self.network.write(delete=[drain_path(host, DrainCause.OPERATOR)])
+
     def pause_leader(self, seconds: float) -> None:
         """Pause the leader. If its lease expires, elect one whose clock is up to an hour off."""
         paused = self.leader
@@ -121,7 +149,9 @@ class Simulation:
     def step_clock(self) -> None:
         self.leader.ahead_seconds = self.random.uniform(-3600, 3600)
 
-    def storm(self, seconds: float, faults: Faults) -> None:
+    def storm(
+        self, seconds: float, faults: Faults, *, firewalls: bool = False, drains: bool = False
+    ) -> None:
         """Trigger a random event about once a second, over a network with `faults`."""
         self.network.faults = faults
         random, end = self.random, self.clock.now + seconds
@@ -134,6 +164,10 @@ class Simulation:
             lambda: self.pause_leader(random.uniform(1, 20)): 2,
             self.step_clock: 2,
         }
+        if firewalls:
+            events[self._block_for_a_while] = 5
+        if drains:
+            events[lambda: self._drain_for_a_while(random.choice(list(self.hosts)))] = 8
         while self.clock.now < end:
             random.choices(list(events), list(events.values()))[0]()
             self.clock.run(random.expovariate(1))
@@ -155,6 +189,19 @@ class Simulation:
         self.lose(hosts, keeps_files=self.random.random() < 0.5)
         self.clock.after(self.random.uniform(1, 40), partial(self.bring_back, hosts))
 
+    def _block_for_a_while(self) -> None:
+        gateways = self.random.sample(self.gateways, self.random.randint(1, len(self.gateways)))
+        host = self.random.choice(list(self.hosts))
+        if self.random.random() < 0.5:
+            self.block_new_executors(gateways)
+        else:
+            self.block(gateways, lambda executor: executor.worker == host)
+        self.clock.after(self.random.uniform(1, 40), partial(self.block, gateways, lambda _: False))
+
+    def _drain_for_a_while(self, host: str) -> None:
+        self.drain(host)
+        self.clock.after(self.random.uniform(0.5, 20), partial(self.resume, host))
+
     def _elect(self) -> None:
         master = Master(
             self.network,
@@ -162,6 +209,7 @@ class Simulation:
             lambda load: self.hosts[load.worker].load(load.shard_id),
             self._heat,
             is_checked=self._is_checked,
+            settings=self._settings,
         )
         self.masters.append(master)
         self.step_clock()
@@ -173,6 +221,8 @@ class Simulation:
 
     def _tick(self) -> None:
         self.leader.wake()
+        for gateway in self.gateways if self._has_firewalls else ():
+            gateway.sample()
         self.clock.after(SETTINGS.tick_seconds, self._tick)
 
     def _committed(self, before: ClusterView, commit: Commit, after: ClusterView) -> None:

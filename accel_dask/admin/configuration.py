@@ -1,0 +1,256 @@
+"""Make a cluster's tenants, users and datasets equal to a declared configuration.
+
+`plan_changes` compares the configuration with a view, `plan_errors` validates the state that would
+result, and `apply_plan` writes the changes. Only `apply_plan` performs I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final
+
+from accel_dask.admin.changes import Check, FieldError, failures, retry_on_conflict
+from accel_dask.admin.datasets import dataset_errors, with_automatic_rollups
+from accel_dask.admin.tenants import check_tenant_name, check_user, quota_errors
+from accel_dask.errors import ConcurrentChange
+from accel_dask.metastore.base import MAX_REQUEST_BYTES, StateStore
+from accel_dask.metastore.records import commit_records
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import digest, encode
+from accel_dask.model.commit import (
+    Commit,
+    Delete,
+    Put,
+    Requirement,
+    UnchangedUnder,
+    apply_commit,
+    unchanged,
+)
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.guarantees import promises_unchanged, quota_commit
+from accel_dask.model.ids import Path
+from accel_dask.model.tenant import Tenant, User, tenant_path
+
+Declared = Tenant | User | Dataset
+
+DATASET_STATE: Final = ("hold", "automatic_rollups")
+"""The fields of `Dataset` that change during operation. A configuration does not contain them."""
+MAX_BATCH: Final = 240
+"""The maximum number of changes in one transaction. Each change needs up to two comparisons."""
+_KINDS: Final = (Tenant, Dataset, User)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeclaredUser:
+    """A user in a configuration."""
+
+    record: User
+    """The record to store if the user does not exist yet."""
+    token: str = field(default="", repr=False)
+    """The token of `record`, or an empty string if only its hashes are known."""
+    is_token_managed: bool = False
+    """Whether `token` also replaces the token of an existing user."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Configuration:
+    """The tenants, users and datasets that a cluster should have."""
+
+    tenants: tuple[Tenant, ...] = ()
+    users: tuple[DeclaredUser, ...] = ()
+    datasets: tuple[Dataset, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Policy:
+    """The options that determine which changes a configuration causes."""
+
+    prune: bool = False
+    """Whether to delete the tenants, users and datasets that are not declared."""
+    tenants: frozenset[str] = frozenset()
+    """If not empty, all other tenants are ignored, in the cluster and in the configuration."""
+    now_ms: int = 0
+    keep_old_ms: int = 0
+    """How long a replaced token remains valid after `now_ms`."""
+
+    def covers(self, record: Declared) -> bool:
+        return not self.tenants or record.tenant in self.tenants
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """One record before and after a change. None means that the record does not exist."""
+
+    before: Declared | None
+    after: Declared | None
+
+    @property
+    def record(self) -> Declared:
+        record = self.after or self.before
+        assert record is not None
+        return record
+
+    @property
+    def change(self) -> Put | Delete:
+        return Put(self.after) if self.after else Delete(self.record.path)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """The changes that give a cluster a configuration."""
+
+    configuration: Configuration
+    policy: Policy
+    differences: tuple[Difference, ...]
+    """The changes, in an order in which every user and dataset always has a tenant."""
+    undeclared: tuple[Declared, ...]
+    """The records that remain although they are not declared. Pruning would delete them."""
+    version: str
+    """A hash of the current state of the affected tenants. It reveals concurrent changes."""
+
+
+def declared_records(view: ClusterView, policy: Policy) -> list[Declared]:
+    """Return the tenants, then the datasets, and then the users that `policy` covers."""
+    records: list[Declared] = [*view.records(Tenant), *view.records(Dataset), *view.records(User)]
+    return [record for record in records if policy.covers(record)]
+
+
+def plan_changes(view: ClusterView, configuration: Configuration, policy: Policy) -> Plan:
+    """Compare `configuration` with the cluster, and return the changes without validating them."""
+    wanted: list[Declared] = [
+        *configuration.tenants,
+        *(_dataset_after(view, dataset) for dataset in configuration.datasets),
+        *(_user_after(view, user, policy) for user in configuration.users),
+    ]
+    wanted = [record for record in wanted if policy.covers(record)]
+    paths = {record.path for record in wanted}
+    existing = declared_records(view, policy)
+    undeclared = [record for record in existing if record.path not in paths]
+    # Deletions come first, because they free names and memory. Users lose their access first.
+    differences = [Difference(record, None) for record in reversed(undeclared) if policy.prune]
+    compared = (Difference(view.find(type(record), record.path), record) for record in wanted)
+    differences += [one for one in compared if one.before != one.after]
+    tenants = {record.tenant for record in wanted}
+    affected = [record for record in existing if policy.prune or record.tenant in tenants]
+    return Plan(
+        configuration=configuration,
+        policy=policy,
+        differences=tuple(differences),
+        undeclared=() if policy.prune else tuple(undeclared),
+        version=digest([(record.KIND, _without_state(record)) for record in affected])[:16],
+    )
+
+
+def _without_state(record: Declared) -> Declared:
+    if isinstance(record, Dataset):
+        return replace(record, hold=None, automatic_rollups=())
+    return record
+
+
+def _dataset_after(view: ClusterView, dataset: Dataset) -> Dataset:
+    previous = view.dataset(dataset.dataset_id)
+    if previous is not None and _without_state(previous) == dataset:
+        return previous
+    held = replace(dataset, hold=previous.hold) if previous else dataset
+    return with_automatic_rollups(held, previous)
+
+
+def _user_after(view: ClusterView, user: DeclaredUser, policy: Policy) -> User:
+    wanted, previous = user.record, view.find(User, user.record.path)
+    if previous is None or previous.tenant != wanted.tenant:
+        return wanted
+    if not user.is_token_managed:
+        return previous
+    if previous.token_sha256 == wanted.token_sha256:
+        return replace(previous, verifiers=wanted.verifiers)
+    return previous.rotated(user.token, policy.now_ms, policy.keep_old_ms)
+
+
+def plan_errors(view: ClusterView, plan: Plan) -> Iterator[tuple[Declared, FieldError]]:
+    """Validate each changed record, and yield every error with its record and field.
+
+    A record is validated against the cluster as it will be after all other changes. For example,
+    one plan can move memory from one tenant to another.
+    """
+    final = apply_commit(view, _commit(plan.differences, ()))
+    for difference in plan.differences:
+        if (record := difference.after) is not None:
+            others = final.changed(final.revision, {record.path: view.get(record.path)})
+            for error in _errors(others, record):
+                yield record, error
+
+
+def _errors(view: ClusterView, record: Declared) -> Iterator[FieldError]:
+    if isinstance(record, Dataset):
+        yield from dataset_errors(view, record)
+    elif isinstance(record, User):
+        yield from failures([((), partial(check_user, view, record))])
+    else:
+        yield from failures([((), partial(check_tenant_name, record.tenant))])
+        fits: Check = (("quota",), partial(quota_commit, view, record))
+        yield from list(quota_errors(view, record)) or failures([fits])
+
+
+def apply_plan(store: StateStore, plan: Plan) -> None:
+    """Validate and write the changes of `plan`, in one transaction if they fit.
+
+    A larger plan is written in several transactions. If it is interrupted, the cluster is left in
+    an intermediate state, and applying the configuration again completes the change.
+
+    Raises:
+        ConcurrentChange: If an affected tenant was changed after `plan` was made.
+        ConfigError, QuotaExceeded: If the plan is invalid; see `plan_errors`.
+    """
+    total = len(plan.differences)
+    while plan.differences:
+        plan = retry_on_conflict(store, partial(_apply_batch, store, plan, total))
+
+
+def _apply_batch(store: StateStore, expected: Plan, total: int, view: ClusterView) -> Plan:
+    """Write as many changes as fit into a transaction, and return the plan for the others."""
+    # Plan again, because the master may have changed holds, automatic rollups or reservations.
+    plan = plan_changes(view, expected.configuration, expected.policy)
+    if plan.version != expected.version:
+        done = total - len(expected.differences)
+        raise ConcurrentChange(
+            "Another command changed the same tenants at the same time. "
+            + (f"Only {done} of {total} changes were applied." if done else "Nothing was changed.")
+            + " Review the differences with `accel-dask diff`, and apply the files again."
+        )
+    for _, (_, error) in plan_errors(view, plan):
+        raise error
+    batch = _first_batch(plan.differences)
+    if not batch:
+        return plan
+    commit = _commit(batch, _requirements(view, batch))
+    commit_records(store, commit, idempotent=True)
+    return plan_changes(apply_commit(view, commit), plan.configuration, plan.policy)
+
+
+def _first_batch(differences: Sequence[Difference]) -> Sequence[Difference]:
+    size = 0
+    for count, difference in enumerate(differences[:MAX_BATCH]):
+        size += len(encode(difference.after))
+        if count and size > MAX_REQUEST_BYTES // 2:
+            return differences[:count]
+    return differences[:MAX_BATCH]
+
+
+def _requirements(view: ClusterView, batch: Sequence[Difference]) -> tuple[Requirement, ...]:
+    # A range comparison does not detect deletions, so each record and its tenant is also listed.
+    paths: dict[Path, None] = {}
+    for difference in batch:
+        paths.update({difference.record.path: None, tenant_path(difference.record.tenant): None})
+    has_quota = any(isinstance(difference.after, Tenant) for difference in batch)
+    return (
+        *(UnchangedUnder((kind.KIND,), view.revision) for kind in _KINDS),
+        *(unchanged(view, path) for path in paths),
+        *(promises_unchanged(view) if has_quota else ()),
+    )
+
+
+def _commit(differences: Sequence[Difference], requirements: tuple[Requirement, ...]) -> Commit:
+    changes = tuple(difference.change for difference in differences)
+    return Commit(requirements=requirements, changes=changes, because="apply a configuration")

@@ -1,0 +1,232 @@
+"""Reads a configuration from YAML files.
+
+An invalid value is reported and then treated as omitted, so that one run finds all errors.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from accel_dask.admin.configuration import Configuration, Declared, DeclaredUser
+from accel_dask.admin.tenants import new_token
+from accel_dask.cli.apply import settings
+from accel_dask.cli.apply.nodes import Keys, Place, Value, Walker
+from accel_dask.cli.apply.settings import Setting, ValueType
+from accel_dask.config import read_file_text
+from accel_dask.connectors.connector import Connector
+from accel_dask.connectors.declaration import check_required
+from accel_dask.connectors.olap.settings import OPTIONS as FALLBACK_OPTIONS
+from accel_dask.connectors.registry import connector_names, load_connector
+from accel_dask.connectors.secret_options import base_name
+from accel_dask.errors import ConfigError
+from accel_dask.model.datasets.dataset import Dataset, Rollup, SourceSpec
+from accel_dask.model.datasets.fallback import FallbackSpec
+from accel_dask.model.ids import TenantId
+from accel_dask.model.tenant import Quota, Tenant, User
+
+MIN_TOKEN_LENGTH: Final = 32
+_TOKEN: Final = re.compile(rf"[!-~]{{{MIN_TOKEN_LENGTH},}}")
+_VARIABLE: Final = re.compile(r"[A-Z_][A-Z0-9_]*")
+_SUFFIXES: Final = (".yaml", ".yml")
+
+
+class Reader(Walker):
+    """Combines files into one configuration. A tenant can appear in several files."""
+
+    def __init__(
+        self, saved_users: Iterable[User] = (), only_tenants: frozenset[str] = frozenset()
+    ) -> None:
+        """Create a reader.
+
+        Args:
+            saved_users: Records from `export --token-hashes`, for users without a token reference.
+            only_tenants: If not empty, other tenants are skipped, so their secrets are not needed.
+        """
+        super().__init__()
+        self._saved_users = {(user.tenant, user.name): user for user in saved_users}
+        self._only_tenants = only_tenants
+        self._declared: dict[tuple[str, ...], Place] = {}
+        self._quotas: dict[TenantId, Quota] = {}
+        self._users: list[DeclaredUser] = []
+        self._datasets: list[Dataset] = []
+
+    def read(self, paths: Iterable[Path]) -> Configuration:
+        """Read files, and the YAML files below directories. Errors are added to `errors`."""
+        files = {file.resolve(): file for path in paths for file in self._files(path)}
+        for file in files.values():
+            for document in self.documents(file):
+                top = self.fields(document, ("tenants",), settings.ANCHOR_PREFIX)
+                for name, tenant in self.entries(top.get("tenants")).items():
+                    if not self._only_tenants or name in self._only_tenants:
+                        self._tenant(TenantId(name), tenant)
+        return Configuration(
+            tenants=tuple(Tenant(tenant=name, quota=quota) for name, quota in self._quotas.items()),
+            users=tuple(self._users),
+            datasets=tuple(self._datasets),
+        )
+
+    def report_field(self, record: Declared, field: tuple[str, ...], message: object) -> None:
+        """Record an error at the line that declares a field of `record`."""
+        keys: Keys = ("tenants", record.tenant)
+        if isinstance(record, User):
+            keys += ("users", record.name)
+        elif isinstance(record, Dataset):
+            names = {setting.field: name for name, setting in settings.DATASET.items()}
+            keys += ("datasets", record.name)
+            field = (*(names.get(name, name) for name in field[:1]), *field[1:])
+        self.report(self.place_of((*keys, *field)), message)
+
+    def _files(self, path: Path) -> list[Path]:
+        if not path.is_dir():
+            return [path]
+        files = [
+            file
+            for file in sorted(path.rglob("*"))
+            if file.suffix in _SUFFIXES
+            and not any(part.startswith(".") for part in file.relative_to(path).parts)
+        ]
+        if not files:
+            self.report(Place(path), "The directory contains no .yaml or .yml files.")
+        return files
+
+    def _is_first(self, value: Value, *name: str) -> bool:
+        """Return whether `value` is the first declaration of `name`, and report it otherwise."""
+        first = self._declared.setdefault(name, value.place)
+        if first is not value.place:
+            self.report(value.place, f"The {' '.join(name)} is already declared at {first}.")
+        return first is value.place
+
+    def _tenant(self, tenant: TenantId, value: Value) -> None:
+        sections = self.fields(value, settings.TENANT_SECTIONS)
+        self._quotas.setdefault(tenant, Quota())
+        if "quota" in sections and self._is_first(sections["quota"], "quota of", tenant):
+            limits = self.fields(sections["quota"], settings.QUOTA)
+            self._quotas[tenant] = Quota(**self._values(limits, settings.QUOTA))
+        for name, user in self.entries(sections.get("users")).items():
+            if self._is_first(user, "user", name):
+                self._users.append(self._user(tenant, name, user))
+        for name, dataset in self.entries(sections.get("datasets")).items():
+            if self._is_first(dataset, "dataset", f"{tenant}.{name}"):
+                self._dataset(tenant, name, dataset)
+
+    def _values(self, fields: Mapping[str, Value], known: Mapping[str, Setting]) -> dict[str, Any]:
+        """Parse the `fields` that are `known`, and return their values by the record's names."""
+        values = {}
+        for name, value in fields.items():
+            if (setting := known.get(name)) is not None:
+                with self.reporting(value.place):
+                    is_list = setting.type is ValueType.LIST and value.is_list
+                    parsed = value.texts() if is_list else setting.parse(name, value.text())
+                    values[setting.field] = parsed
+        return values
+
+    def _user(self, tenant: TenantId, name: str, value: Value) -> DeclaredUser:
+        references = self.fields(value, settings.USER_KEYS)
+        if len(references) > 1:
+            self.report(value.place, "Set either token_env or token_file, but not both.")
+        for kind, reference in references.items():
+            with self.reporting(reference.place):
+                token = _read_token(kind, reference)
+                record = User.with_token(name, tenant, token)
+                return DeclaredUser(record=record, token=token, is_token_managed=True)
+        if (saved := self._saved_users.get((tenant, name))) is not None:
+            return DeclaredUser(record=saved)
+        token = new_token()
+        return DeclaredUser(record=User.with_token(name, tenant, token), token=token)
+
+    def _dataset(self, tenant: TenantId, name: str, value: Value) -> None:
+        fields = self.fields(value, (*settings.DATASET_SECTIONS, *settings.DATASET))
+        values = self._values(fields, settings.DATASET)
+        rollups = tuple(
+            self._rollup(*entry) for entry in self.entries(fields.get("rollups")).items()
+        )
+        fallback = self._fallback(fields["fallback"]) if "fallback" in fields else None
+        if "source" not in fields:
+            self.report(value.place, "The field 'source' is required.")
+        elif (source := self._source(fields["source"])) is not None:
+            dataset = Dataset(tenant=tenant, name=name, source=source, **values)
+            self._datasets.append(replace(dataset, rollups=rollups, fallback=fallback))
+
+    def _rollup(self, name: str, value: Value) -> Rollup:
+        lists = self._values(self.fields(value, settings.ROLLUP), settings.ROLLUP)
+        return Rollup(
+            name=name, dimensions=lists.get("dimensions", ()), measures=lists.get("measures", ())
+        )
+
+    def _fallback(self, value: Value) -> FallbackSpec | None:
+        fields = self.fields(value, (*settings.FALLBACK, *FALLBACK_OPTIONS))
+        values = self._values(fields, settings.FALLBACK)
+        options = self._options({k: v for k, v in fields.items() if k in FALLBACK_OPTIONS})
+        if "engine" not in fields:
+            self.report(value.place, "The field 'engine' is required.")
+        if "engine" not in values:
+            return None
+        return FallbackSpec(options=tuple(sorted(options.items())), **values)
+
+    def _options(self, fields: Mapping[str, Value]) -> dict[str, str]:
+        options = {}
+        for name, value in fields.items():
+            with self.reporting(value.place):
+                options[name] = value.text()
+        return options
+
+    def _source(self, value: Value) -> SourceSpec | None:
+        fields = self.fields(value, None)
+        named = fields.pop("connector", None)
+        if named is None:
+            installed = ", ".join(connector_names())
+            self.report(value.place, f"The field 'connector' is required. Use one of {installed}.")
+            return None
+        try:
+            connector = load_connector(named.text())
+        except ConfigError as error:
+            self.report(named.place, error)
+            return None
+        return self._source_of(connector, value.place, fields)
+
+    def _source_of(
+        self, connector: Connector, place: Place, fields: Mapping[str, Value]
+    ) -> SourceSpec:
+        options = self._options(fields)
+        known = {option.name: option for option in connector.options}
+        for name, text in options.items():
+            if name not in known:
+                with self.reporting(fields[name].place):
+                    connector.check_option_names([base_name(name)])
+            elif known[name].is_path and text and "://" not in text and not text.startswith("/"):
+                options[name] = str(_beside(place.file, text))
+        with self.reporting(place):
+            check_required(connector, options)
+        return SourceSpec(connector=connector.name, options=tuple(sorted(options.items())))
+
+
+def _beside(file: Path, path: str) -> Path:
+    """Return the absolute form of `path`, which is relative to the directory of `file`."""
+    return Path(os.path.normpath(file.absolute().parent / path))
+
+
+def _read_token(kind: str, reference: Value) -> str:
+    """Return the token that the field `token_env` or `token_file` refers to.
+
+    Raises:
+        ConfigError: If the token is missing or too short. The message never contains the token.
+    """
+    name = reference.text()
+    if kind == "token_file":
+        token = read_file_text(str(_beside(reference.place.file, name)), "the token")
+    elif not _VARIABLE.fullmatch(name):
+        raise ConfigError("Expected the upper-case name of an environment variable.")
+    elif not (token := os.environ.get(name, "").strip()):
+        raise ConfigError(f"The environment variable {name} is not set.")
+    if not _TOKEN.fullmatch(token):
+        # The cluster stores a fast, unsalted hash, which protects only random tokens.
+        raise ConfigError(
+            f"A token must consist of at least {MIN_TOKEN_LENGTH} random ASCII characters without "
+            "spaces. Generate one with `openssl rand -hex 24`."
+        )
+    return token

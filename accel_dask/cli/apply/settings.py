@@ -1,0 +1,125 @@
+"""The settings of quotas, datasets and rollups in a file, derived from the fields of their records.
+
+Names and parsers are those of `accel-dask tenant quota` and `accel-dask dataset set`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, fields
+from enum import Enum, StrEnum, auto
+from types import MappingProxyType
+from typing import Any, Final, get_type_hints
+
+from accel_dask.cli.dataset.settings import SETTINGS, choice
+from accel_dask.cli.options import is_size, parse_limit
+from accel_dask.model.datasets.dataset import Dataset, Rollup
+from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
+from accel_dask.model.datasets.rollup import split_list
+from accel_dask.model.tenant import Quota
+
+_SIZE_UNITS: Final = (
+    ("TiB", 2**40), ("TB", 10**12), ("GiB", 2**30), ("GB", 10**9), ("MiB", 2**20), ("MB", 10**6),
+    ("KiB", 2**10),
+)  # fmt: skip
+_TIME_UNITS: Final = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
+
+
+class ValueType(Enum):
+    """How the value of a setting is written."""
+
+    STRING = auto()
+    LIST = auto()
+    INTEGER = auto()
+    BOOLEAN = auto()
+    CHOICE = auto()
+    SIZE = auto()
+    SECONDS = auto()
+    MILLISECONDS = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """A key in a file, and the field of a record that it sets."""
+
+    field: str
+    type: ValueType
+    default: Any
+    """The value of the field if the key is omitted, or `dataclasses.MISSING`."""
+    parse: Callable[[str, str], Any]
+    """Converts the key and its text to the field's value, or raises `ConfigError`."""
+
+    def written(self, value: Any) -> object:
+        """Return `value` as it appears in a file, in the largest unit that is exact."""
+        match self.type:
+            case ValueType.SIZE:
+                return _with_unit(value, _SIZE_UNITS)
+            case ValueType.SECONDS:
+                return _with_unit(value, _TIME_UNITS)
+            case ValueType.MILLISECONDS:
+                return f"{value}ms" if value % 1000 else _with_unit(value // 1000, _TIME_UNITS)
+            case ValueType.LIST:
+                return list(value)
+            case ValueType.CHOICE:
+                return str(value)
+            case _:
+                return value
+
+
+def _with_unit(value: float, units: tuple[tuple[str, int], ...]) -> object:
+    exact = (f"{int(value) // size}{unit}" for unit, size in units if value % size == 0)
+    return next(exact, value) if value else 0
+
+
+def _settings(
+    record: type, parsers: Mapping[str, tuple[str, Callable[[str, str], Any]]]
+) -> Mapping[str, Setting]:
+    hints = get_type_hints(record)
+    defaults = {field.name: field.default for field in fields(record)}
+    return MappingProxyType(
+        {
+            name: Setting(field, _value_type(field, hints[field]), defaults[field], parse)
+            for name, (field, parse) in parsers.items()
+        }
+    )
+
+
+def _value_type(field: str, hint: Any) -> ValueType:
+    if isinstance(hint, type) and issubclass(hint, StrEnum):
+        return ValueType.CHOICE
+    if hint is int and is_size(field):
+        return ValueType.SIZE
+    if hint is int and field.endswith("_ms"):
+        return ValueType.MILLISECONDS
+    by_hint: dict[object, ValueType] = {
+        str: ValueType.STRING,
+        str | None: ValueType.STRING,
+        tuple[str, ...]: ValueType.LIST,
+        int: ValueType.INTEGER,
+        int | None: ValueType.INTEGER,
+        bool: ValueType.BOOLEAN,
+        float: ValueType.SECONDS,
+    }
+    return by_hint[hint]
+
+
+QUOTA: Final = _settings(Quota, {one.name: (one.name, parse_limit) for one in fields(Quota)})
+DATASET: Final = _settings(Dataset, SETTINGS)
+ROLLUP: Final = _settings(
+    Rollup, {name: (name, lambda _, text: split_list(text)) for name in ("dimensions", "measures")}
+)
+FALLBACK: Final = _settings(
+    FallbackSpec,
+    {"engine": ("engine", lambda _, text: text), "policy": ("policy", choice(FallbackPolicy))},
+)
+DATASET_SECTIONS: Final = ("source", "rollups", "fallback")
+"""The keys of a dataset whose values are mappings."""
+TENANT_SECTIONS: Final = ("quota", "users", "datasets")
+USER_KEYS: Final = MappingProxyType(
+    {
+        "token_env": "The name of an environment variable that contains the user's token.",
+        "token_file": "A file that contains the user's token, relative to this file.",
+    }
+)
+ANCHOR_PREFIX: Final = "x-"
+"""Top-level keys with this prefix are ignored, so that they can define YAML anchors."""

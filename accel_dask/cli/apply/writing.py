@@ -1,0 +1,160 @@
+"""Formats tenants, users and datasets as YAML, and plans as lists of differences.
+
+Nothing that this module returns contains a secret.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
+from typing import Any
+
+import yaml
+
+from accel_dask.admin.configuration import Declared, Difference
+from accel_dask.cli.apply import settings
+from accel_dask.cli.apply.settings import Setting
+from accel_dask.cli.dataset.settings import masked
+from accel_dask.connectors.declaration import plain_secrets
+from accel_dask.connectors.secret_options import ENV_SUFFIX, VARIABLE_PREFIX
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.tenant import Tenant, User
+
+
+def export_yaml(records: Iterable[Declared], warn: Callable[[str], None]) -> str:
+    """Return a file that declares `records`. Settings that have their default values are omitted.
+
+    `warn` is called for each part of a record that the file cannot contain.
+    """
+    tenants: dict[str, dict[str, Any]] = {}
+    for record in records:
+        tenant = tenants.setdefault(record.tenant, {})
+        if isinstance(record, Tenant):
+            tenant["quota"] = _values(record.quota, settings.QUOTA)
+        elif isinstance(record, User):
+            tenant.setdefault("users", {})[record.name] = {}
+        else:
+            tenant.setdefault("datasets", {})[record.name] = _dataset(_exportable(record, warn))
+    ordered = {
+        name: {key: tenant[key] for key in settings.TENANT_SECTIONS if tenant.get(key)}
+        for name, tenant in tenants.items()
+    }
+    text: str = yaml.safe_dump({"tenants": ordered}, sort_keys=False, width=math.inf)
+    return text
+
+
+def _values(
+    record: object, known: Mapping[str, Setting], *, with_defaults: bool = False
+) -> dict[str, Any]:
+    return {
+        name: setting.written(value)
+        for name, setting in known.items()
+        if (value := getattr(record, setting.field)) != setting.default or with_defaults
+    }
+
+
+def _dataset(dataset: Dataset, *, with_defaults: bool = False) -> dict[str, Any]:
+    written = {
+        "source": {"connector": dataset.source.connector, **dict(dataset.source.options)},
+        **_values(dataset, settings.DATASET, with_defaults=with_defaults),
+    }
+    if dataset.rollups:
+        written["rollups"] = {one.name: _values(one, settings.ROLLUP) for one in dataset.rollups}
+    if (fallback := dataset.fallback) is not None:
+        chosen = _values(fallback, settings.FALLBACK, with_defaults=with_defaults)
+        written["fallback"] = chosen | dict(fallback.options)
+    return written
+
+
+def _exportable(dataset: Dataset, warn: Callable[[str], None]) -> Dataset:
+    """Return `dataset` with references in place of any secrets that it stores in plain text."""
+    name = dataset.dataset_id
+    if dataset.hold is not None:
+        warn(
+            f"{name} is held at snapshot {dataset.hold.snapshot}. Holds are not exported, so "
+            "another cluster would load the newest snapshot."
+        )
+    options = dict(dataset.source.options)
+    for option, text in dataset.source.options:
+        if option in plain_secrets(dataset) or masked(option, text) != text:
+            variable = re.sub(r"\W", "_", f"{VARIABLE_PREFIX}{name}_{option}").upper()
+            del options[option]
+            options.setdefault(option + ENV_SUFFIX, variable)
+            warn(
+                f"The source option {option!r} of {name} contains a secret, and was exported as a "
+                f"reference. Before you apply the file, set {options[option + ENV_SUFFIX]} to the "
+                "option's value in the environment of the masters and workers."
+            )
+    fallback = dataset.fallback
+    if fallback is not None:
+        shown = tuple((option, masked(option, text)) for option, text in fallback.options)
+        if shown != fallback.options:
+            warn(f"A secret in the fallback of {name} was masked. Use password_env instead.")
+        fallback = replace(fallback, options=shown)
+    source = replace(dataset.source, options=tuple(sorted(options.items())))
+    return replace(dataset, source=source, fallback=fallback)
+
+
+def label(record: Declared) -> str:
+    """Return the kind and name of a record, such as `dataset acme.orders`."""
+    if isinstance(record, Dataset):
+        return f"dataset {record.dataset_id}"
+    if isinstance(record, User):
+        return f"user {record.name} of tenant {record.tenant}"
+    return f"tenant {record.tenant}"
+
+
+def changed_keys(difference: Difference) -> list[str]:
+    """Return the keys whose values change, such as `replicas` and `source.path`."""
+    is_new = difference.before is None
+    before = _flat(difference.before, with_defaults=True)
+    after = _flat(difference.after, with_defaults=not is_new)
+    return [key for key in after | before if before.get(key) != after.get(key)]
+
+
+def describe(difference: Difference) -> Iterator[str]:
+    """Yield a heading for the changed record, followed by a line for each changed setting."""
+    before, after = difference.before, difference.after
+    yield f"{'+' if before is None else '-' if after is None else '~'} {label(difference.record)}"
+    if after is None:
+        return
+    if isinstance(after, User):
+        yield from ["    token: changed"] if before else []
+        return
+    keys = changed_keys(difference)
+    for key in keys:
+        old = f"{_shown(before, key)} -> " if before else ""
+        yield f"    {key}: {old}{_shown(after, key)}"
+    if before is not None and not keys:
+        yield "    rollups: reordered"
+
+
+def _flat(record: Declared | None, *, with_defaults: bool) -> dict[str, object]:
+    if isinstance(record, Tenant):
+        quota = _values(record.quota, settings.QUOTA, with_defaults=with_defaults)
+        return dict(_leaves({"quota": quota}))
+    if isinstance(record, Dataset):
+        return dict(_leaves(_dataset(record, with_defaults=with_defaults)))
+    return {}
+
+
+def _leaves(mapping: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:
+    for key, value in mapping.items():
+        if isinstance(value, dict):
+            yield from _leaves(value, f"{prefix}{key}.")
+        else:
+            yield prefix + key, value
+
+
+def _shown(record: Declared, key: str) -> str:
+    value = _flat(record, with_defaults=True).get(key)
+    if value is None or value in ("", []):
+        return "none"
+    if isinstance(record, Dataset) and key in {f"source.{name}" for name in plain_secrets(record)}:
+        return "***"
+    if isinstance(value, list):
+        return f"[{', '.join(value)}]"
+    return masked(key, value) if isinstance(value, str) else json.dumps(value)

@@ -1,0 +1,30 @@
+"""Writes and deletes the records that mark a host as draining."""
+
+from __future__ import annotations
+
+from accel_dask.metastore.base import DeleteOp, StateStore, Transaction
+from accel_dask.metastore.keys import key_of
+from accel_dask.metastore.records import put_record
+from accel_dask.model.ids import Revision, WorkerId
+from accel_dask.model.member import worker_path
+from accel_dask.model.serving.move import Drain, DrainCause, drain_path
+
+
+def mark_draining(store: StateStore, worker: WorkerId, cause: DrainCause) -> Revision:
+    """Mark a host as draining, and return the revision of the write.
+
+    Only an operator's mark is persistent. Other marks are attached to the host's lease, so that
+    they end with the host's process. If the host is offline, they are not written and the result
+    is 0.
+    """
+    record = Drain(worker=worker, cause=cause)
+    if cause is DrainCause.OPERATOR:
+        return put_record(store, record)
+    host = store.get(key_of(worker_path(worker)))
+    return Revision(0) if host is None else put_record(store, record, host.lease_id)
+
+
+def unmark_draining(store: StateStore, worker: WorkerId, *causes: DrainCause) -> None:
+    """Delete the host's marks with the given causes, if they exist."""
+    deletions = tuple(DeleteOp(key_of(drain_path(worker, cause))) for cause in causes)
+    store.commit(Transaction(ops=deletions, idempotent=True))

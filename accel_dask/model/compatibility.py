@@ -1,0 +1,50 @@
+"""Checks that the versions of a cluster's running processes work together."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from accel_dask.errors import VersionMismatch
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.member import Gateway, Master, Worker
+from accel_dask.model.versions import PROTOCOL, are_compatible
+
+
+@dataclass(frozen=True, slots=True)
+class ProcessVersion:
+    """The release and the protocol version of a running master, host or gateway."""
+
+    process: str
+    """The role and the name, such as `host host-1`."""
+    version: str
+    protocol: int
+
+    @property
+    def release(self) -> str:
+        return f"accel-dask {self.version} (protocol {self.protocol})"
+
+
+def process_versions(view: ClusterView) -> Iterator[ProcessVersion]:
+    """Yield the version of every running master, host and gateway."""
+    for master in view.records(Master):
+        yield ProcessVersion(f"master {master.master}", master.version, master.protocol)
+    for host in view.records(Worker):
+        yield ProcessVersion(f"host {host.worker}", host.version, host.protocol)
+    for gateway in view.records(Gateway):
+        yield ProcessVersion(f"gateway {gateway.gateway}", gateway.version, gateway.protocol)
+
+
+def check_compatible(view: ClusterView) -> None:
+    """Check that this process may join or change the cluster.
+
+    Raises:
+        VersionMismatch: If a running process has an incompatible protocol version.
+    """
+    for other in process_versions(view):
+        if not are_compatible(PROTOCOL, other.protocol):
+            raise VersionMismatch(
+                f"This process uses protocol {PROTOCOL}, but {other.process} runs {other.release}. "
+                "Protocol versions in one cluster may differ by at most 1. Upgrade the whole "
+                "cluster one protocol version at a time."
+            )

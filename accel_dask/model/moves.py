@@ -1,0 +1,157 @@
+"""Rules about draining hosts, zones and moving replicas, used by the master, hosts and commands."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.counted import counted
+from accel_dask.model.datasets.dataset import EVERY_HOST, Spread
+from accel_dask.model.datasets.epoch import EpochState
+from accel_dask.model.ids import ShardId, TenantId, WorkerId
+from accel_dask.model.member import Worker
+from accel_dask.model.serving.executor import ExecutorPlan
+from accel_dask.model.serving.move import ACTIVE_STATES, Drain, Move, MoveState, move_path
+from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.replica import Replica
+from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST, ROLLUPS_BY_HOST
+from accel_dask.model.views.view import derived
+
+
+@derived()
+def draining_hosts(view: ClusterView) -> frozenset[WorkerId]:
+    """Return the hosts that are marked as draining, including those that are empty or offline."""
+    return frozenset(drain.worker for drain in view.records(Drain))
+
+
+@derived()
+def zones(view: ClusterView) -> Mapping[WorkerId, str]:
+    """Return the zone of each live host that has one."""
+    return {host.worker: host.zone for host in view.records(Worker) if host.zone}
+
+
+def zone_sharers(view: ClusterView, worker: WorkerId, others: Iterable[WorkerId]) -> int:
+    """Return how many of `others` are in the zone of `worker`, or 0 if `worker` has no zone."""
+    known = zones(view)
+    zone = known.get(worker)
+    return sum(other != worker and known.get(other) == zone for other in others) if zone else 0
+
+
+def active_move(view: ClusterView, tenant: TenantId) -> Move | None:
+    """Return the tenant's move that is in progress, or None."""
+    return next((move for move in view.records(Move, tenant) if move.state in ACTIVE_STATES), None)
+
+
+def spread_of(view: ClusterView, placement: Placement) -> Spread | None:
+    """Return how the placement's shards are distributed, or None if its epoch is being deleted."""
+    dataset = view.dataset(placement.dataset_id)
+    epoch = view.epoch(placement.dataset_id, placement.epoch)
+    if dataset is None or epoch is None or epoch.state is EpochState.RETIRING:
+        return None
+    # The dataset's setting may have changed since the epoch was placed.
+    if epoch.replicas == EVERY_HOST:
+        return Spread.EVERYWHERE
+    return Spread.TOGETHER if dataset.spread is Spread.TOGETHER else Spread.SPREAD
+
+
+def open_hosts(view: ClusterView, tenant: TenantId) -> tuple[WorkerId, ...]:
+    """Return the live hosts on which the tenant's new replicas may be placed.
+
+    A draining host stays open until the tenant's replicas have left it, so that a drain that cannot
+    finish does not make publishes fail. After that, the host receives nothing.
+    """
+    draining = draining_hosts(view)
+    if not draining:
+        return tuple(view.workers)
+    return tuple(w for w in view.workers if w not in draining or _still_stores(view, w, tenant))
+
+
+def _still_stores(view: ClusterView, worker: WorkerId, tenant: TenantId) -> bool:
+    move = view.find(Move, move_path(tenant, worker))
+    if move is not None and move.state is MoveState.DROPPING and move.empties_source:
+        return False
+    return any(spread_of(view, p) for p in view.indexed(PLACEMENTS_BY_HOST, worker, tenant))
+
+
+def targets_in(view: ClusterView, move: Move, placement: Placement) -> dict[ShardId, WorkerId]:
+    """Return the new host of each shard of `placement` that `move` takes from its source."""
+    spread, shards = spread_of(view, placement), placement.shards_on(move.source)
+    if spread is Spread.TOGETHER and move.group_target is not None:
+        return dict.fromkeys(shards, move.group_target)
+    if spread is Spread.SPREAD:
+        found = ((s, move.shard_targets.get((placement.dataset, s))) for s in shards)
+        return {shard_id: target for shard_id, target in found if target is not None}
+    return {}
+
+
+def without_replicas(placement: Placement, gone: Mapping[ShardId, WorkerId]) -> Placement:
+    """Return `placement` with each shard in `gone` removed from the given host."""
+    hosts = tuple((s, tuple(w for w in named if w != gone.get(s))) for s, named in placement.hosts)
+    return placement if hosts == placement.hosts else replace(placement, hosts=hosts)
+
+
+def without_incoming(view: ClusterView, placement: Placement) -> Placement:
+    """Return `placement` without the additional replicas that a move is still creating."""
+    move = active_move(view, placement.tenant)
+    if move is None or move.state is MoveState.DROPPING:
+        return placement
+    return without_replicas(placement, targets_in(view, move, placement))
+
+
+def tenants_on(view: ClusterView, worker: WorkerId) -> tuple[TenantId, ...]:
+    """Return the tenants that have shards, rollup files or executors assigned to a host."""
+    sources = (PLACEMENTS_BY_HOST, ROLLUPS_BY_HOST, ExecutorPlan)
+    return tuple(sorted({TenantId(name) for one in sources for name in view.names(one, worker)}))
+
+
+def drain_revision(view: ClusterView, worker: WorkerId) -> int:
+    """Return the revision at which a drain of the host was last requested, or 0."""
+    return max((entry.mod_revision for entry in view.of(Drain, worker)), default=0)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DrainProgress:
+    """What remains on a draining host."""
+
+    tenants: tuple[TenantId, ...]
+    """The tenants that still have shards, rollup files or executors assigned to the host."""
+    files: int
+    """The number of shard and rollup files. A file stays until its last query has finished."""
+    moves: tuple[Move, ...]
+    """The active moves that leave the host."""
+    obstacles: tuple[Move, ...]
+    """The moves that are blocked or have failed since the drain was last requested."""
+
+    @property
+    def is_done(self) -> bool:
+        return not self.tenants and not self.files
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether everything that can move has moved, and something remains."""
+        return bool(self.tenants) and {move.tenant for move in self.obstacles} >= set(self.tenants)
+
+    @property
+    def why_stuck(self) -> str:
+        return "; ".join(f"tenant {move.tenant}: {move.reason}" for move in self.obstacles)
+
+    def __str__(self) -> str:
+        if not self.tenants:
+            return "no replicas are left" if self.is_done else "the last queries are finishing"
+        left = f"{counted(self.files, 'file')} of {counted(len(self.tenants), 'tenant')} left"
+        targets = sorted({target for move in self.moves for target in move.targets})
+        return f"{left}, moving to {', '.join(targets)}" if targets else left
+
+
+def drain_progress(view: ClusterView, worker: WorkerId) -> DrainProgress:
+    """Return what remains on a draining host, and what prevents it from moving."""
+    tenants, since = tenants_on(view, worker), drain_revision(view, worker)
+    found = (view.get(move_path(tenant, worker)) for tenant in tenants)
+    moves = [(e.record, e.mod_revision) for e in found if e and isinstance(e.record, Move)]
+    return DrainProgress(
+        tenants=tenants,
+        files=len(view.names(Replica, worker)) if worker in view.workers else 0,
+        moves=tuple(move for move, _ in moves if move.state in ACTIVE_STATES),
+        obstacles=tuple(m for m, at in moves if m.state not in ACTIVE_STATES and at > since),
+    )

@@ -1,0 +1,63 @@
+"""What gateways learn by probing executors, and how they report it to the master.
+
+A probe has two purposes. It shows whether the network path to an executor works. Its reply also
+tells a gateway that has lost the metastore whether its routing table is still current.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.ids import Revision
+from accel_dask.model.member import ClusterMeta, Gateway
+from accel_dask.model.serving.executor import Executor, ExecutorPlan
+from accel_dask.model.serving.placement import Serving
+from accel_dask.model.tenant import Tenant, User
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProbeReply:
+    """An executor's reply to a probe. Probes are not signed, so it must not contain any names."""
+
+    last_change: int = 0
+    """The latest metastore revision at which the executor's host saw a change that gateways must
+    not miss. See `LastChange`.
+    """
+    has_expired: bool = False
+    """Whether the executor rejects all queries, because `executor_grace_seconds` have passed."""
+
+
+class LastChange:
+    """Tracks the latest change that makes older routing tables unsafe to use.
+
+    Such a change affects who may run queries, what they may read, or where the data is. Heartbeats,
+    statistics and the progress of loads do not count.
+    """
+
+    def __init__(self) -> None:
+        self.revision = Revision(0)
+        """The revision of the first view that contained the change."""
+        self._view = ClusterView(0, {})
+
+    def follow(self, view: ClusterView) -> None:
+        """Update `revision` from a newer view. Only one thread may call this method."""
+        if any(_changes(self._view, view)):
+            self.revision = view.revision
+        self._view = view
+
+
+def _changes(old: ClusterView, view: ClusterView) -> Iterator[bool]:
+    """Yield, for each changed record, whether gateways must not miss its change."""
+    for kind in (ClusterMeta, Tenant, User, Dataset, Serving):
+        for _, before, after in view.changes_since(old, kind):
+            yield not (before and after and before.record == after.record)
+    for _, _, plan in view.changes_since(old, ExecutorPlan):
+        yield plan is None
+    for _, was, now in view.changes_since(old, Executor):
+        yield bool(was and now and was.record.address != now.record.address)
+    for _, earlier, later in view.changes_since(old, Gateway):
+        known = earlier.record.mismatches if earlier else ()
+        yield bool(later and any(m.rollup and m not in known for m in later.record.mismatches))

@@ -1,0 +1,138 @@
+"""Makes Dask's scaling methods aware of replicas and queries, neither of which is a Dask task.
+
+Dask has no plugin hook for `retire_workers` or `adaptive_target`, so they are wrapped on the
+scheduler object. Its RPC handlers, HTTP API and metrics then all use the wrappers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Collection
+from typing import Any, Final
+
+from accel_dask.config import MasterSettings
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.drains import mark_draining, unmark_draining
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.guarantees import promises_of
+from accel_dask.model.ids import WorkerId
+from accel_dask.model.moves import drain_progress, draining_hosts, tenants_on
+from accel_dask.model.serving.move import DrainCause
+from accel_dask.scheduler_plugin.moves.demand import Demand
+from accel_dask.scheduler_plugin.moves.drains import can_drain
+
+logger = logging.getLogger(__name__)
+
+_POLL_SECONDS: Final = 0.1
+_CANDIDATES: Final = 3
+"""The number of hosts with replicas that are checked for removal, starting with the emptiest."""
+
+
+def removable_hosts(view: ClusterView, names: Collection[str], needed: int) -> set[str]:
+    """Return the workers among `names` that Dask may remove if the cluster needs `needed` hosts.
+
+    These are the workers without replicas. If there are none and the cluster is too large, the
+    result is one worker whose replicas fit elsewhere. The check is necessary because Dask's
+    adaptive scaling closes a worker even if it could not be retired.
+    """
+    hosts = [WorkerId(name) for name in names]
+    if empty := {str(worker) for worker in hosts if not tenants_on(view, worker)}:
+        return empty
+    if len(view.workers) <= needed or not draining_hosts(view).isdisjoint(view.workers):
+        return set()
+    hosts.sort(key=lambda worker: (promises_of(view, worker).memory_bytes, worker))
+    return next(({worker} for worker in hosts[:_CANDIDATES] if can_drain(view, worker)), set())
+
+
+class DaskScaling:
+    """Wraps the scaling methods of one Dask scheduler. It runs on the scheduler's event loop."""
+
+    def __init__(
+        self,
+        scheduler: Any,
+        store: StateStore,
+        settings: MasterSettings,
+        view: Callable[[], ClusterView],
+    ) -> None:
+        self.demand = Demand(settings.target_utilization)
+        self._scheduler = scheduler
+        self._store = store
+        self._timeout_seconds = settings.scale_in_seconds
+        self._view = view
+        self._dask_retire = scheduler.retire_workers
+        self._dask_target = scheduler.adaptive_target
+
+    def install(self) -> None:
+        """Replace the scheduler's methods with the wrappers."""
+        self.sample()
+        for method in (self.retire_workers, self.adaptive_target):
+            setattr(self._scheduler, method.__name__, method)
+            self._scheduler.handlers[method.__name__] = method
+
+    def sample(self) -> None:
+        self.demand.observe(self._view(), time.monotonic())
+
+    def adaptive_target(self, target_duration: float | None = None) -> int:
+        """Return the number of workers for Dask's tasks or for the datasets, whichever is more."""
+        return max(int(self._dask_target(target_duration)), self.demand.hosts)
+
+    async def retire_workers(
+        self,
+        workers: list[str] | None = None,
+        *,
+        names: list[object] | None = None,
+        close_workers: bool = False,
+        remove: bool = True,
+        stimulus_id: str | None = None,
+        **selection: Any,
+    ) -> dict[str, Any]:
+        """Move the replicas off the workers, and then retire the workers as Dask does.
+
+        A worker whose replicas could not be moved keeps running and is missing from the result.
+        """
+        if (workers is not None) + (names is not None) + bool(selection) > 1:
+            raise TypeError("Select the workers by only one of addresses, names and other options.")
+        known = {address: str(state.name) for address, state in self._scheduler.workers.items()}
+        if names is not None:
+            workers = [address for address, name in known.items() if name in set(map(str, names))]
+        elif workers is None:
+            workers = self._scheduler.workers_to_close(**selection)
+        hosts = {address: WorkerId(known[address]) for address in workers if address in known}
+        retired: dict[str, Any] = {}
+        try:
+            # Mark all hosts before waiting, so that replicas do not move from one to another.
+            revisions = [
+                await asyncio.to_thread(mark_draining, self._store, host, DrainCause.RETIREMENT)
+                for host in hosts.values()
+            ]
+            empty = await self._wait(set(hosts.values()), max(revisions, default=0))
+            retired |= await self._dask_retire(
+                [address for address, host in hosts.items() if host in empty],
+                close_workers=close_workers,
+                remove=remove,
+                stimulus_id=stimulus_id,
+            )
+        finally:
+            for host in (host for address, host in hosts.items() if address not in retired):
+                await asyncio.to_thread(unmark_draining, self._store, host, DrainCause.RETIREMENT)
+        return retired
+
+    async def _wait(self, hosts: set[WorkerId], revision: int) -> set[WorkerId]:
+        """Wait until each host is empty or cannot be emptied, and return the empty hosts."""
+        deadline = time.monotonic() + self._timeout_seconds
+        while True:
+            view = self._view()
+            progress = {host: drain_progress(view, host) for host in hosts & view.workers.keys()}
+            left = {host: one for host, one in progress.items() if not one.is_done}
+            is_current = view.revision >= revision
+            if is_current and all(one.is_stuck for one in left.values()):
+                break
+            if time.monotonic() >= deadline:
+                break
+            await asyncio.sleep(_POLL_SECONDS)
+        for host, one in left.items():
+            limit = f"master.scale_in_seconds ({self._timeout_seconds:g} s) has passed, with {one}"
+            logger.warning("Worker %s is not retired: %s", host, one.why_stuck or limit)
+        return hosts - left.keys() if is_current else set()

@@ -1,0 +1,192 @@
+"""Chooses new hosts for the replicas of a draining host, or explains why there are none.
+
+The functions in this module have no side effects.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection
+from dataclasses import replace
+from typing import Final
+
+from accel_dask.errors import QuotaExceeded
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import Commit, Delete, Put, apply_commit
+from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
+from accel_dask.model.ids import TenantId, WorkerId
+from accel_dask.model.moves import active_move, drain_revision, draining_hosts, tenants_on
+from accel_dask.model.serving.move import (
+    Drain,
+    DrainCause,
+    Move,
+    MoveCause,
+    MoveState,
+    ShardMove,
+    move_path,
+)
+from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.rollups import EpochRollups
+from accel_dask.scheduler_plugin.moves.holdings import Unit, holdings, receiving_hosts
+from accel_dask.scheduler_plugin.moves.steps import begin, extended_placements, staying_hosts
+from accel_dask.scheduler_plugin.placement.budget import Ledger, mib
+from accel_dask.scheduler_plugin.placement.cold_plans import cold_hosts
+from accel_dask.scheduler_plugin.round import Round
+
+RETRY_SECONDS: Final = 30.0
+"""The delay before a failed move off a draining host is attempted again."""
+MAX_SHARDS: Final = 2000
+"""The maximum number of individually placed shards in one move, which is a single record."""
+_MAX_LISTED_HOSTS: Final = 3
+_TRANSIENT: Final = OPEN_STATES | {EpochState.RETIRING}
+
+
+def drain_commit(round_: Round, source: WorkerId, tenant: TenantId) -> Commit | None:
+    """Return a commit that begins to move a tenant off a draining host, or records the obstacle."""
+    view = round_.view
+    if source not in draining_hosts(view) or source not in view.workers:
+        return None
+    if active_move(view, tenant) is not None:
+        return None
+    entry = view.get(move_path(tenant, source))
+    known = view.find(Move, move_path(tenant, source))
+    is_current = entry is not None and entry.mod_revision > drain_revision(view, source)
+    failed = known if known is not None and known.state is MoveState.FAILED else None
+    if failed and is_current and not round_.ages.exceeds(failed.path, RETRY_SECONDS):
+        return None
+    try:
+        move = plan_drain(view, source, tenant, avoid=failed.targets if failed else ())
+    except QuotaExceeded as error:
+        blocked = Move(tenant=tenant, source=source, cause=MoveCause.DRAIN, state=MoveState.BLOCKED)
+        blocked = replace(blocked, reason=str(error))
+        # During a publish, two epochs are in memory, so the shortage may be about to end.
+        is_temporary = any(epoch.state in _TRANSIENT for epoch in view.records(Epoch, tenant))
+        if (is_current and known == blocked) or (is_temporary and receiving_hosts(view)):
+            return None
+        because = f"tenant {tenant} cannot leave {source}: {error}"
+        return round_.commit(because, (blocked.path,), Put(blocked))
+    if move is not None:
+        return begin(round_, move)
+    if known is not None:
+        because = f"nothing keeps tenant {tenant} on {source} any longer"
+        return round_.commit(because, (known.path,), Delete(known.path))
+    return None
+
+
+def plan_drain(
+    view: ClusterView, source: WorkerId, tenant: TenantId, avoid: Collection[WorkerId] = ()
+) -> Move | None:
+    """Return a move of as many of the tenant's replicas on `source` as fit on other hosts.
+
+    Return None if no replicas are left. The hosts in `avoid` are the last choice.
+
+    Raises:
+        QuotaExceeded: If something is left on the host, and none of it can move.
+    """
+    held, ledger = holdings(view, source, tenant), Ledger(view, tenant)
+    obstacles: list[str] = []
+
+    def choose(unit: Unit, subject: str, used: Callable[[WorkerId], int]) -> WorkerId | None:
+        def rank(w: WorkerId) -> tuple[bool, int, int, int]:
+            return w in avoid, unit.zone_conflicts(view, w), used(w), -ledger.host_free_bytes(w)
+
+        candidates = sorted((w for w in receiving_hosts(view) if not unit.is_on(w)), key=rank)
+        target = next((w for w in candidates if not ledger.shortage(w, unit.shards)), None)
+        if target is not None:
+            ledger.add(target, unit.shards)
+        elif not obstacles:
+            obstacles.append(_describe_obstacle(view, ledger, unit, subject, candidates))
+        return target
+
+    group_target = None
+    if held.group.shards:
+        subject = "its datasets with spread=together"
+        group_target = choose(held.group, subject, lambda _: 0)
+    shards, placed = list[ShardMove](), _bytes_by_dataset(view, ledger, {d for d, _ in held.spread})
+    largest_first = sorted(held.spread, key=lambda key: (-ledger.sizes[key[1]], key))
+    for name, shard_id in largest_first[:MAX_SHARDS]:
+        subject = f"a shard of {tenant}.{name}"
+        if target := choose(held.spread[name, shard_id], subject, placed[name].__getitem__):
+            placed[name][target] += ledger.sizes[shard_id]
+            shards.append(ShardMove(name, shard_id, target))
+    obstacles += [
+        f"no other host has {placement.dataset_id}"
+        for placement in held.everywhere
+        if not staying_hosts(view, placement)
+    ]
+    is_complete = not obstacles and len(shards) == len(held.spread)
+    if group_target or shards or (is_complete and held.everywhere):
+        return Move(
+            tenant=tenant,
+            source=source,
+            cause=MoveCause.DRAIN,
+            group_target=group_target,
+            shards=tuple(shards),
+            empties_source=is_complete,
+        )
+    if obstacle := next(iter(obstacles), "") or _cold_obstacle(view, ledger, source):
+        raise QuotaExceeded(obstacle)
+    return None
+
+
+def _bytes_by_dataset(
+    view: ClusterView, ledger: Ledger, names: Collection[str]
+) -> dict[str, Counter[WorkerId]]:
+    """Return the size of each named dataset's newest epoch on each host."""
+    return {
+        name: Counter({w: ledger.bytes_of(shards) for w, shards in placement.by_host.items()})
+        for name in names
+        for placement in view.records(Placement, ledger.tenant, name)
+    }
+
+
+def _describe_obstacle(
+    view: ClusterView, ledger: Ledger, unit: Unit, subject: str, candidates: list[WorkerId]
+) -> str:
+    if not receiving_hosts(view):
+        return "every other host is draining, offline or unreachable"
+    if not candidates:
+        return f"every other host already has a replica of {subject}"
+    shortages = dict.fromkeys(ledger.shortage(w, unit.shards) for w in candidates)
+    listed = "; ".join(list(shortages)[:_MAX_LISTED_HOSTS])
+    return f"no other host has room for {subject} ({mib(ledger.bytes_of(unit.shards))}): {listed}"
+
+
+def _cold_obstacle(view: ClusterView, ledger: Ledger, source: WorkerId) -> str:
+    """Return why cold executors or rollups of cold shards cannot leave `source`, if they cannot.
+
+    They need no move, because the decisions that place them avoid draining hosts.
+    """
+    if source in cold_hosts(view, ledger.tenant):
+        size = mib(ledger.quota.cold_memory_bytes)
+        return f"no other host has {size} free for its cold executor (cold_memory_bytes)"
+    draining = draining_hosts(view)
+    for record in view.records(EpochRollups, ledger.tenant):
+        serving = view.serving(record.dataset_id)
+        for stored in record.rollups if serving and serving.epoch == record.epoch else ():
+            if any(source in file.hosts and draining >= set(file.hosts) for file in stored.files):
+                return f"no other host has room for rollup {stored.rollup.name} of {record.dataset}"
+    return ""
+
+
+def can_drain(view: ClusterView, source: WorkerId) -> bool:
+    """Return whether all replicas on `source` would fit on the other hosts."""
+
+    def written(view: ClusterView, *records: Drain | Placement) -> ClusterView:
+        return apply_commit(
+            view, Commit(requirements=(), changes=tuple(map(Put, records)), because="")
+        )
+
+    view = written(view, Drain(worker=source, cause=DrainCause.RETIREMENT))
+    for tenant in tenants_on(view, source):
+        try:
+            move = plan_drain(view, source, tenant)
+        except QuotaExceeded:
+            return False
+        if move is not None:
+            if not move.empties_source and len(move.shards) < MAX_SHARDS:
+                return False
+            view = written(view, *extended_placements(view, move))
+        if source in cold_hosts(view, tenant):
+            return False
+    return True

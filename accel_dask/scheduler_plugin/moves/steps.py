@@ -1,0 +1,348 @@
+"""Carries out a move: adds the new replicas, waits until queries use them, and drops the old ones.
+
+A move changes only placements. While a placement names both the source and a target, the usual
+decisions load the shards, build their rollups and start an executor on the target. After the source
+has been removed from the placement, they stop its executor and delete its files.
+
+The functions in this module have no side effects.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from accel_dask.model.cluster import ClusterView, Versioned
+from accel_dask.model.codec import encode
+from accel_dask.model.commit import Commit, Delete, Put, UnchangedUnder
+from accel_dask.model.datasets.dataset import Spread
+from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState, epoch_path
+from accel_dask.model.guarantees import quotas_unchanged
+from accel_dask.model.ids import ShardId, WorkerId
+from accel_dask.model.member import Gateway
+from accel_dask.model.moves import draining_hosts, spread_of, targets_in, without_replicas
+from accel_dask.model.serving.executor import ExecutorState, executor_path
+from accel_dask.model.serving.move import Move, MoveCause, MoveState
+from accel_dask.model.serving.placement import Placement
+from accel_dask.model.serving.replica import Replica, ReplicaState
+from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
+from accel_dask.scheduler_plugin.epochs.retention import retire_retained
+from accel_dask.scheduler_plugin.moves.holdings import UNREACHABLE
+from accel_dask.scheduler_plugin.placement.budget import Ledger
+from accel_dask.scheduler_plugin.round import (
+    Round,
+    attachments_of,
+    executor_of,
+    host_is_same,
+    plan_serving,
+    replica_failure,
+)
+
+_MAX_PLACEMENTS: Final = 50
+_MAX_BYTES: Final = 900_000
+"""The limits on the placements in one commit, which must fit in one metastore transaction."""
+_REASON_CHARACTERS: Final = 600
+_PURPOSES: Final = {
+    MoveCause.DRAIN: "to drain it",
+    MoveCause.ZONE: "to put them in different zones",
+    MoveCause.BALANCE: "to balance the hosts",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """The effect of a move on one epoch."""
+
+    epoch: Epoch
+    placement: Placement
+    targets: Mapping[ShardId, WorkerId]
+    """The new host of each shard that moves."""
+    is_everywhere: bool
+
+    @property
+    def unplaced(self) -> dict[ShardId, WorkerId]:
+        """The entries of `targets` that the placement does not name yet."""
+        return {s: w for s, w in self.targets.items() if w not in self.placement.workers_of(s)}
+
+    def with_targets(self) -> Placement:
+        added = self.unplaced
+        hosts = tuple((s, (*on, added[s]) if s in added else on) for s, on in self.placement.hosts)
+        return replace(self.placement, hosts=hosts)
+
+    def without_source(self, move: Move) -> Placement:
+        leaving: Iterable[ShardId] = self.targets.keys() - self.unplaced.keys()
+        if self.is_everywhere and move.empties_source:
+            leaving = (s for s, workers in self.placement.hosts if len(workers) > 1)
+        return without_replicas(self.placement, dict.fromkeys(leaving, move.source))
+
+
+def _parts(view: ClusterView, move: Move) -> list[_Part]:
+    parts = []
+    for placement in view.indexed(PLACEMENTS_BY_HOST, move.source, move.tenant):
+        epoch = view.epoch(placement.dataset_id, placement.epoch)
+        targets = targets_in(view, move, placement)
+        is_everywhere = spread_of(view, placement) is Spread.EVERYWHERE
+        if epoch is not None and (targets or is_everywhere):
+            parts.append(_Part(epoch, placement, targets, is_everywhere))
+    return parts
+
+
+def extended_placements(view: ClusterView, move: Move) -> list[Placement]:
+    """Return the placements that lack a target of `move`, with the targets added."""
+    return [part.with_targets() for part in _parts(view, move) if part.unplaced]
+
+
+def begin(round_: Round, move: Move) -> Commit:
+    """Return the commit that records a new move and assigns its shards to the targets."""
+    action = f"begin to move {_PURPOSES[move.cause]}"
+    return _commit(round_, move, action, extended_placements(round_.view, move), move, move)
+
+
+def advance(round_: Round, move: Move) -> Commit | None:
+    """Return the next commit of an active move, or None while the move has to wait."""
+    view = round_.view
+    parts = _parts(view, move)
+    if move.state is MoveState.CANCELING:
+        return _cancel(round_, move, parts, move.reason, failure=move.reason)
+    if lost := [target for target in move.targets if target not in view.workers]:
+        return _cancel(round_, move, parts, f"host {lost[0]} was lost")
+    if move.source not in view.workers:
+        return _drop(round_, move, parts, f"host {move.source} was lost")
+    if move.state is not MoveState.DROPPING and (because := _why_obsolete(view, move, parts)):
+        return _cancel(round_, move, parts, because)
+    if any(part.unplaced for part in parts):
+        return _extend(round_, move, parts)
+    if all(_is_served(view, move, part) for part in parts):
+        return _hand_over(round_, move, parts)
+    if move.state is not MoveState.COPYING:
+        return _set_state(round_, move, MoveState.COPYING, "wait for a new executor")
+    return _end_if_failed(round_, move, parts)
+
+
+def _why_obsolete(view: ClusterView, move: Move, parts: Sequence[_Part]) -> str:
+    """Return why a move is no longer wanted, or an empty string if it should continue."""
+    draining = draining_hosts(view)
+    if closed := draining.intersection(move.targets):
+        return f"host {min(closed)} is draining"
+    if move.source not in draining:
+        if move.cause is MoveCause.DRAIN:
+            return f"host {move.source} is no longer draining"
+        for worker in sorted(draining):
+            if worker in view.workers and view.names(PLACEMENTS_BY_HOST, worker, move.tenant):
+                return f"the drain of host {worker} takes precedence"
+    for part in parts:
+        if part.is_everywhere and move.empties_source and not staying_hosts(view, part.placement):
+            return f"no other host has {part.epoch}"
+    return ""
+
+
+def staying_hosts(view: ClusterView, placement: Placement) -> list[WorkerId]:
+    """Return the live hosts that are not draining and have all of the placement's hot shards."""
+    hot, draining = len(placement.hosts) - len(placement.cold_shards), draining_hosts(view)
+    return [
+        worker
+        for worker, shards in placement.by_host.items()
+        if len(shards) == hot and worker in view.workers and worker not in draining
+    ]
+
+
+def _extend(round_: Round, move: Move, parts: Sequence[_Part]) -> Commit:
+    """Return the commit that adds the targets to further placements, such as a new epoch's."""
+    ledger, added = Ledger(round_.view, move.tenant), defaultdict[WorkerId, list[ShardId]](list)
+    for part in parts:
+        for shard_id, target in part.unplaced.items():
+            added[target].append(shard_id)
+    for target, shards in added.items():
+        if shortage := ledger.shortage(target, shards):
+            return _cancel(round_, move, parts, shortage, failure=shortage)
+        ledger.add(target, shards)
+    placements = [part.with_targets() for part in parts if part.unplaced]
+    # Keep the record's revision, which gateways must reach and from which timeouts count.
+    return _commit(round_, move, "now include further epochs", placements, move, move)
+
+
+def _is_served(view: ClusterView, move: Move, part: _Part) -> bool:
+    """Return whether the epoch can be queried without the source, or is not visible yet."""
+    if part.epoch.state in OPEN_STATES:
+        return True
+
+    def serves(worker: WorkerId) -> bool:
+        is_loaded = view.ready_shards(worker).issuperset(part.placement.shards_on(worker))
+        return is_loaded and plan_serving(view, part.epoch, part.placement, worker) is not None
+
+    if not part.is_everywhere:
+        return all(map(serves, set(part.targets.values())))
+    # The moved shards are joined with this dataset on their new hosts.
+    if not all(serves(worker) for worker in move.targets if worker in part.placement.by_host):
+        return False
+    return not move.empties_source or any(map(serves, staying_hosts(view, part.placement)))
+
+
+def _hand_over(round_: Round, move: Move, parts: Sequence[_Part]) -> Commit | None:
+    """Return the next commit of a move whose targets serve all shards."""
+    view = round_.view
+    if cut_off := set(view.names(UNREACHABLE)).intersection(move.targets):
+        failure = f"a gateway cannot reach host {min(cut_off)}"
+        return _cancel(round_, move, parts, failure, failure=failure)
+    if move.state is MoveState.COPYING:
+        if failure := next(_differences(view, move, parts), ""):
+            return _cancel(round_, move, parts, failure, failure=failure)
+        if any(_awaits_rollups(round_, move, part) for part in parts):
+            return None
+        return _set_state(round_, move, MoveState.SWITCHING, "are served by their new hosts")
+    if move.state is MoveState.SWITCHING:
+        entry = view.get(move.path)
+        assert entry is not None
+        if any(g.revision_for(move.tenant) < entry.mod_revision for g in view.records(Gateway)):
+            return None
+        if failure := next(_unreached(view, move, parts), ""):
+            is_late = round_.ages.exceeds(move.path, round_.settings.validate_seconds)
+            return _cancel(round_, move, parts, failure, failure=failure) if is_late else None
+    return _drop(round_, move, parts, "every gateway routes to the new hosts")
+
+
+def _unreached(view: ClusterView, move: Move, parts: Sequence[_Part]) -> Iterator[str]:
+    """Yield a message for each new executor that a gateway's probes have not reached."""
+    gateways = [gateway for gateway in view.records(Gateway) if gateway.probed_revision]
+    for part in (part for part in parts if part.epoch.state not in OPEN_STATES):
+        for target in sorted(set(part.targets.values())):
+            plan = plan_serving(view, part.epoch, part.placement, target)
+            entry = view.get(executor_path(target, move.tenant, plan.generation)) if plan else None
+            assert plan is not None, "the targets serve all shards"
+            assert entry is not None
+            for gateway in gateways:
+                is_probed = gateway.probed_revision >= entry.create_revision
+                if not is_probed or not gateway.reaches(plan.executor_id):
+                    yield f"{gateway.gateway} cannot reach the new executor on host {target}"
+
+
+def _differences(view: ClusterView, move: Move, parts: Sequence[_Part]) -> Iterator[str]:
+    """Yield a message for each new replica whose rows differ from those on the source."""
+    for part in parts:
+        for shard_id, target in part.targets.items():
+            pair = (r for r in view.ready_replicas(shard_id) if r.worker in (move.source, target))
+            if len({replica.row_checksum for replica in pair}) > 1:
+                yield (
+                    f"host {target} loaded different rows of shard {shard_id} of {part.epoch}; "
+                    "the dataset's row filter must be deterministic"
+                )
+
+
+def _awaits_rollups(round_: Round, move: Move, part: _Part) -> bool:
+    """Return whether a target is still building or attaching rollup files that the source has."""
+    view, epoch = round_.view, part.epoch
+    record = view.rollups(epoch.dataset_id, epoch.number)
+    if record is None or epoch.state is not EpochState.READY:
+        return False
+    needed = defaultdict[WorkerId, list[ShardId]](list)
+    for stored in record.rollups:
+        for shard_id, file in stored.by_id.items():
+            if move.source in file.ready and file.base in part.targets:
+                needed[part.targets[file.base]].append(shard_id)
+    for target, files in needed.items():
+        plan = plan_serving(view, epoch, part.placement, target)
+        is_attached = plan is not None and attachments_of(epoch, files) <= plan.attached
+        if not is_attached and not _is_idle(round_, target, round_.settings.validate_seconds):
+            return True
+    return False
+
+
+def _is_idle(round_: Round, worker: WorkerId, seconds: float) -> bool:
+    replicas = round_.view.records(Replica, worker)
+    is_loading = any(replica.state is ReplicaState.LOADING for replica in replicas)
+    return not is_loading and round_.ages.of_host(worker) > seconds
+
+
+def _end_if_failed(round_: Round, move: Move, parts: Sequence[_Part]) -> Commit | None:
+    """Return a commit that ends the move if a target cannot serve its shards, or None."""
+    view, timeout = round_.view, round_.settings.idle_host_seconds
+    failure = ""
+    for part in parts:
+        if failed := _failed_load(round_, part):
+            if part.epoch.state is EpochState.RETAINED and move.cause is MoveCause.DRAIN:
+                because = f"host {move.source} is draining, and no other host could load it"
+                return retire_retained(round_, part.epoch, because)
+            failure = (
+                f"host {failed.worker} could not load shard {failed.shard_id} of {part.epoch}: "
+                f"{failed.error_code}: {failed.reason}"
+            )
+    for target in move.targets:
+        for plan in view.plans_on(target, move.tenant)[-1:]:
+            executor = executor_of(view, plan)
+            if executor is not None and executor.state is ExecutorState.FAILED:
+                failure = f"the executor on host {target} failed to start: {executor.reason}"
+    is_late = not failure and round_.ages.exceeds(move.path, timeout)
+    if is_late and all(_is_idle(round_, target, timeout) for target in move.targets):
+        failure = f"the new hosts have made no progress for {timeout:g} s; check their logs"
+    return _cancel(round_, move, parts, failure, failure=failure) if failure else None
+
+
+def _failed_load(round_: Round, part: _Part) -> Replica | None:
+    entry = round_.view.get(part.placement.path)
+    assert entry is not None
+    incoming = replace(part.placement, hosts=tuple((s, (w,)) for s, w in part.targets.items()))
+    placement = Versioned(incoming, entry.create_revision, entry.mod_revision)
+    return replica_failure(round_.view, placement, round_.settings.load_attempts)
+
+
+def _set_state(round_: Round, move: Move, state: MoveState, action: str) -> Commit:
+    changed = replace(move, state=state)
+    return _commit(round_, move, action, (), changed, changed)
+
+
+def _drop(round_: Round, move: Move, parts: Sequence[_Part], because: str) -> Commit:
+    placements = [new for part in parts if (new := part.without_source(move)) != part.placement]
+    unfinished = replace(move, state=MoveState.DROPPING)
+    return _commit(round_, move, f"have moved: {because}", placements, unfinished, None)
+
+
+def _cancel(
+    round_: Round, move: Move, parts: Sequence[_Part], because: str, *, failure: str = ""
+) -> Commit:
+    """Return the commit that removes the new replicas. With a `failure`, retries are delayed."""
+    undone = ((part, without_replicas(part.placement, part.targets)) for part in parts)
+    placements = [new for part, new in undone if new != part.placement]
+    unfinished = replace(move, state=MoveState.CANCELING, reason=failure[:_REASON_CHARACTERS])
+    finished = replace(unfinished, state=MoveState.FAILED) if failure else None
+    action = f"stay where they are: {because or 'the move was canceled'}"
+    return _commit(round_, move, action, placements, unfinished, finished)
+
+
+def _commit(
+    round_: Round,
+    move: Move,
+    action: str,
+    placements: Sequence[Placement],
+    unfinished: Move,
+    finished: Move | None,
+) -> Commit:
+    """Return a commit that writes as many of `placements` as fit in one transaction.
+
+    The move's record becomes `finished` if all of them fit, and `unfinished` otherwise. If
+    `finished` is None, the record is deleted.
+    """
+    view, batch, size = round_.view, list[Placement](), 0
+    for placement in placements[:_MAX_PLACEMENTS]:
+        size += len(encode(placement))
+        if batch and size > _MAX_BYTES:
+            break
+        batch.append(placement)
+    after = finished if len(batch) == len(placements) else unfinished
+    changes: list[Put | Delete] = [Put(placement) for placement in batch]
+    if after != view.find(Move, move.path):
+        changes.append(Delete(move.path) if after is None else Put(after))
+    targets = f" (to {', '.join(move.targets)})" if move.targets else ""
+    return round_.commit(
+        f"the replicas of tenant {move.tenant} on {move.source}{targets} {action}",
+        (
+            move.path,
+            UnchangedUnder((Move.KIND, move.tenant), view.revision),
+            quotas_unchanged(view),
+            *(placement.path for placement in batch),
+            *(epoch_path(placement.dataset_id, placement.epoch) for placement in batch),
+            *(host_is_same(view, worker) for worker in (move.source, *move.targets)),
+        ),
+        *changes,
+    )

@@ -1,0 +1,48 @@
+"""Run the given roles with the settings that `ACCEL_CONFIG` names.
+
+`accel-dask serve` replaces itself with this program, and the program starts one copy of itself for
+each process that it supervises.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import signal
+import sys
+
+from accel_dask.config import Role, load_settings
+from accel_dask.errors import AccelError
+from accel_dask.system.logs import configure_logging
+
+log = logging.getLogger("accel_dask.service")
+
+
+def main() -> int:
+    """Run until a signal arrives. Return 1 if the roles cannot be started."""
+    # An ignored signal stays ignored in the program that replaces this one, so a request to reload
+    # cannot kill a process that has not installed its handler yet.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: sys.exit(0))
+    parser = argparse.ArgumentParser(prog="python -m accel_dask.service", description=__doc__)
+    parser.add_argument("roles", nargs="*", type=Role, help="default: [serve] roles")
+    parser.add_argument("--process", help="run only this process, such as etcd or gateway-1")
+    options = parser.parse_args()
+    try:
+        settings = load_settings()
+        configure_logging(settings.log, "serve")
+        from accel_dask.system import server_extra  # noqa: F401, I001 - must be imported first
+        from accel_dask.service import launch
+
+        if options.process:
+            launch.become(options.process, settings)
+        launch.serve(options.roles or settings.serve.roles, settings)
+    except AccelError as error:
+        log.error("%s", error)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,262 @@
+"""Starts the processes of a machine's roles.
+
+Each process first waits for what it depends on, and then replaces itself with Dask, etcd or the
+gateway. If the roles need a single process, that process therefore receives signals directly from
+the service manager. If they need several, the first process stays as their supervisor.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import signal
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final, NoReturn, TypeVar
+
+from accel_dask.config import Role, Settings, read_file_bytes
+from accel_dask.errors import ConfigError, OutcomeUnknown, StoreUnavailable
+from accel_dask.metastore.connect import open_store
+from accel_dask.metastore.etcd.binary import clean_environment, find_etcd
+from accel_dask.metastore.records import ensure_meta, get_record
+from accel_dask.model.member import META_PATH
+from accel_dask.service.commands import dask_environment, scheduler_command, worker_command
+from accel_dask.service.etcd_member import member_command, own_peer
+from accel_dask.system.addresses import is_loopback, is_wildcard, own_ip, parse_ip, source_ip
+from accel_dask.system.interruptible import wait_for_signal
+from accel_dask.system.retry import Backoff, retry
+from accel_dask.system.supervisor import ProcessSpec, Supervisor
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+ETCD: Final = "etcd"
+_BACKOFF: Final = Backoff(0.1, 1.0)
+_REMINDER_SECONDS: Final = 30.0
+_EXIT_SECONDS: Final = 30.0
+"""The time that a process gets to exit, in addition to the delays that its settings allow."""
+
+
+def process_groups(roles: Collection[Role], settings: Settings) -> list[tuple[str, ...]]:
+    """Return the names of the processes that `roles` need, grouped in the order of starting."""
+    groups: list[tuple[str, ...]] = []
+    if Role.MASTER in roles and settings.master.etcd_peers:
+        groups.append((ETCD,))
+    groups += [(role.value,) for role in (Role.MASTER, Role.WORKER) if role in roles]
+    if Role.GATEWAY in roles:
+        groups.append(tuple(f"gateway-{index}" for index in range(settings.gateway.processes)))
+    return groups
+
+
+def serve(roles: Collection[Role], settings: Settings) -> None:
+    """Run `roles` until SIGTERM or SIGINT arrives.
+
+    Raises:
+        ConfigError: If there is no role, or the settings do not allow one of the roles to start.
+    """
+    check(roles, settings)
+    groups = process_groups(roles, settings)
+    names = [name for group in groups for name in group]
+    if len(names) == 1:
+        become(names[0], settings)
+    _supervise(groups, settings)
+
+
+def check(roles: Collection[Role], settings: Settings) -> None:
+    """Raise a ConfigError for the mistakes that neither waiting nor a restart would fix."""
+    if not roles:
+        raise ConfigError(
+            "The settings file lists no roles. Name a role, as in `accel-dask serve worker`, or "
+            "set [serve] roles."
+        )
+    for section in ("store", "dask"):
+        for name in ("ca_file", "cert_file", "key_file"):
+            if file := getattr(getattr(settings, section), name):
+                read_file_bytes(file, f"{section}.{name}")
+    for role, host in ((Role.MASTER, settings.master.host), (Role.WORKER, settings.host.host)):
+        if role in roles and not settings.dask.cert_file and not is_loopback(host):
+            raise ConfigError(
+                f"The {role} would listen on {host} without TLS, so anyone who can connect could "
+                "run code on this machine. Set the certificates in [dask]. `accel-dask cluster "
+                "init` creates them."
+            )
+    if Role.MASTER in roles and settings.master.etcd_peers:
+        _check_etcd(settings)
+
+
+def _check_etcd(settings: Settings) -> None:
+    if not settings.store.cert_file:
+        raise ConfigError(
+            "master.etcd_peers is set, but [store] has no certificate for the etcd member. Set "
+            "ca_file, cert_file and key_file in [store]."
+        )
+    find_etcd()
+    directory = Path(settings.master.data_dir)
+    try:
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        if not os.access(directory, os.W_OK):
+            raise PermissionError("Permission denied")
+    except OSError as error:
+        raise ConfigError(
+            f"Cannot write to {directory} (master.data_dir): {error}. Create the directory for "
+            "the user that runs accel-dask, or choose another directory."
+        ) from error
+
+
+def become(name: str, settings: Settings) -> NoReturn:
+    """Wait until the process called `name` can start, and then replace this process with it."""
+    os.umask(0o077)
+    if name == ETCD:
+        _become_etcd(settings)
+    if name == Role.MASTER:
+        _become_master(settings)
+    if name == Role.WORKER:
+        _become_worker(settings)
+    _become_gateway(settings, int(name.removeprefix("gateway-")))
+
+
+def _become_etcd(settings: Settings) -> NoReturn:
+    master = settings.master
+    peer = _wait_for("this machine's entry in master.etcd_peers", lambda: own_peer(master))
+    ip = master.host if is_wildcard(master.host) else _ip_of("master.host", master.host, settings)
+    log.info("Starting the etcd member at %s.", peer)
+    logging.disable(logging.WARNING)  # `check` has already logged the warning about the version.
+    _execute(member_command(find_etcd(), settings, peer, ip), clean_environment(os.environ))
+
+
+def _become_master(settings: Settings) -> NoReturn:
+    master = settings.master
+    ip = _ip_of("master.host", master.host, settings)
+    for setting, port in (("port", master.port), ("http_port", master.http_port)):
+        try:  # Dask would move its web pages to a random port, where no probe finds them.
+            family = socket.AF_INET6 if ":" in ip else socket.AF_INET
+            socket.create_server((ip, port), family=family).close()
+        except OSError as error:
+            raise ConfigError(
+                f"Cannot listen on port {port} of {ip} (master.{setting}): {error}. Stop the "
+                "program that uses the port, or choose another port."
+            ) from error
+    with open_store(settings.store) as store:
+        _wait_for("etcd", lambda: ensure_meta(store))
+    environ = {**os.environ, **dask_environment(settings.dask)}
+    _execute(scheduler_command(master, settings.dask, ip), environ)
+
+
+def _become_worker(settings: Settings) -> NoReturn:
+    ip = _ip_of("host.host", settings.host.host, settings)
+    _wait_for_cluster(settings)
+    # Dask requires a scheduler address. The host agent replaces this one with the leader's.
+    address = f"{'tls' if settings.dask.cert_file else 'tcp'}://127.0.0.1:1"
+    environ = {**os.environ, **dask_environment(settings.dask)}
+    if is_wildcard(settings.host.host):
+        environ["ACCEL_HOST_HOST"] = ip
+    _execute(worker_command(settings.host, address, ip), environ)
+
+
+def _become_gateway(settings: Settings, index: int) -> NoReturn:
+    gateway, environ = settings.gateway, dict(os.environ)
+    ip = _ip_of("gateway.host", gateway.host, settings)
+    if is_wildcard(gateway.host) and not gateway.advertised_host:
+        environ["ACCEL_GATEWAY_ADVERTISED_HOST"] = ip
+    _wait_for_cluster(settings)
+    _execute((sys.executable, "-m", "flightsql_gateway", f"--process={index}"), environ)
+
+
+def _wait_for_cluster(settings: Settings) -> None:
+    """Wait until etcd responds and a master has created the cluster's records."""
+    with open_store(settings.store) as store:
+
+        def check_created() -> None:
+            if get_record(store, META_PATH) is None:
+                raise OSError(f"no master has started yet with the prefix {settings.store.prefix}")
+
+        _wait_for("the cluster", check_created)
+
+
+def _ip_of(setting: str, host: str, settings: Settings) -> str:
+    """Return the IP address at which other machines reach a process that listens on `host`.
+
+    A name may take a while to resolve to this machine, for example after a container has started.
+    """
+    if is_wildcard(host):
+        return _wait_for("a route to etcd", lambda: source_ip(settings.store.endpoints))
+    if parse_ip(host) is not None:
+        try:
+            return own_ip(host)
+        except OSError as error:
+            raise ConfigError(
+                f"Cannot use {setting}: {error}. Check that this is the settings file of this "
+                "machine."
+            ) from error
+    ip = _wait_for(f"the name {host} ({setting})", lambda: own_ip(host))
+    if is_loopback(ip) and not is_loopback(host):
+        raise ConfigError(
+            f"The name {host} ({setting}) resolves to {ip} on this machine, which other machines "
+            "cannot reach. Correct the entry in /etc/hosts, or use an IP address."
+        )
+    return ip
+
+
+def _wait_for(what: str, attempt: Callable[[], T]) -> T:
+    """Call `attempt` until it succeeds, and log the reason for the wait from time to time."""
+    logged_at = -math.inf
+
+    def remind(error: Exception) -> bool:
+        nonlocal logged_at
+        if time.monotonic() - logged_at >= _REMINDER_SECONDS:
+            logged_at = time.monotonic()
+            log.warning("Waiting for %s: %s", what, error)
+        return True
+
+    failures = (OSError, StoreUnavailable, OutcomeUnknown)
+    return retry(attempt, on=failures, should_retry=remind, backoff=_BACKOFF)
+
+
+def _execute(argv: Sequence[str], environ: Mapping[str, str]) -> NoReturn:
+    os.execve(argv[0], list(argv), environ)  # noqa: S606 - the program is Python or etcd
+
+
+def _supervise(groups: Sequence[tuple[str, ...]], settings: Settings) -> None:
+    """Keep the processes running until a signal arrives, and then stop the groups in reverse order.
+
+    A process that keeps exiting is restarted indefinitely, so that it does not take down the
+    machine's other roles.
+    """
+    names = [name for group in groups for name in group]
+    supervisor, stop = Supervisor(None), threading.Event()
+
+    def reload(*_: object) -> None:
+        for name in names:
+            if name != ETCD:  # etcd reads its certificate for every connection.
+                supervisor.send(name, signal.SIGHUP)
+
+    signal.signal(signal.SIGHUP, reload)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: stop.set())
+    log.info("Starting %s.", ", ".join(names))
+    for name in names:
+        argv = (sys.executable, "-m", "accel_dask.service", f"--process={name}")
+        supervisor.start(ProcessSpec(name=name, argv=argv, stop_seconds=_limit(name, settings)))
+    wait_for_signal(stop)
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # A second Ctrl-C kills all processes.
+    for group in reversed(groups):
+        log.info("Stopping %s.", ", ".join(group))
+        with ThreadPoolExecutor(len(group)) as threads:
+            list(threads.map(supervisor.stop, group))
+    supervisor.close()
+
+
+def _limit(name: str, settings: Settings) -> float:
+    """Return the seconds that a process gets to exit after SIGTERM before it is killed."""
+    if name == Role.WORKER:
+        return settings.host.drain_seconds + _EXIT_SECONDS
+    if name.startswith(Role.GATEWAY):
+        return settings.gateway.shutdown_delay_seconds + _EXIT_SECONDS
+    return _EXIT_SECONDS

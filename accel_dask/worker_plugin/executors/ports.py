@@ -1,0 +1,49 @@
+"""Assigns ports from the range `host.executor_ports` to a host's executors."""
+
+from __future__ import annotations
+
+import errno
+import secrets
+import threading
+
+from accel_dask.errors import ConfigError, ResourceExhausted
+from accel_dask.system.reserved_port import ReservedPort
+
+
+class ExecutorPorts:
+    """The range of ports on which a host's executors listen. Thread-safe.
+
+    Ports are assigned in rotation, so a port is reused as late as possible. Reuse is safe in any
+    case, because a ticket names the executors that may run it.
+    """
+
+    def __init__(self, ports: range) -> None:
+        self._ports = ports
+        self._lock = threading.Lock()
+        # A random start keeps a restarted host from reusing the ports of its previous run first.
+        self._next = secrets.randbelow(len(ports))
+
+    def reserve(self, host: str) -> ReservedPort:
+        """Reserve the next free port on the address `host`. The caller must close the reservation.
+
+        Raises:
+            ResourceExhausted: If every port of the range is in use.
+            ConfigError: If this process cannot listen on the address.
+        """
+        ports = self._ports
+        with self._lock:
+            for _ in ports:
+                port, self._next = ports[self._next], (self._next + 1) % len(ports)
+                try:
+                    return ReservedPort(port, host)
+                except OSError as error:
+                    if error.errno not in (None, errno.EADDRINUSE):
+                        raise ConfigError(
+                            f"An executor cannot listen on port {port} of {host}: {error}. Check "
+                            "host.host and host.executor_ports."
+                        ) from error
+        raise ResourceExhausted(
+            f"All {len(ports)} ports of host.executor_ports ({ports[0]}-{ports[-1]}) are in use on "
+            f"{host}. Widen the range. Each tenant needs up to two ports, and more while its "
+            "executors are being replaced."
+        )

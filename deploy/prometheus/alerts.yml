@@ -1,0 +1,178 @@
+# Alert rules for accel-dask. Each `runbook` annotation names a section of the documentation.
+#
+# If one Prometheus server scrapes several clusters, give their targets different values of the
+# label `cluster` or `namespace`.
+groups:
+  # The conditions that `accel-dask status` reports. Every master exposes them. Each condition
+  # matches exactly one of these rules.
+  - name: accel-dask-conditions
+    rules:
+      - alert: AccelQueriesUnavailable
+        expr: max by (cluster, namespace, code, subject) (accel_condition{severity="error"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.subject }} cannot serve some queries ({{ $labels.code }})."
+          runbook: docs/how-to/respond-to-alerts.md#accelqueriesunavailable
+
+      - alert: AccelEtcdNoQuorum
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code="ETCD_NO_QUORUM"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "etcd has no quorum. Queries still run, but nothing can be published or repaired."
+          runbook: docs/how-to/respond-to-alerts.md#acceletcdnoquorum
+
+      - alert: AccelGracePeriod
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code="DATASET_IN_GRACE_PERIOD"})
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.subject }} is served by hosts that cannot reach etcd, and will soon be unavailable."
+          runbook: docs/how-to/respond-to-alerts.md#accelgraceperiod
+
+      - alert: AccelWrongResult
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code="WRONG_RESULT"})
+        labels:
+          severity: critical
+        annotations:
+          summary: "A cached result or rollup of {{ $labels.subject }} was wrong and has been disabled."
+          runbook: docs/how-to/respond-to-alerts.md#accelwrongresult
+
+      - alert: AccelEtcdMemberDown
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code="ETCD_MEMBER_DOWN"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.subject }} has failed."
+          runbook: docs/how-to/respond-to-alerts.md#acceletcdmemberdown
+
+      - alert: AccelLoadsBlocked
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code=~"NO_LEADER|HOST_DETACHED"})
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.subject }} has a problem that affects loading ({{ $labels.code }})."
+          runbook: docs/how-to/respond-to-alerts.md#accelloadsblocked
+
+      - alert: AccelGatewayMissing
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code=~"GATEWAY_LOST|GATEWAY_UNREGISTERED"})
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.subject }} is not registered ({{ $labels.code }})."
+          runbook: docs/how-to/respond-to-alerts.md#accelgatewaymissing
+
+      - alert: AccelHostUnreachable
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code="HOST_UNREACHABLE"})
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A gateway cannot reach {{ $labels.subject }}."
+          runbook: docs/how-to/respond-to-alerts.md#accelhostunreachable
+
+      - alert: AccelReplicasMissing
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code="REPLICAS_MISSING"})
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.subject }} has fewer replicas than it needs."
+          runbook: docs/how-to/respond-to-alerts.md#accelreplicasmissing
+
+      - alert: AccelCertificateProblem
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code=~"CERTIFICATE_EXPIRING|RELOAD_FAILED"})
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.subject }} has a problem with a certificate or token ({{ $labels.code }})."
+          runbook: docs/how-to/respond-to-alerts.md#accelcertificateproblem
+
+      - alert: AccelDataStale
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code=~"PUBLISH_FAILED|PUBLISH_WAITING|PUBLISH_LATE|POLL_FAILED"})
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.subject }} is not receiving new data ({{ $labels.code }})."
+          runbook: docs/how-to/respond-to-alerts.md#acceldatastale
+
+      - alert: AccelOtherWarning
+        expr: |-
+          max by (cluster, namespace, code, subject) (accel_condition{
+            severity="warning",
+            code!~"ETCD_NO_QUORUM",
+            code!~"DATASET_IN_GRACE_PERIOD",
+            code!~"WRONG_RESULT",
+            code!~"ETCD_MEMBER_DOWN",
+            code!~"NO_LEADER|HOST_DETACHED",
+            code!~"GATEWAY_LOST|GATEWAY_UNREGISTERED",
+            code!~"HOST_UNREACHABLE",
+            code!~"REPLICAS_MISSING",
+            code!~"CERTIFICATE_EXPIRING|RELOAD_FAILED",
+            code!~"PUBLISH_FAILED|PUBLISH_WAITING|PUBLISH_LATE|POLL_FAILED"
+          })
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.subject }} needs attention ({{ $labels.code }})."
+          runbook: docs/how-to/respond-to-alerts.md#accelotherwarning
+
+  # Each process reports these metrics itself, so they do not depend on etcd or on a leader.
+  - name: accel-dask-processes
+    rules:
+      - alert: AccelNoMasterMetrics
+        expr: absent(accel_master_is_leader)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No master is being scraped, so most other alerts cannot fire."
+          runbook: docs/how-to/respond-to-alerts.md#accelnomastermetrics
+
+      - alert: AccelProcessDown
+        expr: up{job=~".*accel.*"} == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped."
+          runbook: docs/how-to/respond-to-alerts.md#accelprocessdown
+
+      - alert: AccelProcessNotReady
+        expr: accel_ready == 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.role }} at {{ $labels.instance }} is not ready."
+          runbook: docs/how-to/respond-to-alerts.md#accelprocessnotready
+
+      - alert: AccelMetastoreContactLost
+        expr: accel_metastore_silence_seconds > 30
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.role }} at {{ $labels.instance }} cannot reach etcd."
+          runbook: docs/how-to/respond-to-alerts.md#accelmetastorecontactlost
+
+      - alert: AccelQueriesRejected
+        expr: |-
+          sum by (cluster, namespace, tenant) (rate(accel_gateway_shed_total[5m]))
+          / sum by (cluster, namespace, tenant) (rate(accel_gateway_queries_total[5m])) > 0.05
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 5% of the queries of tenant {{ $labels.tenant }} are rejected at its concurrency limit."
+          runbook: docs/how-to/respond-to-alerts.md#accelqueriesrejected

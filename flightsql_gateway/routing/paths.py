@@ -1,0 +1,231 @@
+"""Remembers which executors a gateway can reach, and chooses the executors to probe next.
+
+A cluster can have thousands of executors, so the regular probes cover only a sample of each host.
+An executor is also probed when it starts, and when a query fails to reach it.
+
+This module uses no locks, threads or clocks; `prober.py` adds them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import Enum, auto
+from itertools import islice
+from typing import Final, NamedTuple
+
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.ids import ExecutorId, Revision, WorkerId
+from accel_dask.model.reachability import ProbeReply
+from accel_dask.model.serving.executor import Executor, ExecutorState
+
+_HOST_FAILURES: Final = 3
+"""If this many reachable executors of a host fail in a row, all of its executors count as failed.
+"""
+_PROBES_PER_HOST: Final = 4
+"""The maximum number of concurrent probes of one host."""
+
+
+class PathState(Enum):
+    """The result of the latest probe of an executor."""
+
+    PENDING = auto()
+    """The executor has not been probed yet."""
+    REACHED = auto()
+    EXPIRED = auto()
+    """The executor responds, but it rejects all queries."""
+    FAILED = auto()
+
+
+@dataclass(slots=True, eq=False)
+class Target:
+    """One executor process, and the state of the gateway's path to it."""
+
+    executor: Executor
+    state: PathState = PathState.PENDING
+
+    @property
+    def is_unreachable(self) -> bool:
+        return self.state in {PathState.EXPIRED, PathState.FAILED}
+
+
+class PathReport(NamedTuple):
+    """The values for the fields of the same names in the gateway's metastore record."""
+
+    probed_revision: Revision
+    unreachable: tuple[WorkerId, ...]
+    unreached: tuple[ExecutorId, ...]
+
+
+class _Host:
+    def __init__(self) -> None:
+        self.targets: dict[ExecutorId, Target] = {}
+        """The host's executors, least recently probed first."""
+        self.due: dict[Target, None] = {}
+        self.probing: set[Target] = set()
+        self.failures = 0
+
+    def sample(self, *, is_unreachable: bool, count: int = 1) -> Iterable[Target]:
+        """Return the least recently probed executors that are, or are not, unreachable."""
+        idle = (target for target in self.targets.values() if target not in self.probing)
+        return islice((one for one in idle if one.is_unreachable == is_unreachable), count)
+
+    def schedule(self, targets: Iterable[Target]) -> None:
+        self.due.update(dict.fromkeys(targets))
+
+    @property
+    def is_unreachable(self) -> bool:
+        targets = self.targets.values()
+        is_reached = any(target.state is PathState.REACHED for target in targets)
+        return not is_reached and any(target.is_unreachable for target in targets)
+
+
+class Paths:
+    """The state of a gateway's paths to all executors. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self.last_change = 0
+        """The greatest `ProbeReply.last_change` that any executor has reported."""
+        self.version = 0
+        """A counter that increases whenever the state of a path changes."""
+        self.has_settled = False
+        """Whether the executors that existed at startup have been probed."""
+        self._view = ClusterView(0, {})
+        self._lost: dict[ExecutorId, Executor] = {}
+        self._hosts: dict[WorkerId, _Host] = {}
+        self._unreached: dict[ExecutorId, Target] = {}
+        self._counts: Counter[PathState] = Counter()
+
+    def follow(self, view: ClusterView, lost: Iterable[Executor] = ()) -> bool:
+        """Track the READY executors of `view`, and the unregistered executors in `lost`.
+
+        Return whether the set of executors may have changed.
+        """
+        before, self._lost = self._lost, {executor.executor_id: executor for executor in lost}
+        changed: dict[ExecutorId, Executor | None] = dict.fromkeys(before.keys() - self._lost)
+        for _, was, now in view.changes_since(self._view, Executor):
+            entry = now or was
+            assert entry is not None
+            key, is_ready = entry.record.executor_id, entry.record.state is ExecutorState.READY
+            changed[key] = entry.record if now and is_ready else self._lost.get(key)
+        self._view = view
+        for key, executor in changed.items():
+            self._replace(key, executor)
+        self.has_settled |= not self._counts[PathState.PENDING]
+        return bool(changed)
+
+    def _replace(self, key: ExecutorId, executor: Executor | None) -> None:
+        host = self._hosts.setdefault(key.worker, _Host())
+        old = host.targets.get(key)
+        if old and executor and _process_of(old.executor) == _process_of(executor):
+            return
+        if executor is not None:
+            # Queries would each wait for a timeout if they were sent to a host that is known to be
+            # unreachable before the first probe of its new executor has failed.
+            new = Target(executor, PathState.FAILED if host.is_unreachable else PathState.PENDING)
+            host.targets[key] = self._unreached[key] = new
+            host.due = {new: None, **host.due}
+            self._counts[new.state] += 1
+        elif old is not None:
+            del host.targets[key]
+            self._unreached.pop(key, None)
+        if old is not None:
+            host.due.pop(old, None)
+            self._counts[old.state] -= 1
+        if (old and old.state is not PathState.REACHED) or (executor and new.is_unreachable):
+            self.version += 1
+        if not host.targets:
+            del self._hosts[key.worker]
+
+    def schedule_samples(self) -> None:
+        """Schedule a probe of one reachable and one unreachable executor on each host."""
+        for host in self._hosts.values():
+            host.schedule(host.sample(is_unreachable=False))
+            host.schedule(host.sample(is_unreachable=True))
+
+    def suspect(self, address: str) -> None:
+        """Schedule a probe of the executor at `address`, because a query has failed to reach it."""
+        for host in self._hosts.values():
+            host.schedule(
+                target
+                for target in host.targets.values()
+                if target.executor.address == address and not target.is_unreachable
+            )
+
+    def take_due(self) -> list[Target]:
+        """Return the executors to probe now. The caller must pass each result to `record`."""
+        taken = []
+        for host in self._hosts.values():
+            while host.due and len(host.probing) < _PROBES_PER_HOST:
+                target = next(iter(host.due))
+                del host.due[target]
+                if target not in host.probing:
+                    host.probing.add(target)
+                    taken.append(target)
+        return taken
+
+    def record(self, target: Target, reply: ProbeReply | None) -> None:
+        """Store the result of a probe. `reply` is None if the executor did not respond."""
+        state = PathState.FAILED
+        if reply is not None:
+            self.last_change = max(self.last_change, reply.last_change)
+            state = PathState.EXPIRED if reply.has_expired else PathState.REACHED
+        key = target.executor.executor_id
+        if (host := self._hosts.get(key.worker)) is None:
+            return
+        host.probing.discard(target)
+        if host.targets.get(key) is not target:
+            return  # The executor was replaced during the probe.
+        host.targets[key] = host.targets.pop(key)
+        if state is PathState.REACHED:
+            if target.is_unreachable:
+                host.schedule(host.sample(is_unreachable=True, count=len(host.targets)))
+                host.due.pop(target, None)
+            host.failures = 0
+        # A firewall may block only the ports of new executors. Their failures therefore imply
+        # nothing about the executors that the gateway has already reached.
+        elif target.state is PathState.REACHED or not self.has_settled:
+            host.failures += 1
+            if host.failures >= _HOST_FAILURES:
+                host.due.clear()
+                for other in host.targets.values():
+                    self._set(other, state)
+            elif host.failures == 1:
+                host.schedule(host.sample(is_unreachable=False, count=_HOST_FAILURES - 1))
+                host.due.pop(target, None)
+        self._set(target, state)
+        self.has_settled |= not self._counts[PathState.PENDING]
+
+    def _set(self, target: Target, state: PathState) -> None:
+        if state is not target.state:
+            self._counts[target.state] -= 1
+            self._counts[state] += 1
+            target.state = state
+            self.version += 1
+            if state is PathState.REACHED:
+                del self._unreached[target.executor.executor_id]
+            else:
+                self._unreached[target.executor.executor_id] = target
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether there are executors, and none of them responds."""
+        return 0 < self._counts[PathState.FAILED] == self._counts.total()
+
+    def unreachable(self) -> frozenset[ExecutorId]:
+        """Return the executors that queries should avoid."""
+        return frozenset(key for key, target in self._unreached.items() if target.is_unreachable)
+
+    def report(self) -> PathReport:
+        """Return the state of all paths, for the gateway's metastore record."""
+        if not self.has_settled:
+            return PathReport(Revision(0), (), ())
+        workers = {key.worker for key in self._unreached}
+        hosts = {worker for worker in workers if self._hosts[worker].is_unreachable}
+        others = sorted(key for key in self._unreached if key.worker not in hosts)
+        return PathReport(self._view.revision, tuple(sorted(hosts)), tuple(others))
+
+
+def _process_of(executor: Executor) -> tuple[str, str]:
+    return executor.address, executor.incarnation

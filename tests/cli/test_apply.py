@@ -1,0 +1,590 @@
+"""`apply`, `diff` and `export` against an in-memory metastore."""
+
+from __future__ import annotations
+
+import json
+import re
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any
+
+import jsonschema
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+import typer
+import yaml
+from click.testing import Result
+from docs_site.reference import SCHEMA, schema_text
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from memory_store import MemoryStore
+from simulated_world import World, make_dataset
+from typer.testing import CliRunner
+
+from accel_dask import admin
+from accel_dask.admin import configuration
+from accel_dask.admin.configuration import DATASET_STATE, Policy, declared_records
+from accel_dask.cli import connection, local_cluster
+from accel_dask.cli.apply import commands
+from accel_dask.cli.apply import settings as file_settings
+from accel_dask.cli.apply.schema import json_schema
+from accel_dask.errors import ConcurrentChange, InvalidFiles
+from accel_dask.metastore.base import Transaction
+from accel_dask.metastore.records import delete_record, put_record, read_view
+from accel_dask.model.datasets.dataset import (
+    ColdPolicy,
+    Dataset,
+    Hold,
+    PublishRequest,
+    Rollup,
+    SourceSpec,
+    Spread,
+)
+from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.tenant import MIB, Quota, Tenant, User, hash_token
+
+ROOT = Path(__file__).parents[2]
+ACME = TenantId("acme")
+ORDERS = DatasetId(ACME, "orders")
+TOKEN = "s3cr3t-0123456789abcdef0123456789abcdef"
+FILE = """\
+tenants:
+  acme:
+    quota: {memory_bytes_per_host: 2GiB, deadline_ms: 30s}
+    users:
+      ann: {token_env: ANN_TOKEN}
+      bob:
+    datasets:
+      orders:
+        source: {connector: parquet, path: data/orders, hive: no}
+        sort_by: [day, city]
+        poll: 5m
+"""
+VALIDATOR = jsonschema.Draft7Validator(json_schema())
+APP = typer.Typer()  # Building all commands for every call would take most of the tests' time.
+for command in (commands.apply, commands.diff, commands.export, local_cluster.up):
+    APP.command()(command)
+
+
+class Site:
+    """An in-memory cluster, and a directory for files."""
+
+    def __init__(self, store: MemoryStore, directory: Path) -> None:
+        self.store, self.directory = store, directory
+
+    def run(self, *arguments: object) -> Result:
+        with pytest.MonkeyPatch.context() as patched:
+            patched.setattr(connection, "cluster_store", lambda _: nullcontext(self.store))
+            patched.setenv("ACCEL_CONFIG", "elsewhere.toml")
+            return CliRunner().invoke(APP, [str(argument) for argument in arguments])
+
+    def write(self, text: str, name: str = "tenants.yaml") -> Path:
+        file = self.directory / name
+        file.parent.mkdir(exist_ok=True)
+        file.write_text(text)
+        return file
+
+    def try_apply(self, text: str, *options: object) -> Result:
+        return self.run("apply", "-f", self.write(text), "--no-check", "--no-wait", *options)
+
+    def apply(self, text: str, *options: object) -> str:
+        done = self.try_apply(text, *options)
+        assert done.exit_code == 0, (done.output, done.exception)
+        return done.output
+
+    def diff(self, text: str, *options: object) -> Result:
+        return self.run("diff", "-f", self.write(text), "--no-check", *options)
+
+    @property
+    def records(self) -> list[Any]:
+        return declared_records(read_view(self.store), Policy())
+
+    @property
+    def revision(self) -> int:
+        return read_view(self.store).revision
+
+    def user(self, name: str) -> User:
+        return next(user for user in read_view(self.store).records(User) if user.name == name)
+
+    def dataset(self) -> Dataset:
+        return admin.find_dataset(read_view(self.store), ORDERS)
+
+    def take_requests(self) -> list[str]:
+        requests = list(read_view(self.store).records(PublishRequest))
+        for request in requests:
+            delete_record(self.store, request.path)
+        return [request.name for request in requests]
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    monkeypatch.setenv("ANN_TOKEN", TOKEN)
+    with MemoryStore() as store:
+        yield Site(store, tmp_path)
+
+
+def reported(result: Result) -> list[tuple[int, str]]:
+    """Return the line and the last key of each error."""
+    assert isinstance(result.exception, InvalidFiles), (result.output, result.exception)
+    found = re.findall(
+        r"^\S+\.yaml:(\d+): (?:(tenants\S*): )?", str(result.exception), re.MULTILINE
+    )
+    return [(int(line), keys.rpartition(".")[2]) for line, keys in found]
+
+
+# Export, then apply
+
+NAMES = st.sampled_from(["a", "no", "null", "on", "y", "e1", "orders", "x_1"])
+TEXTS = st.sampled_from(["no", "010", "~", "1e3", "a, b", " a", "é #:", "a\nb", "<<", "2025-01-01"])
+TEXTS |= st.text(st.characters(codec="utf-8", exclude_characters="/"), min_size=1, max_size=6)
+SIZES = st.integers(1, 2**40) | st.sampled_from([1000, 1024, 3 * MIB, 5 * 10**9])
+SECONDS = st.floats(1e-6, 1e7) | st.sampled_from([60.0, 90.0, 7200.0, 86400.0])
+LISTS = st.lists(TEXTS, max_size=3).map(tuple)
+
+
+def spec(kind: type, name: st.SearchStrategy[Any], **options: Any) -> st.SearchStrategy[Any]:
+    required, optional = options.pop("required"), options.pop("optional")
+    pairs = st.fixed_dictionaries(required, optional=optional).map(
+        lambda d: tuple(sorted(d.items()))
+    )
+    return st.builds(kind, **{fields(kind)[0].name: name}, options=pairs, **options)
+
+
+ROLLUPS = st.builds(
+    Rollup,
+    name=NAMES,
+    dimensions=st.sampled_from([(), ("city",), ("date_trunc('day', ts)", '"a, b"')]),
+    measures=st.sampled_from([("count(*)",), ("sum(a * (1 - b))", "max(a)")]),
+)
+DATASET_FIELDS = {
+    "source": spec(
+        SourceSpec,
+        st.just("parquet"),
+        required={"path": st.sampled_from(["/data/a", "/data/a/", "s3://lake/*.parquet"])},
+        optional={"schema": TEXTS, "s3.secret-access-key_file": TEXTS},
+    )
+    | spec(
+        SourceSpec,
+        st.just("engine"),
+        required={"uri": st.just("postgresql://reader@db/shop"), "query": TEXTS},
+        optional={"password_env": st.just("ACCEL_SOURCE_SHOP"), "tls_ca_file": TEXTS},
+    ),
+    "columns": LISTS,
+    "row_filter": st.sampled_from([None, "true", "null", "city = 'a: #b'"]),
+    "sort_by": LISTS,
+    "replicas": st.integers(1, 5),
+    "spread": st.sampled_from(Spread),
+    "shard_target_bytes": SIZES,
+    "merged_shard_bytes": st.just(0) | SIZES,
+    "rollups": st.lists(ROLLUPS, max_size=3, unique_by=lambda rollup: rollup.name).map(tuple),
+    "allows_automatic_rollups": st.booleans(),
+    "cold": st.sampled_from(ColdPolicy),
+    "hot_shards": st.none() | st.integers(0, 9),
+    "pin_where": st.sampled_from([None, "true", "day >= '2025-01-01'"]),
+    "guaranteed_bytes": st.integers(0, MIB),
+    "poll_seconds": st.just(0.0) | SECONDS,
+    "max_staleness_seconds": SECONDS,
+    "fallback": st.none()
+    | spec(
+        FallbackSpec,
+        st.just("postgresql"),
+        policy=st.sampled_from(FallbackPolicy),
+        required={"uri": st.just("postgresql://db:5432/shop")},
+        optional={"password_env": st.just("ACCEL_ENGINE_PG"), "pool_size": st.just("4")},
+    ),
+    "epoch_set": st.just("") | NAMES,
+    "watermark": st.just("") | TEXTS,
+    "retain_epochs": st.integers(0, 32),
+    "retain_seconds": st.just(0.0) | SECONDS,
+}
+QUOTA_FIELDS = {field.name: SIZES for field in fields(Quota)} | {
+    "memory_bytes_per_host": st.integers(1024 * MIB, 2**40),
+    "memory_bytes_on_all_hosts": st.integers(1024 * MIB, 2**40),
+    "executor_memory_bytes": st.integers(1, 512 * MIB),
+    "cpu_weight": st.integers(1, 10_000),
+    "result_cache_bytes": st.just(0) | SIZES,
+}
+
+
+def consistent(dataset: Dataset) -> Dataset:
+    """Clear the settings that exclude each other."""
+    unpinned = replace(dataset, pin_where=None, guaranteed_bytes=0)
+    if dataset.cold is ColdPolicy.REFUSE:
+        return replace(unpinned, hot_shards=None)
+    pinned = dataset if dataset.hot_shards is None else unpinned
+    return replace(pinned, retain_epochs=0, retain_seconds=0.0)
+
+
+TENANTS = st.tuples(
+    st.fixed_dictionaries({}, optional=QUOTA_FIELDS),
+    st.lists(TEXTS, max_size=2, unique=True),
+    st.dictionaries(NAMES, st.fixed_dictionaries(DATASET_FIELDS), max_size=2),
+)
+
+
+@pytest.mark.property
+@settings(max_examples=25)
+@given(tenants=st.dictionaries(NAMES, TENANTS, max_size=2))
+def test_export_recreates_the_cluster_and_a_second_apply_writes_nothing(
+    tmp_path_factory: pytest.TempPathFactory, tenants: dict[str, Any]
+) -> None:
+    directory = tmp_path_factory.mktemp("export")
+    with MemoryStore() as first, MemoryStore() as second:
+        for tenant, (quota, users, datasets) in tenants.items():
+            admin.create_tenant(first, tenant, Quota(**quota))
+            for user in users:
+                admin.create_user(first, f"{user}@{tenant}", tenant)
+                admin.rotate_token(first, f"{user}@{tenant}", keep_old_seconds=len(users) - 1)
+            for name, values in datasets.items():
+                dataset = Dataset(tenant=TenantId(tenant), name=name, **values)
+                admin.create_dataset(first, consistent(dataset))
+        original, copy = Site(first, directory), Site(second, directory)
+        hashes = ("--token-hashes", directory / "hashes.json")
+        text = original.run("export", *hashes).stdout
+        VALIDATOR.validate(yaml.safe_load(text))
+        copy.apply(text, *hashes)
+        assert copy.records == original.records
+        revision = copy.revision
+        copy.apply(text, "--prune")
+        assert copy.revision == revision
+
+
+def test_every_field_is_in_the_format_and_in_the_property_test() -> None:
+    def names(record: type) -> set[str]:
+        return {field.name for field in fields(record)}
+
+    declared = names(Dataset) - {"tenant", "name", *DATASET_STATE}
+    settable = {setting.field for setting in file_settings.DATASET.values()}
+    assert declared == settable | set(file_settings.DATASET_SECTIONS), (
+        "Add the field to SETTINGS in cli/dataset/settings.py, or to DATASET_STATE."
+    )
+    assert declared == DATASET_FIELDS.keys()
+    assert names(Quota) == file_settings.QUOTA.keys() == QUOTA_FIELDS.keys()
+    assert names(Rollup) == {"name", *file_settings.ROLLUP}
+    assert names(FallbackSpec) == {"options", *file_settings.FALLBACK}
+    assert names(SourceSpec) == {"connector", "options"}
+    assert names(Tenant) == {"tenant", "quota"}
+    assert names(User) == {"name", "tenant", "token_sha256", "old_tokens", "verifiers"}
+
+
+def test_export_uses_units_and_omits_defaults(site: Site) -> None:
+    site.apply(FILE)
+    source = {"connector": "parquet", "hive": "no", "path": f"{site.directory}/data/orders"}
+    assert yaml.safe_load(site.run("export").stdout)["tenants"]["acme"] == {
+        "quota": {"memory_bytes_per_host": "2GiB", "deadline_ms": "30s"},
+        "users": {"ann": {}, "bob": {}},
+        "datasets": {"orders": {"source": source, "sort_by": ["day", "city"], "poll": "5m"}},
+    }
+
+
+def test_the_published_schema_is_current_and_rejects_mistakes() -> None:
+    assert SCHEMA.read_text() == schema_text(), "Run `make reference` and commit the result."
+    jsonschema.Draft7Validator.check_schema(json.loads(SCHEMA.read_text()))
+    assert VALIDATOR.is_valid(yaml.safe_load(FILE))
+    for right, wrong in (("poll", "pol"), ("5m", "soon"), ("2GiB", "2 gigs"), ("source", "x")):
+        assert not VALIDATOR.is_valid(yaml.safe_load(FILE.replace(right, wrong)))
+
+
+def test_the_example_is_valid(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DASHBOARD_TOKEN", TOKEN)
+    text = (ROOT / "examples" / "tenants.yaml").read_text()
+    VALIDATOR.validate(yaml.safe_load(text))
+    site.apply(text)
+    assert site.diff(text).exit_code == 0
+
+
+# Changes
+
+
+def test_diff_shows_changes_and_has_exit_codes(site: Site) -> None:
+    assert site.diff(FILE).exit_code == 1
+    assert site.records == []
+    site.apply(FILE)
+    assert site.diff(FILE).exit_code == 0
+    changed = site.diff(FILE.replace("poll: 5m", "replicas: 2"))
+    assert changed.exit_code == 1
+    assert "~ dataset acme.orders\n    replicas: 1 -> 2\n    poll: 5m -> 0\n" in changed.output
+    assert site.diff(FILE.replace("poll", "pol")).exit_code == 2
+
+
+def test_only_prune_deletes(site: Site) -> None:
+    site.apply(FILE + "  shop:\n    users: {eve: }\n")
+    before = site.records
+    site.apply("tenants: {acme: {quota: {memory_bytes_per_host: 2GiB, deadline_ms: 30s}}}")
+    assert site.records == before
+    assert site.try_apply("tenants: {acme: }", "--prune").exit_code == 1, "not confirmed"
+    assert isinstance(site.try_apply("", "--prune", "--yes").exception, InvalidFiles)
+    assert site.records == before
+    site.apply("tenants: {acme: }", "--prune", "--yes", "--tenant", "acme")
+    assert [one.path for one in site.records] == [
+        ("tenant", "acme"), ("tenant", "shop"), ("user", "eve"),
+    ]  # fmt: skip
+    site.apply("tenants:", "--prune", "--yes")
+    assert site.records == []
+
+
+def test_holds_and_automatic_rollups_survive(site: Site) -> None:
+    site.apply(FILE)
+    automatic = (Rollup(name="auto", dimensions=(), measures=("count(*)",)),)
+    held = replace(site.dataset(), hold=Hold(snapshot="7", since_ns=1), automatic_rollups=automatic)
+    put_record(site.store, held)
+    assert site.diff(FILE).exit_code == 0
+    site.apply(FILE.replace("5m", "1m"))
+    assert site.dataset() == replace(held, poll_seconds=60)
+    assert "snapshot 7" in site.run("export").stderr
+
+
+def test_files_of_a_directory_are_combined(site: Site) -> None:
+    site.write("x-big: &big {threads: 8, concurrency: 9}\n"
+               "tenants: {acme: {quota: {<<: *big, threads: 3}}}", "all/quota.yml")  # fmt: skip
+    site.write("tenants: {acme: {users: {ann: {token_file: ann}}}}", "all/users.yaml")
+    site.write(TOKEN + "\n", "all/ann")
+    site.write("not: valid", "all/.hidden.yaml")
+    assert site.run("apply", "-f", site.directory / "all").exit_code == 0
+    assert site.records[0].quota == Quota(threads=3, concurrency=9)
+    assert site.user("ann").token_sha256 == hash_token(TOKEN)
+    twice = site.run("apply", "-f", site.directory / "all", "-f", site.write(FILE), "--no-check")
+    assert reported(twice) == [(3, "quota"), (5, "ann")]
+
+
+def test_datasets_are_published_until_they_are_served_with_their_settings(site: Site) -> None:
+    world = World().begin()
+    source = SourceSpec(connector="parquet", options=(("path", "/a"),))
+    dataset = replace(make_dataset(name="orders"), source=source)
+    text = "tenants: {acme: {datasets: {orders: {source: {connector: parquet, path: /a}, %s}}}}"
+    site.apply(text % "")
+    assert site.take_requests() == ["orders"]
+    site.apply(text % "")
+    assert site.take_requests() == ["orders"], "the first request was lost"
+    world.declare(dataset)
+    world.publish(dataset, ["s1"])
+    world.settle()
+    for entry in world.view.entries.values():
+        if entry.record.KIND in {"epoch", "serving"}:
+            put_record(site.store, entry.record)
+    site.apply(text % "poll: 1m, rollups: {all: {measures: count(*)}}")
+    assert site.take_requests() == []
+    site.apply(text % "replicas: 2", "--no-publish")
+    assert site.take_requests() == []
+    site.apply(text % "replicas: 2")
+    assert site.take_requests() == ["orders"]
+
+
+def test_a_quota_can_move_between_tenants_only_if_the_result_fits() -> None:
+    world = World().begin()
+    world.write(Tenant(tenant=TenantId("shop")))
+    for dataset in (make_dataset("acme"), make_dataset("shop")):
+        world.declare(dataset)
+        world.publish(dataset, [f"s-{dataset.tenant}"])
+        world.settle()
+    cpu = 100 * next(iter(world.view.workers.values())).record.cores
+
+    def errors(acme: int, shop: int) -> int:
+        tenants = tuple(
+            replace(one, quota=replace(one.quota, cpu_guarantee_percent=percent))
+            for one, percent in zip(world.view.records(Tenant), (acme, shop), strict=True)
+        )
+        wanted = configuration.Configuration(tenants=tenants)
+        plan = configuration.plan_changes(world.view, wanted, Policy())
+        return len(list(configuration.plan_errors(world.view, plan)))
+
+    assert errors(cpu - 1, 1) == 0
+    assert errors(cpu - 10, cpu - 10) == 2, "each quota would fit on its own"
+
+
+# Errors
+
+
+def test_all_errors_are_reported_with_their_lines_and_nothing_changes(site: Site) -> None:
+    done = site.try_apply("""\
+tenants:
+  good:
+  acme:
+    quota:
+      memory_bytes_per_host: lots
+      threads: 0
+      concurrencyy: 4
+    users:
+      ann: {token_env: UNSET_TOKEN}
+    datasets:
+      orders:
+        source:
+          connector: parquet
+          paht: /data
+        replicas: 0
+        poll: -1
+        hot_shards: 3
+        spread: [a]
+        rollups:
+          daily: {measures: [median(x]}
+        fallback: {engine: oracle}
+        replicas: 2
+      lines: {}
+      2nd: {source: {connector: parquet, path: /a}}
+""")
+    assert reported(done) == [
+        (5, "memory_bytes_per_host"), (6, "threads"), (7, "concurrencyy"), (9, "token_env"),
+        (12, "source"), (14, "paht"), (15, "replicas"), (16, "poll"), (17, "hot_shards"),
+        (18, "spread"), (20, "daily"), (21, "fallback"), (22, "replicas"), (23, "lines"),
+        (24, "2nd"),
+    ]  # fmt: skip
+    assert "'concurrency'" in str(done.exception)
+    assert "'path'" in str(done.exception)
+    assert site.records == []
+
+
+@pytest.mark.parametrize(
+    "text", ["tenants:\n  a: b: c", "\n[1]", "tenants:\n  a: &a {<<: *a}", "tenants:\n  [a]: b"]
+)
+def test_malformed_documents_get_a_line(site: Site, text: str) -> None:
+    assert [line for line, _ in reported(site.try_apply(text))] == [2]
+
+
+def test_sources_are_checked_before_the_first_write(site: Site) -> None:
+    assert reported(site.run("apply", "-f", site.write(FILE.replace(", hive: no", "")))) == [
+        (9, "source")
+    ]
+    (site.directory / "data" / "orders").mkdir(parents=True)
+    pq.write_table(pa.table({"day": [1]}), site.directory / "data" / "orders" / "0.parquet")
+    done = site.run("apply", "-f", site.directory / "tenants.yaml")
+    assert reported(done) == [(8, "orders")]
+    assert "city" in str(done.exception)
+    assert site.records == []
+
+
+def test_up_rejects_a_bad_file_before_it_starts(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ACCEL_HOME", str(site.directory))
+    monkeypatch.setattr(local_cluster, "_detach", lambda: pytest.fail("started"))
+    done = site.run("up", "--detach", "-f", site.write(FILE.replace("5m", "-5")))
+    assert reported(done) == [(11, "poll")]
+
+
+# Secrets
+
+
+def test_tokens_follow_their_references(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.apply(FILE)
+    hashes = ("--token-hashes", site.directory / "hashes.json")
+    site.run("export", *hashes)
+    assert stat.S_IMODE(hashes[1].stat().st_mode) == 0o600
+    rotated = admin.rotate_token(site.store, "bob")
+    monkeypatch.setenv("ANN_TOKEN", TOKEN[::-1])
+    site.apply(FILE, "--keep-old", "1h", *hashes)
+    assert site.user("ann").token_hashes(0) == (hash_token(TOKEN[::-1]), hash_token(TOKEN))
+    assert site.user("bob").token_hashes(0) == (hash_token(rotated),), "a revoked token stays so"
+    monkeypatch.setenv("ANN_TOKEN", "short")
+    assert reported(site.try_apply(FILE)) == [(5, "token_env")]
+
+
+def test_a_user_cannot_move_to_another_tenant(site: Site) -> None:
+    site.apply(FILE)
+    assert reported(site.try_apply("tenants: {shop: {users: {bob: }}}")) == [(1, "bob")]
+
+
+def test_no_output_contains_a_secret(site: Site) -> None:
+    outputs = [site.diff(FILE).output, site.apply(FILE)]
+    options = (
+        ("catalog.header.Authorization", "s3cr3t"),
+        ("catalog_uri", "postgresql://db/catalog?password=s3cr3t"),
+        ("table", "a.b"),
+        ("warehouse", "https://me:s3cr3t@lake"),
+    )
+    source = SourceSpec(connector="iceberg", options=options)  # As an old version stored it.
+    put_record(site.store, replace(site.dataset(), source=source))
+    exported = site.run("export")
+    outputs += [exported.output, site.diff(FILE).output]
+    for wrong in (
+        FILE.replace("token_env: ANN_TOKEN", f"token: {TOKEN}"),
+        FILE.replace("ANN_TOKEN", TOKEN),
+        FILE.replace("token_env: ANN_TOKEN", f"token_env:{TOKEN}"),
+        FILE.replace("ANN_TOKEN}", f"{TOKEN}]"),
+        FILE.replace("hive: no", f"s3.secret-access-key: {TOKEN}"),
+    ):
+        done = site.diff(wrong)
+        assert done.exit_code == 2
+        outputs.append(done.output)
+    assert "s3cr3t" not in "".join(outputs)
+    assert site.user("ann").token_sha256 not in "".join(outputs)
+    site.apply(exported.stdout)
+    variable = site.dataset().source.option("catalog_uri_env")
+    assert variable == "ACCEL_SOURCE_ACME_ORDERS_CATALOG_URI"
+    assert variable in exported.stderr
+
+
+# Concurrent changes
+
+
+def before_first_commit(site: Site, action: Callable[[], object]) -> None:
+    def commit(transaction: Transaction) -> int:
+        del site.store.commit
+        action()
+        return site.store.commit(transaction)
+
+    site.store.commit = commit  # type: ignore[method-assign]
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        lambda store: admin.change_quota(store, "acme", threads=1),
+        lambda store: admin.rotate_token(store, "bob"),
+        lambda store: admin.delete_dataset(store, ORDERS),
+        lambda store: admin.delete_tenant(store, "acme"),
+    ],
+)
+def test_a_concurrent_edit_is_not_overwritten(site: Site, edit: Callable[..., object]) -> None:
+    site.apply(FILE)
+    edited: list[Any] = []
+    before_first_commit(site, lambda: (edit(site.store), edited.extend(site.records)))
+    assert isinstance(site.try_apply(FILE.replace("5m", "1m")).exception, ConcurrentChange)
+    assert site.records == edited
+
+
+def test_holds_and_other_tenants_are_no_conflict(site: Site) -> None:
+    site.apply(FILE)
+
+    def edit() -> None:
+        admin.create_tenant(site.store, "shop")
+        admin.hold_dataset(site.store, ORDERS, "7")
+
+    before_first_commit(site, edit)
+    site.apply(FILE.replace("5m", "1m"))
+    assert site.dataset().poll_seconds == 60
+    assert site.dataset().hold is not None
+
+
+def test_an_edit_during_the_confirmation_is_detected(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.apply(FILE)
+    monkeypatch.setattr(
+        typer, "confirm", lambda *_, **__: admin.create_user(site.store, "e", "acme")
+    )
+    assert isinstance(site.try_apply("tenants:", "--prune").exception, ConcurrentChange)
+    assert len(site.records) == 5
+
+
+def test_expect_detects_an_edit_after_diff(site: Site) -> None:
+    site.apply(FILE)
+    wanted = FILE.replace("5m", "1m")
+    version = site.diff(wanted).output.split()[-1]
+    admin.change_quota(site.store, "acme", threads=1)
+    assert isinstance(site.try_apply(wanted, "--expect", version).exception, ConcurrentChange)
+    site.apply(wanted, "--expect", site.diff(wanted).output.split()[-1])
+    assert site.diff(wanted).exit_code != commands.DIFFERENT
+
+
+def test_changes_are_one_transaction_unless_they_exceed_its_limit(site: Site) -> None:
+    start = site.revision
+    site.apply(FILE, "--no-publish")
+    assert site.revision == start + 1
+    many = "tenants:\n" + "".join(f"  t{number}:\n" for number in range(300))
+    site.apply(many, "--prune", "--yes")
+    assert (site.revision, len(site.records)) == (start + 3, 300)
