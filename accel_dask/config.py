@@ -317,6 +317,9 @@ class GatewaySettings:
     """How long a gateway keeps accepting connections after SIGTERM, while it reports that it is not
     ready. Set this to the time that the load balancer needs to notice a failed readiness check.
     """
+    drain_seconds: float = 10.0
+    """Maximum time that running queries get to finish at shutdown, after `shutdown_delay_seconds`.
+    """
     frozen_serving_seconds: float = 3600.0
     """Maximum time for which the gateway keeps using its last routing table while the metastore is
     unreachable. The gateway stops earlier if hosts report that the table is out of date.

@@ -24,14 +24,23 @@ from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.logs import configure_logging
 from accel_dask.system.reloading import reload_on_sighup
 from accel_dask.system.speedups import Speedup, is_on
-from flightsql_gateway.app import DRAIN_SECONDS, GatewayApp
+from flightsql_gateway.app import GatewayApp
 from flightsql_gateway.pipeline.requests.interpreter import collect_fully_less_often
 from flightsql_gateway.protocols.flight_sql import thread_state
 
 log = logging.getLogger("flightsql_gateway")
 
 
-_OVERRIDES = ("host", "port", "postgres", "postgres_port", "mysql", "mysql_port", "metrics_port")
+_OVERRIDES = (
+    "host",
+    "port",
+    "postgres",
+    "postgres_port",
+    "mysql",
+    "mysql_port",
+    "metrics_port",
+    "drain_seconds",
+)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -61,8 +70,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--drain-seconds",
         type=float,
-        default=DRAIN_SECONDS,
-        help="time that running queries get to finish at shutdown (default: %(default)s)",
+        help="time that running queries get to finish at shutdown",
     )
     parser.add_argument("--log-level", help="log level (default: the setting log.level)")
     return parser
@@ -133,9 +141,9 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
         print("READY", *app.urls.values(), flush=True)  # noqa: T201 - the parent waits for this
         wait_for_signal(stop)
         app.leave_balancer()
-        log.info("Waiting up to %.0f s for running queries.", options.drain_seconds)
+        log.info("Waiting for running queries.")
     finally:
-        is_drained = app.close(options.drain_seconds)
+        is_drained = app.close()
         store.close()
     if not is_drained:
         log.warning("Aborting the queries that are still running.")

@@ -67,7 +67,6 @@ from flightsql_gateway.tenant_state import TenantStates
 
 log = logging.getLogger(__name__)
 
-DRAIN_SECONDS: Final = 10.0
 _SHARES_SECONDS: Final = 5.0
 """How long a gateway waits at startup for its share of each tenant's concurrency limit."""
 _PROBE_SECONDS: Final = 5.0
@@ -353,14 +352,15 @@ class GatewayApp:
         self._statistics.add(receipt)
         self._metrics.observe(principal, receipt)
 
-    def close(self, drain_seconds: float = DRAIN_SECONDS) -> bool:
+    def close(self, drain_seconds: float | None = None) -> bool:
         """Stop accepting requests, wait for running requests, and deregister.
 
-        Return False if requests are still running after `drain_seconds`. The caller should then
-        exit the process.
+        Return False if requests are still running after `drain_seconds`, which defaults to the
+        setting of that name. The caller should then exit the process.
         """
-        self._is_leaving = True
-        is_drained = self._drain(drain_seconds)
+        hands_over, self._is_leaving = self._is_leaving, True
+        seconds = self._settings.drain_seconds if drain_seconds is None else drain_seconds
+        is_drained = self._drain(seconds, hands_over=hands_over)
         self.pipeline.verifier.close()
         self._shares.close()
         self._prober.close()
@@ -380,13 +380,19 @@ class GatewayApp:
             self._observations.tracer.close()
         return is_drained
 
-    def _drain(self, seconds: float) -> bool:
-        """Shut down all protocols concurrently, and return whether they finished in time."""
+    def _drain(self, seconds: float, *, hands_over: bool) -> bool:
+        """Shut down all protocols concurrently, and return whether they finished in time.
+
+        Set `hands_over` if clients are expected to continue on another gateway.
+        """
+        shutdowns = [self._listener.shutdown] if self._listener else []
+        if self._flight is not None:
+            flight = self._flight
+            shutdowns.append(flight.shut_down_between_calls if hands_over else flight.shutdown)
         deadline = time.monotonic() + seconds
         threads = [
-            threading.Thread(target=server.shutdown, name="drain", daemon=True)  # Has no timeout.
-            for server in (self._flight, self._listener)
-            if server is not None
+            threading.Thread(target=shutdown, name="drain", daemon=True)  # Has no timeout.
+            for shutdown in shutdowns
         ]
         for thread in threads:
             thread.start()

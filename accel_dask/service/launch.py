@@ -258,5 +258,6 @@ def _limit(name: str, settings: Settings) -> float:
     if name == Role.WORKER:
         return settings.host.drain_seconds + _EXIT_SECONDS
     if name.startswith(Role.GATEWAY):
-        return settings.gateway.shutdown_delay_seconds + _EXIT_SECONDS
+        gateway = settings.gateway
+        return gateway.shutdown_delay_seconds + gateway.drain_seconds + _EXIT_SECONDS
     return _EXIT_SECONDS

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import threading
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import duckdb
 import pyarrow as pa
@@ -17,7 +19,7 @@ from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import DatasetRoute, build_routing
 from accel_dask.wire.arrow_types import arrow_type, schema_of
-from flightsql_gateway.protocols.flight_sql import messages
+from flightsql_gateway.protocols.flight_sql import call_gate, messages
 from flightsql_gateway.protocols.flight_sql.bindings import MAX_BYTES, Bindings
 from flightsql_gateway.protocols.flight_sql.handles import StatementHandle, issue, redeem
 from flightsql_gateway.protocols.flight_sql.metadata import get_sql_info
@@ -224,3 +226,20 @@ def test_bindings_evict_oldest_at_tenant_limit() -> None:
     assert bindings.latest(statement(0, tenant="rival")).parameters == b"x" * 10
     own = statement(9, 1)
     assert bindings.latest(own) is own
+
+
+def test_calls_that_arrive_during_the_shutdown_run_after_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    timer = Mock()
+    monkeypatch.setattr(call_gate, "threading", Mock(Event=threading.Event, Timer=timer))
+    gate = call_gate.CallGate()
+    gate.enter()
+    call = threading.Thread(target=gate.enter, daemon=True)
+    gate.shut_down(call.start)
+    call.join(0.05)
+    assert call.is_alive()
+    _, reopen = timer.call_args.args
+    reopen()
+    call.join(30)
+    assert not call.is_alive()

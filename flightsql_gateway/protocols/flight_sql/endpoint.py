@@ -52,6 +52,10 @@ class FlightEndpoint:
         for thread in self._stopping:
             thread.join()
 
+    def shut_down_between_calls(self) -> None:
+        """Shut down like `shutdown`, but let busy clients reconnect without a failed call."""
+        self._servers[0].gate.shut_down(self.shutdown)
+
     def _use_certificate(self, pem: Pem) -> None:
         with self._lock:
             if not self._obstacle:

@@ -29,6 +29,7 @@ from flightsql_gateway.protocols.flight_sql import (
 )
 from flightsql_gateway.protocols.flight_sql.bindings import Bindings
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
+from flightsql_gateway.protocols.flight_sql.call_gate import CallGate
 from flightsql_gateway.protocols.flight_sql.handles import StatementHandle, redeem
 from flightsql_gateway.protocols.flight_sql.metadata import (
     get_keys,
@@ -161,6 +162,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         self._receipts = parts.receipts
         self.sessions: OpenSessions = previous.sessions if previous else OpenSessions(pipeline)
         self.bindings: Bindings = previous.bindings if previous else Bindings(pipeline.tenants)
+        self.gate: CallGate = previous.gate if previous else CallGate()
         certificates = [(address.certificate, address.private_key)] if address.certificate else None
         first = replace(address, host=TEMPORARY_HOST, port=0) if address.is_shared else address
         super().__init__(
@@ -330,6 +332,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
 
         `flags` are passed to `refusal`.
         """
+        self.gate.enter()
         try:
             return work(self._new_call(context))
         except Exception as error:  # noqa: BLE001 - a traceback must never reach a client
