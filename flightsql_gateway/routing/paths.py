@@ -127,14 +127,14 @@ class Paths:
             host.targets[key] = self._unreached[key] = new
             host.due = {new: None, **host.due}
             self._counts[new.state] += 1
+            self.version += new.is_unreachable
         elif old is not None:
             del host.targets[key]
             self._unreached.pop(key, None)
         if old is not None:
             host.due.pop(old, None)
             self._counts[old.state] -= 1
-        if (old and old.state is not PathState.REACHED) or (executor and new.is_unreachable):
-            self.version += 1
+            self.version += old.state is not PathState.REACHED
         if not host.targets:
             del self._hosts[key.worker]
 

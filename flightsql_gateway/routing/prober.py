@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final
 
 from accel_dask.errors import AccelError, ExecutorUnavailable
@@ -103,7 +103,8 @@ class Prober:
                         self._paths.schedule_samples()
                     due = self._paths.take_due()
                 for target in due:
-                    self._pool.submit(self._probe, target)
+                    with suppress(RuntimeError):  # At the thread limit, the probe stays queued.
+                        self._pool.submit(self._probe, target)
                 self._publish()
             except Exception:  # If this thread died, an unreachable host would never recover.
                 log.exception("Failed to probe the executors.")

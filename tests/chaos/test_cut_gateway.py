@@ -17,6 +17,7 @@ from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.records import delete_record
 from accel_dask.model.member import Gateway, WireProtocol
+from accel_dask.model.serving.executor import ExecutorPlan
 from accel_dask.model.tenant import User
 from flightsql_gateway.app import GatewayApp
 
@@ -68,9 +69,8 @@ def test_gateway_without_etcd_serves_until_something_changes(tmp_path: Path) -> 
             assert_refusal()
 
             proxy.refuse = False
-            revision = cluster.view.revision
-            wait_until(lambda: app.routing.view.revision >= revision, 120)
-            cluster.mirror.wait_for(lambda view: len(view.epochs_of(("acme", "orders"))) == 1, 120)
+            at_rest = cluster.mirror.wait_for(lambda view: len(view.of(ExecutorPlan)) == 1, 120)
+            wait_until(lambda: app.routing.view.revision >= at_rest.revision, 120)
             cut_off()
             assert (query(), app.why_not_ready()) == (second, "")
             delete_record(cluster.store, (User.KIND, "acme"))

@@ -265,7 +265,7 @@ def gateway_behind(proxy: FaultyProxy, cluster: LocalAccelCluster) -> Iterator[s
         process.wait(10)
 
 
-def test_executors_reject_partitioned_gateway(cluster: LocalAccelCluster, acme: str) -> None:
+def test_partitioned_gateway_stops_at_a_change(cluster: LocalAccelCluster, acme: str) -> None:
     with (
         FaultyProxy(cluster.etcd.endpoints[0]) as proxy,
         gateway_behind(proxy, cluster) as url,
@@ -276,6 +276,7 @@ def test_executors_reject_partitioned_gateway(cluster: LocalAccelCluster, acme: 
         assert log.errors == []
         proxy.black_hole = True
         cluster.mirror.wait_for(lambda _: len(slots(cluster, "acme")) == 3, 30)
+        cluster.create_tenant("missed", SMALL)
         wait_until(lambda: len(log.errors) > 3, 30)
         error_types = {type(error) for error in log.errors}
         assert error_types <= {StoreUnavailable, ResourceExhausted}, log.errors
