@@ -5,9 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from simulator import processes
 from simulator.population import Shape
-from simulator.simulation import Simulation
+from simulator.simulation import SETTINGS, Simulation
 
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.epoch import EpochState
@@ -127,7 +126,8 @@ def test_one_reachable_replica_is_enough(simulation: Simulation) -> None:
     assert len(simulation.view.plans_on(host, dataset.tenant)) == 1
 
 
-def test_check_can_be_disabled(simulation: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(processes, "SETTINGS", replace(processes.SETTINGS, reach_seconds=0))
+def test_check_can_be_disabled(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("simulator.simulation.SETTINGS", replace(SETTINGS, reach_seconds=0))
+    simulation = Simulation(SHAPE)
     simulation.block_new_executors(simulation.gateways)
     assert seconds_validating(simulation, plain(simulation)) < 0.05
