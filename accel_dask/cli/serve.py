@@ -185,7 +185,7 @@ def cluster_renew(directory: DirectoryArgument) -> None:
 
     folders = renew_certificates(directory)
     console.print(f"Renewed the certificates of {', '.join(folders)} in {directory}.")
-    console.print("Copy the .pem and .key files to each machine, and send SIGHUP to its processes.")
+    console.print("Copy the .pem and .key files to each machine. They take effect within seconds.")
 
 
 def _hosts(text: str) -> tuple[str, ...]:

@@ -7,7 +7,6 @@ CA's private key is discarded, so no further certificates can be issued.
 from __future__ import annotations
 
 import datetime as dt
-import ipaddress
 import os
 import shutil
 import stat
@@ -16,14 +15,11 @@ from pathlib import Path
 from typing import Final
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from accel_dask.config import TlsFiles
 from accel_dask.errors import ConfigError
+from accel_dask.service.certificates import Authority
 
-_VALID: Final = dt.timedelta(days=3650)
 _RENEW: Final = dt.timedelta(days=365)
 """Certificates are regenerated at startup if they expire within this time."""
 _CA, _CERTIFICATE, _KEY = "ca.pem", "cluster.pem", "cluster.key"
@@ -95,80 +91,6 @@ def _issue() -> dict[str, bytes]:
 
     Return a mapping from file name to PEM data.
     """
-    now = dt.datetime.now(dt.UTC)
-    authority_key = ec.generate_private_key(ec.SECP256R1())
-    key = ec.generate_private_key(ec.SECP256R1())
-    authority = _named("accel-dask cluster authority")
-    authority_id = x509.SubjectKeyIdentifier.from_public_key(authority_key.public_key())
-
-    def builder(
-        subject: x509.Name, public_key: ec.EllipticCurvePublicKey
-    ) -> x509.CertificateBuilder:
-        return (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(authority)
-            .public_key(public_key)
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(now - dt.timedelta(days=1))  # Tolerate clock changes.
-            .not_valid_after(now + _VALID)
-            .add_extension(
-                x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(authority_id),
-                critical=False,
-            )
-        )
-
-    ca = (
-        builder(authority, authority_key.public_key())
-        .add_extension(authority_id, critical=False)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_usage(signs_certificates=True), critical=True)
-        .sign(authority_key, hashes.SHA256())
-    )
-    certificate = (
-        builder(_named("accel-dask cluster"), key.public_key())
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(signs_certificates=False), critical=True)
-        .add_extension(
-            x509.ExtendedKeyUsage(
-                [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-            ),
-            critical=False,
-        )
-        .add_extension(
-            x509.SubjectAlternativeName(
-                [
-                    x509.IPAddress(ipaddress.ip_address("127.0.0.1")),
-                    x509.DNSName("localhost"),
-                ]
-            ),
-            critical=False,
-        )
-        .sign(authority_key, hashes.SHA256())
-    )
-    pem = serialization.Encoding.PEM
-    return {
-        _CA: ca.public_bytes(pem),
-        _CERTIFICATE: certificate.public_bytes(pem),
-        _KEY: key.private_bytes(
-            pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-        ),
-    }
-
-
-def _named(name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-
-
-def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
-    return x509.KeyUsage(
-        digital_signature=not signs_certificates,
-        key_cert_sign=signs_certificates,
-        crl_sign=signs_certificates,
-        content_commitment=False,
-        key_encipherment=False,
-        data_encipherment=False,
-        key_agreement=False,
-        encipher_only=False,
-        decipher_only=False,
-    )
+    authority = Authority.create()
+    pair = authority.issue("accel-dask cluster", ("127.0.0.1", "localhost"))
+    return {_CA: authority.pair.certificate, _CERTIFICATE: pair.certificate, _KEY: pair.key}

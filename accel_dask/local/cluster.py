@@ -26,7 +26,7 @@ from accel_dask.config import (
     settings_to_toml,
 )
 from accel_dask.errors import AccelError, ConfigError, WaitTimedOut
-from accel_dask.local.dask_security import connect_dask, dask_environment
+from accel_dask.local.dask_security import connect_dask
 from accel_dask.local.directories import (
     CLUSTER_NAME,
     is_copy,
@@ -50,6 +50,7 @@ from accel_dask.model.member import Gateway, Master, WireProtocol, Worker
 from accel_dask.model.rollup_files import are_rollups_settled
 from accel_dask.model.routing import build_routing
 from accel_dask.model.tenant import Quota
+from accel_dask.service.commands import dask_environment, scheduler_command, worker_command
 from accel_dask.system.access import read_token
 from accel_dask.system.logs import inherited_log_settings, log_environment
 from accel_dask.system.supervisor import ProcessSpec, Supervisor
@@ -376,34 +377,13 @@ class LocalAccelCluster:
         """Start or restart worker host number `index`."""
         assert self._shard_root is not None, "The cluster has not been started."
         name = f"worker-{index}"
+        host = HostSettings(name=name, dask_ports="")
         self._running().start(
             ProcessSpec(
                 name=name,
                 argv=(
-                    sys.executable,
-                    "-m",
-                    "dask",
-                    "worker",
-                    self.scheduler_address,
-                    "--name",
-                    name,
-                    "--nworkers",
-                    "1",
-                    "--nthreads",
-                    "2",
-                    "--memory-limit",
-                    "1GiB",
-                    "--host",
-                    "127.0.0.1",
-                    "--no-dashboard",
-                    "--dashboard-address",
-                    "127.0.0.1:0",
-                    "--local-directory",
-                    str(self.directory / "dask" / name),
-                    "--preload-nanny",
-                    "accel_dask.worker_plugin.preload_nanny",
-                    "--preload",
-                    "accel_dask.worker_plugin.preload_worker",
+                    *worker_command(host, self.scheduler_address, host.host),
+                    f"--local-directory={self.directory / 'dask' / name}",
                 ),
                 environ={
                     **self._environ(),
@@ -425,25 +405,11 @@ class LocalAccelCluster:
 
     def _start_scheduler(self, name: str, port: int, dashboard: int) -> None:
         self._schedulers[f"tls://127.0.0.1:{port}"] = name
+        master = MasterSettings(port=port, http_port=dashboard)
         self._running().start(
             ProcessSpec(
                 name=name,
-                argv=(
-                    sys.executable,
-                    "-m",
-                    "dask",
-                    "scheduler",
-                    "--protocol",
-                    "tls",
-                    "--host",
-                    "127.0.0.1",
-                    "--port",
-                    str(port),
-                    "--dashboard-address",
-                    f"127.0.0.1:{dashboard}",
-                    "--preload",
-                    "accel_dask.scheduler_plugin.preload",
-                ),
+                argv=scheduler_command(master, self.settings.dask, master.host),
                 environ=self._environ(),
             )
         )
@@ -466,9 +432,7 @@ class LocalAccelCluster:
             **os.environ,
             **dask_environment(self.settings.dask),
             **log_environment(inherited_log_settings()),
-            "DASK_DISTRIBUTED__WORKER__HTTP__ROUTES": "[]",  # These routes are unused.
             "ACCEL_CONFIG": str(self.directory / "accel.toml"),
-            "DASK_DISTRIBUTED__SCHEDULER__NO_WORKERS_TIMEOUT": "10s",
             "PYTHONUNBUFFERED": "1",
         }
 

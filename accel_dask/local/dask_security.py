@@ -1,4 +1,4 @@
-"""TLS configuration for a cluster's Dask processes and their clients."""
+"""Connects a Dask client to a cluster with the cluster's certificate."""
 
 from __future__ import annotations
 
@@ -28,11 +28,3 @@ def connect_dask(address: str, tls: TlsFiles, **options: Any) -> Client:
             tls_client_key=tls.key_file,
         )
     return Client(address, **options)
-
-
-def dask_environment(tls: TlsFiles) -> dict[str, str]:
-    """Return environment variables that make Dask require TLS with these certificates."""
-    environ = {"REQUIRE_ENCRYPTION": "True", "TLS__CA_FILE": tls.ca_file}
-    for role in ("SCHEDULER", "WORKER", "CLIENT"):
-        environ |= {f"TLS__{role}__CERT": tls.cert_file, f"TLS__{role}__KEY": tls.key_file}
-    return {f"DASK_DISTRIBUTED__COMM__{name}": value for name, value in environ.items()}

@@ -9,11 +9,16 @@ from accel_dask.config import HostSettings, MasterSettings, TlsFiles
 from accel_dask.system.addresses import bracketed, join_address
 
 
+def dask_protocol(tls: TlsFiles) -> str:
+    """Return the scheme of the addresses of Dask processes that use the files in `tls`."""
+    return "tls" if tls.cert_file else "tcp"
+
+
 def scheduler_command(master: MasterSettings, tls: TlsFiles, ip: str) -> tuple[str, ...]:
     """Return the command line of a Dask scheduler that runs a master and listens on `ip`."""
     return (
         *(sys.executable, "-m", "dask", "scheduler"),
-        f"--protocol={'tls' if tls.cert_file else 'tcp'}",
+        f"--protocol={dask_protocol(tls)}",
         f"--host={bracketed(ip)}",
         f"--port={master.port}",
         f"--dashboard-address={join_address(master.host, master.http_port)}",

@@ -32,6 +32,7 @@ from accel_dask.service.layout import (
     WEB_TOKEN,
     Layout,
 )
+from accel_dask.wire.tls import EXECUTOR_NAME
 
 SETTINGS: Final = "accel.toml"
 ETCD_FLAGS: Final = "etcd.flags"
@@ -187,7 +188,7 @@ class _Cluster:
         member = self.authority.issue(folder, names)
         files = {MEMBER_TLS.cert_file: member.certificate, MEMBER_TLS.key_file: member.key}
         if layout.reaches_executors(folder):
-            pair = self.executor_authority.issue(folder, ("accel-dask-executor",))
+            pair = self.executor_authority.issue(folder, (EXECUTOR_NAME,))
             files |= {EXECUTOR_TLS.cert_file: pair.certificate, EXECUTOR_TLS.key_file: pair.key}
         if layout.has_client_tls and Role.GATEWAY in layout.roles_of(folder):
             public = self.authority.issue(folder, (*layout.addresses, *names), is_member=False)

@@ -22,13 +22,25 @@ from typing import Final, NoReturn, TypeVar
 
 from accel_dask.config import Role, Settings, read_file_bytes
 from accel_dask.errors import ConfigError, OutcomeUnknown, StoreUnavailable
+from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.etcd.binary import clean_environment, find_etcd
 from accel_dask.metastore.records import ensure_meta, get_record
 from accel_dask.model.member import META_PATH
-from accel_dask.service.commands import dask_environment, scheduler_command, worker_command
+from accel_dask.service.commands import (
+    dask_environment,
+    dask_protocol,
+    scheduler_command,
+    worker_command,
+)
 from accel_dask.service.etcd_member import member_command, own_peer
-from accel_dask.system.addresses import is_loopback, is_wildcard, own_ip, parse_ip, source_ip
+from accel_dask.system.addresses import (
+    is_loopback,
+    is_wildcard,
+    own_ip,
+    parse_ip,
+    source_ip,
+)
 from accel_dask.system.interruptible import wait_for_signal
 from accel_dask.system.retry import Backoff, retry
 from accel_dask.system.supervisor import ProcessSpec, Supervisor
@@ -143,8 +155,7 @@ def _become_master(settings: Settings) -> NoReturn:
                 f"Cannot listen on port {port} of {ip} (master.{setting}): {error}. Stop the "
                 "program that uses the port, or choose another port."
             ) from error
-    with open_store(settings.store) as store:
-        _wait_for("etcd", lambda: ensure_meta(store))
+    _wait_for_store(settings, ensure_meta)
     environ = {**os.environ, **dask_environment(settings.dask)}
     _execute(scheduler_command(master, settings.dask, ip), environ)
 
@@ -153,11 +164,11 @@ def _become_worker(settings: Settings) -> NoReturn:
     ip = _ip_of("host.host", settings.host.host, settings)
     _wait_for_cluster(settings)
     # Dask requires a scheduler address. The host agent replaces this one with the leader's.
-    address = f"{'tls' if settings.dask.cert_file else 'tcp'}://127.0.0.1:1"
+    scheduler = f"{dask_protocol(settings.dask)}://127.0.0.1:1"
     environ = {**os.environ, **dask_environment(settings.dask)}
     if is_wildcard(settings.host.host):
         environ["ACCEL_HOST_HOST"] = ip
-    _execute(worker_command(settings.host, address, ip), environ)
+    _execute(worker_command(settings.host, scheduler, ip), environ)
 
 
 def _become_gateway(settings: Settings, index: int) -> NoReturn:
@@ -171,13 +182,18 @@ def _become_gateway(settings: Settings, index: int) -> NoReturn:
 
 def _wait_for_cluster(settings: Settings) -> None:
     """Wait until etcd responds and a master has created the cluster's records."""
+
+    def check_created(store: StateStore) -> None:
+        if get_record(store, META_PATH) is None:
+            raise OSError(f"no master has started yet with the prefix {settings.store.prefix}")
+
+    _wait_for_store(settings, check_created)
+
+
+def _wait_for_store(settings: Settings, attempt: Callable[[StateStore], object]) -> None:
+    log.info("Connecting to etcd at %s.", ", ".join(settings.store.endpoints))
     with open_store(settings.store) as store:
-
-        def check_created() -> None:
-            if get_record(store, META_PATH) is None:
-                raise OSError(f"no master has started yet with the prefix {settings.store.prefix}")
-
-        _wait_for("the cluster", check_created)
+        _wait_for("the cluster", lambda: attempt(store))
 
 
 def _ip_of(setting: str, host: str, settings: Settings) -> str:
@@ -256,7 +272,7 @@ def _supervise(groups: Sequence[tuple[str, ...]], settings: Settings) -> None:
 def _limit(name: str, settings: Settings) -> float:
     """Return the seconds that a process gets to exit after SIGTERM before it is killed."""
     if name == Role.WORKER:
-        return settings.host.drain_seconds + _EXIT_SECONDS
+        return settings.host.shutdown_seconds + settings.host.drain_seconds + _EXIT_SECONDS
     if name.startswith(Role.GATEWAY):
         gateway = settings.gateway
         return gateway.shutdown_delay_seconds + gateway.drain_seconds + _EXIT_SECONDS

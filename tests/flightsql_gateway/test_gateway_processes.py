@@ -21,6 +21,8 @@ from waiting import wait_until
 
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import ConfigError
+from accel_dask.model.codec import decode
+from accel_dask.model.gateway_reports import REPORT_PATH, GatewayReport
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
 from accel_dask.system.reserved_port import ReservedPort
@@ -167,6 +169,10 @@ def test_one_port_reports_on_all_processes(machine: Machine) -> None:
 
     wait_until(lambda: fetch(port, "/readyz")[0] == 200)
     machine.apps[1].leave_balancer()
+    for app in machine.apps * 8:  # Each process has its own token for its report.
+        report = decode(fetch(port, REPORT_PATH, app._report_token)[1].encode(), GatewayReport)
+        assert bool(report.why_not_ready) == (app is machine.apps[1])
+    assert fetch(port, REPORT_PATH, "wrong")[0] == 403
     assert {fetch(port, "/readyz")[0] for _ in range(16)} == {503}
     machine.apps[1].close()  # A process that has exited receives no connections.
     wait_until(lambda: fetch(port, "/readyz")[0] == 200)

@@ -53,6 +53,7 @@ class Machines:
     def serve(self, host: str, **environ: str) -> None:
         environ["ACCEL_HOST_SHARD_DIR"] = str(self.directory / "shards" / host)
         environ["ACCEL_GATEWAY_SHUTDOWN_DELAY_SECONDS"] = "0"
+        environ["ACCEL_HOST_SHUTDOWN_SECONDS"] = "0"
         with (self.directory / f"{host}.log").open("ab") as log:
             self.running[host] = subprocess.Popen(
                 dying_with_parent((*COMMAND, "serve", "--config", f"prod/{host}/accel.toml")),
@@ -103,7 +104,7 @@ def test_machines_start_in_any_order_and_stop_cleanly(machines: Machines) -> Non
     )
     machines.run("cluster", "add", "prod", "--worker", added)
     machines.serve(added)
-    wait_until(lambda: "Waiting for" in machines.log(added), 100)
+    wait_until(lambda: "Connecting to etcd" in machines.log(added), 100)
     machines.running[added].send_signal(signal.SIGHUP)
     machines.serve(first, ACCEL_GATEWAY_PROCESSES="2")
     machines.serve(second)  # Two of three etcd members are a quorum.
