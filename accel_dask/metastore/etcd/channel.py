@@ -47,6 +47,8 @@ _CHANNEL_OPTIONS: Final = (
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 500),
     ("grpc.max_reconnect_backoff_ms", 1000),
+    # A member in a container returns with a new IP address. gRPC would use the old one for 30 s.
+    ("grpc.dns_min_time_between_resolutions_ms", 1000),
     # Detects dead connections. etcd tolerates a ping every 5 s while a call is open.
     ("grpc.keepalive_time_ms", 6000),
     ("grpc.keepalive_timeout_ms", 3000),
