@@ -51,6 +51,7 @@ parity: ## compare the client with pandas on many random inputs and update the p
 
 chaos: ## run the fault injection tests, which kill, freeze and disconnect processes under load
 	@scripts/setup.sh $(VENV) test
+	@scripts/network_tools.sh
 	$(BIN)/python -m pytest -m chaos --timeout 900 $(ARGS)
 
 catalogs: ## test a Hive metastore and emulators of Glue, Azure and Google (needs Java and npm; installs 0.6 GB)
