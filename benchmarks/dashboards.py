@@ -463,7 +463,7 @@ def parse_options() -> argparse.Namespace:
     add("--steps", type=int, default=5, help="viewers: number of rates to try on each server")
     add("--plot", type=Path, metavar="FILE", help="viewers: write a chart")
     add("--rate", type=float, default=2, help="viewers/s; `viewers` starts at this rate")
-    add("--publishes", type=int, default=3, help="publish: number of publishes")
+    add("--publishes", type=int, default=10, help="publish: number of publishes")
     add("--burst", type=int, default=200, help="publish: number of viewers in a burst")
     options = parser.parse_args()
     if unknown := set(options.parts) - set(PARTS):

@@ -368,6 +368,28 @@ class TestShortcuts:
         assert sum(one.repeats for one in receipts if one.reuse == "hit") == 15
         assert {one.sql for one in receipts} == {TOTAL}
 
+    def test_viewers_comments_share_a_response_but_not_a_receipt(
+        self, site: Site, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        site.publish(t=[rows(1, 2)])
+        texts = [f"/* viewer 1 */ {TOTAL}", f"-- viewer 2\n{TOTAL}", TOTAL]
+        with connect(site.world) as connection:
+            assert self.repeated(connection, texts[0]) == 3
+            monkeypatch.delattr(type(site.pipeline), "translate")
+            assert [self.repeated(connection, text) for text in texts[1:]] == [3, 3]
+        receipts = site.world.app._receipts.last(ACME, 100)
+        for text in texts:
+            assert sum(one.repeats for one in receipts if one.sql == text) == 8
+        assert not any("viewer" in one.translated_sql for one in receipts)
+
+    @pytest.mark.parametrize("start", ["/* a /* b */ ", "/* a /*/ ", "-- a\rSELECT 5 AS x -- \n"])
+    def test_text_that_is_not_a_whole_comment_is_not_ignored(self, site: Site, start: str) -> None:
+        site.publish(t=[rows(1, 2)])
+        with connect(site.world) as connection:
+            assert self.repeated(connection, TOTAL) == 3
+            with pytest.raises(psycopg.Error):
+                connection.execute(start + TOTAL, prepare=False)
+
     def test_repeats_pause_the_bulk_work_of_other_tenants(
         self, site: Site, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -461,6 +483,7 @@ class TestShortcuts:
                 assert counts() == {2}
                 patch.delattr(type(site.pipeline), "translate")
                 assert counts() == {2}
+                assert cursor.execute("/* viewer 1 */ SELECT x FROM t") == 2
             site.publish(t=[rows(1, 2, 3)])
             assert counts() == {3}
             cursor.execute("SET sql_select_limit = 1")

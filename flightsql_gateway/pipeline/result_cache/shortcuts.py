@@ -12,13 +12,13 @@ import secrets
 import threading
 import time
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from accel_dask.model.ids import TenantId
-from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from flightsql_gateway.observability.observations import Observations
-from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.observability.receipts import Receipt, shortened
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.result_cache.streams import HitStream
 
@@ -50,16 +50,17 @@ class Shortcut:
     """The encoded response to one request. Thread-safe.
 
     Building a receipt takes longer than serving a cache hit. The hits since the last delivery of
-    receipts therefore share one receipt, whose `repeats` field counts them.
+    receipts therefore share one receipt if they have the same leading comment. The receipt's
+    `repeats` field counts them.
     """
 
     def __init__(
         self,
         response: bytes,
         routes: object,
-        principal: Principal,
         hit: HitStream,
         record: QueryRecord,
+        comment: str,
         observations: Observations,
     ) -> None:
         self.response: Final = response
@@ -68,31 +69,31 @@ class Shortcut:
         self._entry = hit.entry
         self._reads = [used.reads for used in hit.plan.datasets if used.reads is not None]
         self._receipt = record.receipt()
-        self._principal = principal
+        self._text = shortened(record.query.text.removeprefix(comment))
+        self._principal = record.query.principal
         self._observations = observations
         self._lock = threading.Lock()
-        self._count = 0
-        self._seconds = self._last_at = 0.0
+        self._pending: dict[str, tuple[int, float, float]] = {}
+        """For each comment, the hits without a receipt: their count, seconds and last Unix time."""
 
-    def record_hit(self, seconds: float) -> None:
-        """Count a hit that took `seconds` to serve."""
+    def record_hit(self, seconds: float, comment: str) -> None:
+        """Count a hit that took `seconds` to serve, and whose statement started with `comment`."""
         self._entry.hits += 1
         with self._lock:
-            is_first = not self._count
-            self._count += 1
-            self._seconds += seconds
-            self._last_at = time.time()
-        if is_first:
-            self._observations.add(self._principal, self._observe)
+            count, total, _ = self._pending.get(comment, (0, 0.0, 0.0))
+            self._pending[comment] = count + 1, total + seconds, time.time()
+        if not count:
+            self._observations.add(self._principal, partial(self._observe, comment))
 
-    def _observe(self) -> Receipt:
+    def _observe(self, comment: str) -> Receipt:
         with self._lock:
-            count, seconds, self._count, self._seconds = self._count, self._seconds, 0, 0.0
+            count, seconds, last_at = self._pending.pop(comment)
         self._observations.heat.read(self._reads, count)
         return replace(
             self._receipt,
             query_id=secrets.token_hex(16),
-            started_at_ms=int(self._last_at * 1000),
+            sql=shortened(comment + self._text),
+            started_at_ms=int(last_at * 1000),
             plan_ms=0.0,
             queue_ms=0.0,
             total_ms=round(seconds / count * 1000, 3),

@@ -135,6 +135,7 @@ class ResultCache:
     def add_shortcut(
         self,
         key: tuple[bytes, bytes],
+        comment: str,
         table: RoutingTable,
         record: QueryRecord,
         response: bytes | bytearray,
@@ -144,7 +145,8 @@ class ResultCache:
         Nothing is stored unless the query was a hit and would be translated the same way again.
 
         Args:
-            key: A digest of the session's principal and state, and the request as it arrived.
+            key: A digest of the session's principal and state, and the request without `comment`.
+            comment: The comment in front of the statement, or an empty string.
             table: The routing table that was current before the statement was translated.
             record: The record of the query.
             response: The encoded response.
@@ -156,7 +158,7 @@ class ResultCache:
         principal, request = query.principal, key[1]
         cache = self._caches[principal.tenant]
         shortcut = Shortcut(
-            response, cache.routes.of(table), principal, hit, record, self._observations
+            response, cache.routes.of(table), hit, record, comment, self._observations
         )
         size = SHORTCUT_BYTES + 3 * len(request) + len(response)
         budget = hit.plan.limits.result_cache_bytes

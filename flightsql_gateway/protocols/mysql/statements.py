@@ -77,7 +77,7 @@ class Statements:
         self._session = session
         self._principal = session.principal
         self.routing: Final = session.pipeline.routing
-        self.shortcuts: Final = Shortcuts(session, "mysql")
+        self.shortcuts: Final = Shortcuts(session, "mysql", text_offset=1)
         self.last_query: QueryRecord | None = None
         """The record of the most recent query."""
         self._process = process

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 import time
 from typing import Final
 
@@ -11,17 +12,25 @@ from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.protocols.sessions.session import Session
 
 _STREAK: Final = 3
+_COMMENT: Final = re.compile(rb"(?:/\* [ -)+-~]{0,1000}(?<!/)\*/|-- [ -~]{0,1000}\n)[ \n]{0,8}")
+"""A comment that means nothing in any dialect: it has no hint and no nested comment.
+
+BI tools put such a comment in front of each statement, to identify the viewer.
+"""
 
 
 class Shortcuts:
     """Finds and stores the encoded responses to repeated requests.
 
-    All sessions with the same user and settings share these responses. Use this class only outside
-    a transaction. In `find` and `add`, the `repr` of `state` must show all session state that
-    affects a response. The caller must never mutate a state that it has passed.
+    All sessions with the same user and settings share these responses, and so do requests that
+    differ only in a leading comment. Use this class only outside a transaction. In `find` and
+    `add`, the `repr` of `state` must show all session state that affects a response. The caller
+    must never mutate a state that it has passed.
     """
 
-    def __init__(self, session: Session, protocol: str) -> None:
+    def __init__(self, session: Session, protocol: str, text_offset: int = 0) -> None:
+        """Create a session's access. The SQL text of a request starts at byte `text_offset`."""
+        self._text_offset = text_offset
         self._results = session.pipeline.results
         self._turns = session.pipeline.turns
         self._principal = session.principal
@@ -44,6 +53,7 @@ class Shortcuts:
         if not self._results.is_enabled:
             return None
         started = time.monotonic()
+        request, comment = self._split_comment(request)
         key = self._digest_of(state), request
         shortcut = self._results.shortcut(self._principal.tenant, key, table)
         if shortcut is None:
@@ -51,7 +61,7 @@ class Shortcuts:
             return None
         self._streak += 1
         self._turns.mark_active(self._principal.tenant)
-        shortcut.record_hit(time.monotonic() - started)
+        shortcut.record_hit(time.monotonic() - started, comment)
         return shortcut.response
 
     def add(
@@ -64,7 +74,16 @@ class Shortcuts:
     ) -> None:
         """Store the response to `request` if it was a cache hit; see `ResultCache.add_shortcut`."""
         if self._results.is_enabled:
-            self._results.add_shortcut((self._digest_of(state), request), table, record, response)
+            request, comment = self._split_comment(request)
+            key = self._digest_of(state), request
+            self._results.add_shortcut(key, comment, table, record, response)
+
+    def _split_comment(self, request: bytes) -> tuple[bytes, str]:
+        """Return `request` without its leading comment, and that comment."""
+        found = _COMMENT.match(request, self._text_offset)
+        if found is None or b"traceparent" in found[0]:  # Only the pipeline records traces.
+            return request, ""
+        return request[: found.start()] + request[found.end() :], found[0].decode()
 
     def _digest_of(self, state: object) -> bytes:
         if state is not self._state and state != self._state:
