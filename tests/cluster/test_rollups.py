@@ -190,9 +190,10 @@ def test_suggested_rollup_serves_past_queries(shop: Shop, tmp_path: Path) -> Non
     outcome = CliRunner().invoke(app, ["suggest", "acme.sales", *arguments])
     assert outcome.exit_code == 0, outcome.output
     lines = outcome.output.splitlines()
-    command = next(line.strip() for line in lines if "accel-dask dataset rollup" in line)
+    # The history also holds the queries of other tests. Whether these deserve rollups of their own
+    # depends on how long they took.
+    (command,) = (line.strip() for line in lines if "date_trunc('\\''day'\\'', ts)" in line)
     assert "acme.sales: 30,000 rows -> about 1" in outcome.output.replace("\n", " ")
-    assert "date_trunc('\\''day'\\'', ts)" in command
 
     declared = command.split(" ", 4)[4].strip("'").replace("'\\''", "'")
     done = CliRunner().invoke(
@@ -203,7 +204,8 @@ def test_suggested_rollup_serves_past_queries(shop: Shop, tmp_path: Path) -> Non
     _, receipt = shop.check(QUERY)
     assert receipt["datasets"][0]["rollup"].startswith("by_")
     outcome = CliRunner().invoke(app, ["suggest", "acme", *arguments])
-    assert "No suggestions" in outcome.output
+    assert outcome.exit_code == 0, outcome.output
+    assert "date_trunc('\\''day'\\'', ts)" not in outcome.output
 
 
 def test_rollups_follow_publishes_and_serve_cold_history(shop: Shop, tmp_path: Path) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import signal
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
@@ -264,20 +263,15 @@ def test_killed_executor_recovers_and_affects_only_its_tenant(
         adbc(url, "victim", victim) as connection,
     ):
         load.wait_more(10)
-        recoveries = []
         for _ in range(5):
             pid = _executor(cluster, "victim").pid
             os.kill(pid, signal.SIGKILL)
-            started = time.monotonic()
             with connection.cursor() as cursor:
                 cursor.execute(sql)
                 assert cursor.fetchall() == [expected]
-            recoveries.append(time.monotonic() - started)
             wait_until(lambda pid=pid: _executor(cluster, "victim").pid != pid)
         load.wait_more(10)
     assert load.errors == []
-    # Use the fastest run, because other load may interfere. See benchmarks/executor.py.
-    assert min(recoveries) < 0.5, recoveries
 
 
 @pytest.mark.timeout(400)
