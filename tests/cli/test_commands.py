@@ -43,6 +43,7 @@ from accel_dask.cli.main import app
 from accel_dask.cli.query_output import first_rows
 from accel_dask.client import connect
 from accel_dask.client.connection_file import Current
+from accel_dask.config import Settings
 from accel_dask.connectors import describe
 from accel_dask.connectors.base import SnapshotInfo
 from accel_dask.connectors.registry import open_source
@@ -94,6 +95,7 @@ def store() -> Iterator[MemoryStore]:
 
 @pytest.fixture
 def run(store: MemoryStore, monkeypatch: pytest.MonkeyPatch) -> Run:
+    monkeypatch.setattr(connection, "cluster_settings", lambda _: Settings())
     monkeypatch.setattr(connection, "cluster_store", lambda _: nullcontext(store))
     monkeypatch.setenv("ACCEL_CONFIG", "elsewhere.toml")
     monkeypatch.setenv("COLUMNS", "250")
@@ -893,6 +895,7 @@ def test_accel_config_overrides_local_cluster(
         store,
         Gateway(gateway=GatewayId("g"), address="grpc+tls://far:1", applied_revision=Revision(1)),
     )
+    monkeypatch.setattr(connection, "cluster_settings", lambda _: Settings())
     monkeypatch.setattr(connection, "cluster_store", lambda _: nullcontext(store))
     assert not connection.is_local(None)
     assert connection.find_gateway(None) == "grpc+tls://far:1"
