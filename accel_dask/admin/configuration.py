@@ -6,6 +6,7 @@ result, and `apply_plan` writes the changes. Only `apply_plan` performs I/O.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -14,7 +15,7 @@ from typing import Final
 from accel_dask.admin.changes import Check, FieldError, failures, retry_on_conflict
 from accel_dask.admin.datasets import dataset_errors, with_automatic_rollups
 from accel_dask.admin.tenants import check_tenant_name, check_user, quota_errors
-from accel_dask.errors import ConcurrentChange
+from accel_dask.errors import ConcurrentChange, ConfigError
 from accel_dask.metastore.base import MAX_REQUEST_BYTES, StateStore
 from accel_dask.metastore.records import commit_records
 from accel_dask.model.cluster import ClusterView
@@ -31,7 +32,7 @@ from accel_dask.model.commit import (
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.guarantees import promises_unchanged, quota_commit
 from accel_dask.model.ids import Path
-from accel_dask.model.tenant import Tenant, User, tenant_path
+from accel_dask.model.tenant import Quota, Tenant, User, tenant_path
 
 Declared = Tenant | User | Dataset
 
@@ -61,6 +62,8 @@ class Configuration:
     tenants: tuple[Tenant, ...] = ()
     users: tuple[DeclaredUser, ...] = ()
     datasets: tuple[Dataset, ...] = ()
+    without_quota: frozenset[str] = frozenset()
+    """The tenants whose quota is not declared. Only pruning resets their existing quota."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,6 +110,8 @@ class Plan:
     """The changes, in an order in which every user and dataset always has a tenant."""
     undeclared: tuple[Declared, ...]
     """The records that remain although they are not declared. Pruning would delete them."""
+    undeclared_quotas: tuple[str, ...]
+    """The tenants that keep a quota although it is not declared. Pruning would reset it."""
     version: str
     """A hash of the current state of the affected tenants. It reveals concurrent changes."""
 
@@ -119,8 +124,15 @@ def declared_records(view: ClusterView, policy: Policy) -> list[Declared]:
 
 def plan_changes(view: ClusterView, configuration: Configuration, policy: Policy) -> Plan:
     """Compare `configuration` with the cluster, and return the changes without validating them."""
+    kept = {
+        name: tenant
+        for tenant in view.records(Tenant)
+        if (name := tenant.tenant) in configuration.without_quota
+        and tenant.quota != Quota()
+        and not policy.prune
+    }
     wanted: list[Declared] = [
-        *configuration.tenants,
+        *(kept.get(tenant.tenant, tenant) for tenant in configuration.tenants),
         *(_dataset_after(view, dataset) for dataset in configuration.datasets),
         *(_user_after(view, user, policy) for user in configuration.users),
     ]
@@ -139,6 +151,7 @@ def plan_changes(view: ClusterView, configuration: Configuration, policy: Policy
         policy=policy,
         differences=tuple(differences),
         undeclared=() if policy.prune else tuple(undeclared),
+        undeclared_quotas=tuple(kept),
         version=digest([(record.KIND, _without_state(record)) for record in affected])[:16],
     )
 
@@ -175,11 +188,28 @@ def plan_errors(view: ClusterView, plan: Plan) -> Iterator[tuple[Declared, Field
     one plan can move memory from one tenant to another.
     """
     final = apply_commit(view, _commit(plan.differences, ()))
+    yield from _shared_tokens(final, plan)
     for difference in plan.differences:
         if (record := difference.after) is not None:
             others = final.changed(final.revision, {record.path: view.get(record.path)})
             for error in _errors(others, record):
                 yield record, error
+
+
+def _shared_tokens(final: ClusterView, plan: Plan) -> Iterator[tuple[Declared, FieldError]]:
+    """Yield an error for each changed user who would have a valid token of another user.
+
+    A client can log in with a token alone, and could then be given the other user's data.
+    """
+    now_ms = plan.policy.now_ms
+    owners = Counter(one for user in final.records(User) for one in set(user.token_hashes(now_ms)))
+    for user in (difference.after for difference in plan.differences):
+        if isinstance(user, User) and any(owners[one] > 1 for one in user.token_hashes(now_ms)):
+            error = ConfigError(
+                f"User {user.name} has the same token as another user. A token identifies its "
+                "user, so generate a separate token for each user."
+            )
+            yield user, ((), error)
 
 
 def _errors(view: ClusterView, record: Declared) -> Iterator[FieldError]:

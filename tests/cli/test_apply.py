@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import stat
 from collections.abc import Callable, Iterator
@@ -328,6 +329,46 @@ def test_only_prune_deletes(site: Site) -> None:
     assert site.records == []
 
 
+def test_only_prune_resets_a_quota_that_is_in_no_file(site: Site) -> None:
+    site.apply(FILE)
+    (tenant, *_), users = site.records, "tenants: {acme: {users: {eve: }}}"
+    assert "quota of tenant acme" in site.apply(users)
+    assert site.records[0] == tenant
+    site.apply(users, "--prune", "--yes")
+    assert site.records[0].quota == Quota()
+    site.apply(FILE)
+    site.apply("tenants: {acme: {quota: {}}}")
+    assert site.records[0].quota == Quota()
+
+
+def test_prune_never_overlooks_a_subdirectory(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.apply("tenants: {acme: , shop: }")
+    directory = site.write("tenants: {acme: }", "all/acme.yaml").parent
+    (directory / "linked").symlink_to(site.write("tenants: {shop: }", "other/shop.yaml").parent)
+    (directory / "loop").symlink_to(directory)
+    assert site.run("apply", "-f", directory, "--prune", "--yes").exit_code == 0
+    assert len(site.records) == 2
+
+    def scan(path: Any, scandir: Any = os.scandir) -> Any:  # File modes do not restrict root.
+        if str(path).endswith("linked"):
+            raise PermissionError(13, "Permission denied", str(path))
+        return scandir(path)
+
+    monkeypatch.setattr(os, "scandir", scan)
+    done = site.run("apply", "-f", directory, "--prune", "--yes")
+    assert isinstance(done.exception, InvalidFiles)
+    assert len(site.records) == 2
+
+
+def test_a_crash_of_diff_is_not_reported_as_a_difference(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(commands, "plan_changes", lambda *_: 1 / 0)
+    done = site.diff(FILE)
+    assert done.exit_code == commands.FAILED
+    assert "ZeroDivisionError" in done.stderr
+
+
 def test_holds_and_automatic_rollups_survive(site: Site) -> None:
     site.apply(FILE)
     automatic = (Rollup(name="auto", dimensions=(), measures=("count(*)",)),)
@@ -481,6 +522,18 @@ def test_tokens_follow_their_references(site: Site, monkeypatch: pytest.MonkeyPa
     assert site.user("bob").token_hashes(0) == (hash_token(rotated),), "a revoked token stays so"
     monkeypatch.setenv("ANN_TOKEN", "short")
     assert reported(site.try_apply(FILE)) == [(5, "token_env")]
+
+
+def test_two_users_cannot_have_the_same_token(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A bearer token has no user name, so it could give access to the wrong tenant."""
+    shop = "  shop: {users: {eve: {token_env: EVE_TOKEN}}}\n"
+    monkeypatch.setenv("EVE_TOKEN", TOKEN)
+    assert reported(site.try_apply(FILE + shop)) == [(5, "ann"), (12, "eve")]
+    site.apply(FILE)
+    assert reported(site.try_apply("tenants:\n" + shop, "--tenant", "shop")) == [(2, "eve")]
+    monkeypatch.setenv("ANN_TOKEN", TOKEN[::-1])
+    assert (12, "eve") in reported(site.try_apply(FILE + shop, "--keep-old", "1h"))
+    site.apply(FILE + shop)
 
 
 def test_a_user_cannot_move_to_another_tenant(site: Site) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+import traceback
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -40,6 +41,7 @@ from accel_dask.errors import (
     LoadError,
     NotAcceleratable,
     SchemaUnsupported,
+    without_signatures,
 )
 from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
@@ -73,7 +75,9 @@ FilesOption = Annotated[
 ]
 PruneOption = Annotated[
     bool,
-    typer.Option("--prune", help="Delete the tenants, users and datasets that are in no file."),
+    typer.Option(
+        "--prune", help="Delete the tenants, quotas, users and datasets that are in no file."
+    ),
 ]
 TenantsOption = Annotated[
     list[str] | None,
@@ -106,7 +110,7 @@ def apply(
     """Create and change tenants, users and datasets to match YAML files.
 
     All files are validated before anything is changed. A setting that a file omits is reset to its
-    default. Tenants, users and datasets are deleted only with --prune.
+    default. Tenants, quotas, users and datasets that are in no file are deleted only with --prune.
     """
     policy = Policy(
         prune=prune,
@@ -148,14 +152,19 @@ def diff(
     The exit code is 0 if nothing would change, 1 if something would change, and 2 after an error.
     Secrets are never shown.
     """
-    policy = Policy(prune=prune, tenants=frozenset(tenants or ()))
+    policy = Policy(
+        prune=prune, tenants=frozenset(tenants or ()), now_ms=time.time_ns() // 1_000_000
+    )
     try:
         with connection.cluster_store(config) as store:
             plan = _checked_plan(read_view(store), files, policy, check)
+        _show(plan)
     except AccelError as error:
         errors.print(Text.assemble(("error", "red"), f" {error}"))
         raise typer.Exit(FAILED) from error
-    _show(plan)
+    except Exception as error:  # Python would exit with 1, which a CI job accepts as a difference.
+        errors.print(without_signatures(traceback.format_exc()))
+        raise typer.Exit(FAILED) from error
     console.print(f"Would be applied: {_summary(plan)}." if plan.differences else "No changes.")
     console.print(f"Cluster version: {plan.version}")
     if plan.differences:
@@ -256,9 +265,9 @@ def _show(plan: Plan) -> None:
     for difference in plan.differences:
         for line in describe(difference):
             console.print(line, style=_STYLES.get(line[0]))
-    if plan.undeclared:
-        names = listed([label(record) for record in plan.undeclared])
-        console.print(f"Not in any file, and deleted only with --prune: {names}")
+    quotas = [f"quota of tenant {tenant}" for tenant in plan.undeclared_quotas]
+    if names := [*map(label, plan.undeclared), *quotas]:
+        console.print(f"Not in any file, and deleted only with --prune: {listed(names)}")
 
 
 def _summary(plan: Plan) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -51,7 +51,7 @@ class Reader(Walker):
         self._saved_users = {(user.tenant, user.name): user for user in saved_users}
         self._only_tenants = only_tenants
         self._declared: dict[tuple[str, ...], Place] = {}
-        self._quotas: dict[TenantId, Quota] = {}
+        self._quotas: dict[TenantId, Quota | None] = {}
         self._users: list[DeclaredUser] = []
         self._datasets: list[Dataset] = []
 
@@ -64,8 +64,10 @@ class Reader(Walker):
                 for name, tenant in self.entries(top.get("tenants")).items():
                     if not self._only_tenants or name in self._only_tenants:
                         self._tenant(TenantId(name), tenant)
+        quotas = self._quotas.items()
         return Configuration(
-            tenants=tuple(Tenant(tenant=name, quota=quota) for name, quota in self._quotas.items()),
+            tenants=tuple(Tenant(tenant=name, quota=quota or Quota()) for name, quota in quotas),
+            without_quota=frozenset(name for name, quota in quotas if quota is None),
             users=tuple(self._users),
             datasets=tuple(self._datasets),
         )
@@ -84,15 +86,32 @@ class Reader(Walker):
     def _files(self, path: Path) -> list[Path]:
         if not path.is_dir():
             return [path]
-        files = [
-            file
-            for file in sorted(path.rglob("*"))
-            if file.suffix in _SUFFIXES
-            and not any(part.startswith(".") for part in file.relative_to(path).parts)
-        ]
+        files = list(self._files_below(path, set()))
         if not files:
             self.report(Place(path), "The directory contains no .yaml or .yml files.")
         return files
+
+    def _files_below(self, directory: Path, visited: set[Path]) -> Iterator[Path]:
+        """Yield the YAML files below `directory`, except for hidden ones.
+
+        `Path.rglob` silently skips linked and unreadable directories, so pruning would delete
+        everything that their files declare.
+        """
+        visited.add(directory.resolve())
+        try:
+            with os.scandir(directory) as entries:
+                found = sorted((one.name, one.is_dir()) for one in entries)
+        except OSError as error:
+            self.report(Place(directory), f"Cannot read the directory: {error.strerror}.")
+            return
+        for name, is_directory in found:
+            path = directory / name
+            if name.startswith("."):
+                continue
+            if is_directory and path.resolve() not in visited:
+                yield from self._files_below(path, visited)
+            elif not is_directory and path.suffix in _SUFFIXES:
+                yield path
 
     def _is_first(self, value: Value, *name: str) -> bool:
         """Return whether `value` is the first declaration of `name`, and report it otherwise."""
@@ -103,7 +122,7 @@ class Reader(Walker):
 
     def _tenant(self, tenant: TenantId, value: Value) -> None:
         sections = self.fields(value, settings.TENANT_SECTIONS)
-        self._quotas.setdefault(tenant, Quota())
+        self._quotas.setdefault(tenant, None)
         if "quota" in sections and self._is_first(sections["quota"], "quota of", tenant):
             limits = self.fields(sections["quota"], settings.QUOTA)
             self._quotas[tenant] = Quota(**self._values(limits, settings.QUOTA))
