@@ -179,12 +179,17 @@ def cluster_add(
 
 @clusters.command("renew", epilog=examples("accel-dask cluster renew prod"))
 def cluster_renew(directory: DirectoryArgument) -> None:
-    """Replace the certificate and key in every folder. The CA, tokens and settings are kept."""
+    """Replace the certificates and keys in every folder.
+
+    The CAs, the tokens, the settings and any certificates from other CAs are kept.
+    """
     from accel_dask.system import server_extra  # noqa: F401, I001 - must be imported first
     from accel_dask.service.folders import renew_certificates
 
-    folders = renew_certificates(directory)
+    folders, kept = renew_certificates(directory)
     console.print(f"Renewed the certificates of {', '.join(folders)} in {directory}.")
+    for file in kept:
+        console.print(f"Kept {file} and its key, because the cluster's CAs did not issue it.")
     console.print("Copy the .pem and .key files to each machine. They take effect within seconds.")
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -64,6 +65,14 @@ class Authority:
     def pair(self) -> KeyPair:
         """The authority's own certificate and private key."""
         return _encode(self._certificate, self._key)
+
+    def has_issued(self, certificate: bytes) -> bool:
+        """Return whether this authority signed the first certificate in the PEM data."""
+        try:
+            x509.load_pem_x509_certificate(certificate).verify_directly_issued_by(self._certificate)
+        except (ValueError, TypeError, InvalidSignature):
+            return False
+        return True
 
     def issue(self, subject: str, hosts: Iterable[str], *, is_member: bool = True) -> KeyPair:
         """Issue a server certificate for `hosts`, which are DNS names and IP addresses.

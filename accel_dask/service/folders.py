@@ -18,7 +18,7 @@ from typing import Final, Self
 
 import msgspec
 
-from accel_dask.config import Role, read_file_bytes, sections_to_toml
+from accel_dask.config import Role, TlsFiles, read_file_bytes, sections_to_toml
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.etcd.process import command_line
 from accel_dask.service.certificates import Authority, KeyPair
@@ -114,21 +114,28 @@ def add_hosts(
     return layout, added
 
 
-def renew_certificates(directory: Path) -> tuple[str, ...]:
-    """Replace the certificates and keys in every folder, and return the names of the folders.
+def renew_certificates(directory: Path) -> tuple[tuple[str, ...], tuple[Path, ...]]:
+    """Replace the certificates that the cluster's CAs have issued, and their keys.
 
-    The CA, the tokens and the settings do not change.
+    Return the names of the folders, and the certificates that were kept because they come from
+    another CA, such as a public one. The CAs, the tokens and the settings do not change.
 
     Raises:
         ConfigError: If `directory` was not written by `create_cluster` or cannot be written.
     """
     cluster = _Cluster.load(directory)
     folders = tuple(name for name in cluster.layout.folders if (directory / name).is_dir())
+    kept = []
     with _writing(directory):
         for folder in folders:
-            for name, content in cluster.certificates_of(folder).items():
-                _replace_file(directory / folder / name, content)
-    return folders
+            for tls, pair in cluster.certificates_of(folder).items():
+                file = directory / folder / tls.cert_file
+                if file.exists() and not cluster.has_issued(file.read_bytes()):
+                    kept.append(file)
+                else:
+                    _replace_file(directory / folder / tls.key_file, pair.key)
+                    _replace_file(file, pair.certificate)
+    return folders, tuple(kept)
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +178,8 @@ class _Cluster:
 
     def files_of(self, folder: str) -> Files:
         files = {MEMBER_TLS.ca_file: self.authority.pair.certificate}
-        files |= self.certificates_of(folder)
+        for tls, pair in self.certificates_of(folder).items():
+            files |= {tls.cert_file: pair.certificate, tls.key_file: pair.key}
         if self.layout.reaches_executors(folder):
             files[EXECUTOR_TLS.ca_file] = self.executor_authority.pair.certificate
         if sections := self.layout.settings_of(folder):
@@ -183,17 +191,18 @@ class _Cluster:
             files[ETCD_FLAGS] = "".join(f"{flag}\n" for flag in command_line(flags)).encode()
         return files
 
-    def certificates_of(self, folder: str) -> Files:
+    def certificates_of(self, folder: str) -> dict[TlsFiles, KeyPair]:
         layout, names = self.layout, self.layout.names_of(folder)
-        member = self.authority.issue(folder, names)
-        files = {MEMBER_TLS.cert_file: member.certificate, MEMBER_TLS.key_file: member.key}
+        pairs = {MEMBER_TLS: self.authority.issue(folder, names)}
         if layout.reaches_executors(folder):
-            pair = self.executor_authority.issue(folder, (EXECUTOR_NAME,))
-            files |= {EXECUTOR_TLS.cert_file: pair.certificate, EXECUTOR_TLS.key_file: pair.key}
+            pairs[EXECUTOR_TLS] = self.executor_authority.issue(folder, (EXECUTOR_NAME,))
         if layout.has_client_tls and Role.GATEWAY in layout.roles_of(folder):
-            public = self.authority.issue(folder, (*layout.addresses, *names), is_member=False)
-            files |= {GATEWAY_TLS.cert_file: public.certificate, GATEWAY_TLS.key_file: public.key}
-        return files
+            public = (*layout.addresses, *names)
+            pairs[GATEWAY_TLS] = self.authority.issue(folder, public, is_member=False)
+        return pairs
+
+    def has_issued(self, certificate: bytes) -> bool:
+        return any(ca.has_issued(certificate) for ca in (self.authority, self.executor_authority))
 
 
 @contextmanager

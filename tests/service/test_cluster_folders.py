@@ -13,6 +13,7 @@ import pytest
 
 from accel_dask.config import Role, Settings, load_settings
 from accel_dask.errors import ConfigError
+from accel_dask.service.certificates import Authority
 from accel_dask.service.folders import add_hosts, create_cluster, renew_certificates
 from accel_dask.service.launch import process_groups
 from accel_dask.service.layout import Layout
@@ -134,6 +135,18 @@ def test_renewed_certificates_work_with_the_old_ones(directory: Path, tmp_path: 
     changed = {file.name for file in before if file.read_bytes() != before[file]}
     assert {"host.pem", "host.key", "gateway.pem", "gateway.key"} <= changed
     assert not {"ca.pem", "ca.key", "accel.toml", "web-token"} & changed
+
+
+def test_renewal_keeps_a_certificate_from_another_ca(directory: Path) -> None:
+    files = directory / "g" / "gateway.pem", directory / "g" / "gateway.key"
+    public = Authority.create().issue("sql.example", ("sql.example",))
+    for file, content in zip(files, public, strict=True):
+        file.write_bytes(content)
+    member = (directory / "g" / "host.pem").read_bytes()
+    _, kept = renew_certificates(directory)
+    assert kept == (files[0],)
+    assert tuple(file.read_bytes() for file in files) == public
+    assert (directory / "g" / "host.pem").read_bytes() != member
 
 
 def test_a_shared_folder_serves_every_role(tmp_path: Path) -> None:
