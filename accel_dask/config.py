@@ -168,6 +168,9 @@ class MasterSettings:
             raise ConfigError(
                 f"master.target_utilization must be greater than 0 and at most 1, but is {value}."
             )
+        for peer in self.etcd_peers:
+            if not peer.rpartition(":")[2].isdecimal():
+                raise ConfigError(f"master.etcd_peers must list HOST:PORT, but contains {peer!r}.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -237,6 +240,7 @@ class HostSettings:
     """
 
     def __post_init__(self) -> None:
+        port_range(self.dask_ports, "host.dask_ports")
         port_range(self.executor_ports, "host.executor_ports")
 
 
@@ -446,7 +450,7 @@ def load_settings(
     if file:
         try:
             values = tomllib.loads(Path(file).read_text(encoding="utf-8"))
-        except (OSError, tomllib.TOMLDecodeError) as error:
+        except (OSError, UnicodeDecodeError, tomllib.TOMLDecodeError) as error:
             raise ConfigError(f"Cannot read settings from {file}: {error}") from error
         _reject_unknown(values, file)
         _resolve_paths(values, Path(file).absolute().parent)
@@ -459,9 +463,18 @@ def load_settings(
                 parsed: Any = [item for item in value.split(",") if item] if is_list else value
                 values.setdefault(section, {})[name] = parsed
     try:
-        return msgspec.convert(values, Settings, strict=False)
+        settings = msgspec.convert(values, Settings, strict=False)
     except msgspec.ValidationError as error:
         raise ConfigError(f"Invalid setting in {file or 'the environment'}: {error}") from error
+    _check_ports(settings)
+    return settings
+
+
+def _check_ports(settings: Settings) -> None:
+    for section, values in msgspec.to_builtins(settings).items():
+        for name, value in values.items():
+            if name.rpartition("_")[2] == "port" and not 0 <= value < 2**16:
+                raise ConfigError(f"{section}.{name} must be between 0 and 65535, but is {value}.")
 
 
 def port_range(text: str, name: str) -> range:
@@ -547,12 +560,14 @@ def _field_names(section: str) -> tuple[str, ...]:
     return tuple(f.name for f in info.fields)
 
 
-def _reject_unknown(values: Mapping[str, Mapping[str, Any]], file: object) -> None:
+def _reject_unknown(values: Mapping[str, Any], file: object) -> None:
     sections = {f.name for f in _fields(Settings)}
     for section, fields in values.items():
         if section not in sections:
             known = ", ".join(sorted(sections))
             raise ConfigError(f"{file}: unknown section [{section}]. Valid sections: {known}.")
+        if not isinstance(fields, dict):
+            raise ConfigError(f"{file}: {section} must be a section. Write it as [{section}].")
         for name in fields:
             if name not in _field_names(section):
                 raise ConfigError(

@@ -92,6 +92,8 @@ def check(roles: Collection[Role], settings: Settings) -> None:
         for name in ("ca_file", "cert_file", "key_file"):
             if file := getattr(getattr(settings, section), name):
                 read_file_bytes(file, f"{section}.{name}")
+    if settings.dask.cert_file and not settings.dask.ca_file:
+        raise ConfigError("dask.cert_file is set, so dask.ca_file must be set too.")
     for role, host in ((Role.MASTER, settings.master.host), (Role.WORKER, settings.host.host)):
         if role in roles and not settings.dask.cert_file and not is_loopback(host):
             raise ConfigError(

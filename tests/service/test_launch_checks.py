@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from accel_dask.config import HostSettings, MasterSettings, Role, Settings, load_settings
+from accel_dask.config import HostSettings, MasterSettings, Role, Settings, TlsFiles, load_settings
 from accel_dask.errors import ConfigError
 from accel_dask.service.etcd_member import own_peer
 from accel_dask.service.launch import check
@@ -27,6 +27,31 @@ def test_dask_never_listens_on_the_network_without_tls() -> None:
 def test_an_etcd_member_needs_a_certificate() -> None:
     with pytest.raises(ConfigError):
         check([Role.MASTER], Settings(master=MasterSettings(etcd_peers=("127.0.0.1:2380",))))
+
+
+def test_dask_needs_all_of_its_tls_files() -> None:
+    with pytest.raises(ConfigError):
+        check([Role.WORKER], Settings(dask=TlsFiles(cert_file=__file__, key_file=__file__)))
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"serve = 1",
+        b'log = ""',
+        b"\xff",
+        b"[master]\nhttp_port = 87870",
+        b"[gateway]\nport = -1",
+        b'[host]\ndask_ports = "8799-8790"',
+        b'[master]\netcd_peers = ["no-port"]',
+    ],
+)
+def test_a_malformed_settings_file_is_rejected_when_it_is_read(
+    tmp_path: Path, content: bytes
+) -> None:
+    (tmp_path / "accel.toml").write_bytes(content)
+    with pytest.raises(ConfigError):
+        load_settings(tmp_path / "accel.toml", {})
 
 
 def test_no_role_is_an_error() -> None:
