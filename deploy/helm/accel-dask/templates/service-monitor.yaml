@@ -9,6 +9,8 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
+  # The alert AccelProcessDown selects jobs by name, so the name must not depend on the release.
+  jobLabel: app.kubernetes.io/name
   selector:
     matchLabels: {{- include "accel.release" . | nindent 6 }}
   endpoints:
