@@ -480,7 +480,15 @@ tenants:
 
 
 @pytest.mark.parametrize(
-    "text", ["tenants:\n  a: b: c", "\n[1]", "tenants:\n  a: &a {<<: *a}", "tenants:\n  [a]: b"]
+    "text",
+    [
+        "tenants:\n  a: b: c",
+        "\n[1]",
+        "tenants:\n  a: &a {<<: *a}",
+        "tenants:\n  [a]: b",
+        'tenants:\n  a: {users: {"\\ud800": }}',
+        'tenants:\n  a: {users: {ann: {token_file: "\\ud800"}}}',
+    ],
 )
 def test_malformed_documents_get_a_line(site: Site, text: str) -> None:
     assert [line for line, _ in reported(site.try_apply(text))] == [2]

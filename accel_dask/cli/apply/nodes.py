@@ -25,6 +25,9 @@ Keys = tuple[str, ...]
 _NULL: Final = "tag:yaml.org,2002:null"
 _MERGE: Final = "tag:yaml.org,2002:merge"
 _MAX_MERGE_DEPTH: Final = 8
+_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
+"""Characters that YAML's escape sequences can produce, but that UTF-8 cannot encode."""
+_SURROGATE_MESSAGE: Final = "Escaped surrogates are not supported. Write the character itself."
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -67,9 +70,11 @@ class Value:
         return isinstance(self.node, yaml.SequenceNode)
 
     def text(self) -> str:
-        """Return the scalar's text, or raise `ConfigError` if the node is a list or a mapping."""
+        """Return the scalar's text, or raise `ConfigError` if the node is not a valid scalar."""
         if not isinstance(self.node, yaml.ScalarNode):
             raise ConfigError(f"Expected a single value, but found a {self.node.id}.")
+        if _SURROGATE.search(self.node.value):
+            raise ConfigError(_SURROGATE_MESSAGE)
         return str(self.node.value)
 
     def texts(self) -> tuple[str, ...]:
@@ -134,6 +139,8 @@ class Walker:
             line = key.start_mark.line + 1
             if not isinstance(key, yaml.ScalarNode):
                 self.report(Place(file, line, keys), f"A key cannot be a {key.id}.")
+            elif _SURROGATE.search(key.value):
+                self.report(Place(file, line, keys), _SURROGATE_MESSAGE)
             elif key.tag == _MERGE and depth >= _MAX_MERGE_DEPTH:
                 self.report(Place(file, line, keys), "The mapping is merged into itself.")
             elif key.tag == _MERGE:
