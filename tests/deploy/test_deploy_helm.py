@@ -65,7 +65,7 @@ def create_volumes() -> None:
         os.chown(directory, 10001, 10001)
         access = {"accessModes": ["ReadWriteOnce"]}
         volume = {
-            "capacity": {"storage": "2Gi"},
+            "capacity": {"storage": "4Gi"},
             "hostPath": {"path": str(directory)},
             "claimRef": {"namespace": "default", "name": claim},
         }

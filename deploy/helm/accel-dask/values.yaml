@@ -33,7 +33,7 @@ master:
   replicas: 3
   # The volume of each embedded etcd member.
   storage:
-    size: 2Gi
+    size: 4Gi
     className: ""
   resources:
     requests: {cpu: 500m, memory: 1Gi}
