@@ -14,7 +14,7 @@ from invariants import check_invariants
 from memory_store import MemoryStore
 from resting_master import DrivenController
 from simulated_world import COLUMNS, make_dataset
-from waiting import wait_until
+from waiting import LONG_SECONDS, wait_until
 
 from accel_dask import admin
 from accel_dask.config import MasterSettings, Settings
@@ -51,7 +51,7 @@ from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.merges import merging
 from accel_dask.scheduler_plugin.status.waiting import describe_publish
 
-FAST = MasterSettings(lease_seconds=1.0, tick_seconds=0.05, validate_seconds=5.0)
+FAST = MasterSettings(lease_seconds=LONG_SECONDS, tick_seconds=0.05, validate_seconds=5.0)
 
 
 @dataclass
@@ -225,7 +225,9 @@ FLIGHTS = make_dataset()
 
 
 @pytest.fixture
-def bench() -> Iterator[Bench]:
+def bench(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
+    # A master that is closed waits for the current poll to end.
+    monkeypatch.setattr("accel_dask.metastore.leadership._POLL_SECONDS", 0.1)
     store = MemoryStore()
     ensure_meta(store)
     quota = Quota(memory_bytes_per_host=4096 * MIB)
@@ -497,7 +499,7 @@ def test_restarted_merge_keeps_its_load_plan(bench: Bench, monkeypatch: pytest.M
     monkeypatch.setattr(
         controller, "delete_blob", lambda *args: may_delete.wait(20) and delete_blob(*args)
     )
-    bench.settings = Settings(master=replace(FAST, merge_after_seconds=0, lease_seconds=30))
+    bench.settings = Settings(master=replace(FAST, merge_after_seconds=0))
     bench.sources["flights"] = FakeSource(newest=2, file_bytes=MIB)
     put_record(bench.store, replace(FLIGHTS, shard_target_bytes=1))
     with closing(bench.controller(kind=DrivenController)) as master:
@@ -635,7 +637,6 @@ def test_a_second_master_takes_over_and_finishes_what_the_first_began(bench: Ben
 @pytest.fixture
 def driven(bench: Bench) -> Iterator[DrivenController]:
     """Yield a leader whose rounds the test runs explicitly."""
-    bench.settings = Settings(master=replace(FAST, lease_seconds=30))
     with closing(bench.controller(kind=DrivenController)) as master:
         assert isinstance(master, DrivenController)
         master.start()
@@ -760,6 +761,7 @@ def test_a_loop_that_is_stuck_loses_leadership(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(controller, "_STUCK_SECONDS", 1.0)
+    bench.settings = Settings(master=replace(FAST, lease_seconds=1.0))
     stuck, released = threading.Event(), threading.Event()
 
     class Stuck(FreeThreads):

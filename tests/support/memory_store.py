@@ -47,7 +47,8 @@ class MemoryStore:
     """An in-memory `StateStore`.
 
     With a custom `clock`, leases are renewed and expire only when `check_leases` is called.
-    Otherwise a background thread calls it.
+    Otherwise a background thread calls it, and a lease expires only if its health check fails. A
+    stall of the test process then cannot end a short lease.
     """
 
     def __init__(self, clock: Callable[[], float] | None = None) -> None:
@@ -160,11 +161,13 @@ class MemoryStore:
         with self._changed:
             leases = tuple(self._leases.values())
         for lease in leases:
-            if now >= lease.expires_at:
+            has_expired = now >= lease.expires_at
+            is_renewable = self._own_clock or not has_expired
+            if is_renewable and now >= lease.renew_at and lease.wants_renewal():
+                lease.renew(now)
+            elif has_expired:
                 self.end_lease(lease)
                 lease.report_loss()
-            elif now >= lease.renew_at and lease.wants_renewal():
-                lease.renew(now)
 
     def end_lease(self, lease: MemoryLease) -> None:
         """Delete the keys on `lease`, in one revision."""
