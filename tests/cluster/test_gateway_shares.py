@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 import pytest
 from pyarrow import flight
 from store_support import FaultyProxy
-from waiting import wait_until
+from waiting import PROMPT_SECONDS, wait_until
 from whole_cluster import CHECK, Lakehouse, querying
 
 from accel_dask import admin
@@ -289,9 +289,7 @@ def test_partitioned_gateway_stops_at_a_change(cluster: LocalAccelCluster, acme:
     assert check_history(cluster, "acme") > 10
 
 
-def test_killed_gateway_share_is_reassigned_within_lease(
-    cluster: LocalAccelCluster, acme: str
-) -> None:
+def test_killed_gateway_share_is_reassigned(cluster: LocalAccelCluster, acme: str) -> None:
     with (
         running_clients(cluster.gateway_urls[0], "acme", acme) as alive,
         running_clients(cluster.gateway_urls[2], "acme", acme) as killed,
@@ -314,5 +312,5 @@ def test_killed_gateway_share_is_reassigned_within_lease(
         wait_more(alive)
     assert alive.errors == []
     assert not [error for error in killed.errors if isinstance(error, ResourceExhausted)]
-    assert took < LEASE_SECONDS + 2
+    assert took < LEASE_SECONDS + PROMPT_SECONDS
     assert check_history(cluster, "acme") > 10

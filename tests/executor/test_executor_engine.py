@@ -17,7 +17,7 @@ import duckdb
 import pyarrow as pa
 import pytest
 from executor_builders import ROWS, make_shard, make_spec, make_ticket, parameters
-from waiting import wait_until
+from waiting import LONG_MS, PROMPT_SECONDS, wait_until
 
 from accel_dask.errors import (
     AccelError,
@@ -287,7 +287,7 @@ def test_deadline_is_enforced(world: World, sql: str) -> None:
     started = time.monotonic()
     with pytest.raises(DeadlineExceeded, match=r" 200 ms.*deadline_ms"):
         world.engine.run(make_ticket(sql, timeout_ms=200))
-    assert time.monotonic() - started < 1
+    assert time.monotonic() - started < PROMPT_SECONDS
 
 
 def begun(world: World, **overrides: object) -> RunningQuery:
@@ -445,17 +445,15 @@ def test_client_disconnect_cancels_the_query(world: World) -> None:
     timer.start()
     started = time.monotonic()
     with pytest.raises(QueryCancelled):
-        world.engine.run(make_ticket(SLOW), is_cancelled=gone.is_set)
-    assert time.monotonic() - started < 1
+        world.engine.run(make_ticket(SLOW, timeout_ms=LONG_MS), is_cancelled=gone.is_set)
+    assert time.monotonic() - started < PROMPT_SECONDS
     timer.join()
 
 
 def test_unread_result_releases_its_thread_at_the_deadline(world: World) -> None:
-    query = world.engine.run(make_ticket(f"SELECT * FROM {world.table}", timeout_ms=300))
-    deadline = time.monotonic() + 3
-    while query._thread is not None:
-        assert time.monotonic() < deadline
-        threading.Event().wait(0.01)
+    query = world.engine.run(make_ticket(f"SELECT * FROM {world.table}", timeout_ms=LONG_MS))
+    query.deadline = time.monotonic()  # A short timeout could expire before `run` returns.
+    wait_until(lambda: query._thread is None, PROMPT_SECONDS)
     with pytest.raises(DeadlineExceeded):
         list(query)
 
@@ -481,12 +479,10 @@ def test_timeout_is_paused_while_the_client_reads(
 
 def test_abandoned_result_releases_its_thread(world: World) -> None:
     sql = f"SELECT a.* FROM {world.table} a, range(3)"
-    query = world.engine.run(make_ticket(sql, client_idle_ms=200, max_batch_bytes=100_000))
+    ticket = make_ticket(sql, timeout_ms=LONG_MS, client_idle_ms=200, max_batch_bytes=100_000)
+    query = world.engine.run(ticket)
     next(query)
-    deadline = time.monotonic() + 3
-    while query._thread is not None:
-        assert time.monotonic() < deadline
-        threading.Event().wait(0.01)
+    wait_until(lambda: query._thread is None, PROMPT_SECONDS)
     with pytest.raises(DeadlineExceeded, match=r" 200 ms.*client_idle_ms"):
         list(query)
 
@@ -511,11 +507,12 @@ def test_integer_sums_are_returned_as_int64(world: World) -> None:
 
 
 def test_queued_query_is_rejected_at_its_deadline(world: World) -> None:
-    holders = [world.engine.run(make_ticket(f"SELECT * FROM {world.table}")) for _ in range(2)]
+    unread = make_ticket(f"SELECT * FROM {world.table}", timeout_ms=LONG_MS)
+    holders = [world.engine.run(unread) for _ in range(2)]
     started = time.monotonic()
     with pytest.raises(ResourceExhausted, match=r"acme.* 2 concurrent queries"):
         world.engine.run(make_ticket("SELECT 1", timeout_ms=150))
-    assert 0.1 < time.monotonic() - started < 1
+    assert 0.1 < time.monotonic() - started < PROMPT_SECONDS
     for holder in holders:
         holder.close()
     assert world.rows("SELECT 1 AS x") == [{"x": 1}]

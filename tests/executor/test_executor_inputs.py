@@ -13,6 +13,7 @@ import pyarrow as pa
 import pytest
 from executor_builders import make_input, make_source, make_ticket
 from peer_doubles import ALL, WAIT, Peer, PeerWorld, batch
+from waiting import LONG_MS, LONG_SECONDS, PROMPT_SECONDS
 
 from accel_dask.errors import (
     AccelError,
@@ -215,12 +216,14 @@ def test_fails_over_from_an_unresponsive_peer(
     world: World, monkeypatch: pytest.MonkeyPatch, after: int
 ) -> None:
     monkeypatch.setattr(ticket_calls, "PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr(ticket_calls, "_REPING_SECONDS", LONG_SECONDS)
+    monkeypatch.setattr("accel_dask.executor.parts.inputs.LOST_SECONDS", LONG_SECONDS)
     hung = world.peer(*[batch(9)] * after, WAIT, batch(9))
     hung.answers_pings = False
     other = world.peer(batch(1))
     started = time.monotonic()
-    assert world.rows((hung.source(), other.source())) == [{"x": 1}]
-    assert time.monotonic() - started < 2.5
+    assert world.rows((hung.source(), other.source()), timeout_ms=LONG_MS) == [{"x": 1}]
+    assert time.monotonic() - started < PROMPT_SECONDS
     assert hung.pings == 1
     assert world.rows((hung.source(), other.source())) == [{"x": 1}]
     assert (hung.asked, other.asked) == (1, 2), "for a while it is asked last"
@@ -246,8 +249,8 @@ def test_deadline_cancels_the_fetch_and_its_parts(world: World) -> None:
     started = time.monotonic()
     with pytest.raises(DeadlineExceeded, match=r" 200 ms.*deadline_ms"):
         world.rows(peer.source(), timeout_ms=200)
-    assert time.monotonic() - started < 2
-    assert peer.is_cancelled.wait(2)
+    assert time.monotonic() - started < PROMPT_SECONDS
+    assert peer.is_cancelled.wait(PROMPT_SECONDS)
 
 
 def test_a_stopped_query_cancels_its_parts_at_once(world: World) -> None:
@@ -259,7 +262,8 @@ def test_a_stopped_query_cancels_its_parts_at_once(world: World) -> None:
 
     def run() -> None:
         try:
-            world.engine.run(make_ticket(ALL, inputs=inputs), is_cancelled=gone.is_set)
+            ticket = make_ticket(ALL, inputs=inputs, timeout_ms=LONG_MS)
+            world.engine.run(ticket, is_cancelled=gone.is_set)
         except AccelError as error:
             failed.append(error)
 
@@ -267,12 +271,10 @@ def test_a_stopped_query_cancels_its_parts_at_once(world: World) -> None:
     thread.start()
     assert waiting.is_asked.wait(5)
     assert streaming.is_asked.wait(5)
-    stopped_at = time.monotonic()
     gone.set()
-    thread.join(5)
-    assert time.monotonic() - stopped_at < 2
-    assert type(failed[0]) is QueryCancelled
-    assert waiting.is_cancelled.wait(2)
+    thread.join(PROMPT_SECONDS)
+    assert [type(error) for error in failed] == [QueryCancelled]
+    assert waiting.is_cancelled.wait(PROMPT_SECONDS)
 
 
 def test_waiting_for_parts_uses_no_part_thread(world: World) -> None:

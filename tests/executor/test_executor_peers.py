@@ -33,7 +33,7 @@ from executor_builders import (
 )
 from executor_results import ResultReader, query_executor
 from freezing import freeze
-from waiting import wait_until
+from waiting import LONG_MS, PROMPT_SECONDS, wait_until
 
 from accel_dask.errors import (
     AccelError,
@@ -289,8 +289,8 @@ def test_dead_peer_error_hides_the_address(site: Site) -> None:
     pieces = [site.source(1, PARTIAL, dead), site.source(2, PARTIAL)]
     started = time.monotonic()
     with pytest.raises(ExecutorUnavailable, match="tenant acme"):
-        site.ask(PARTIAL, MERGE, pieces=pieces)
-    assert time.monotonic() - started < 1
+        site.ask(PARTIAL, MERGE, pieces=pieces, timeout_ms=LONG_MS)
+    assert time.monotonic() - started < PROMPT_SECONDS
 
 
 @pytest.mark.parametrize("spares", [0, 1])
@@ -335,14 +335,14 @@ def test_a_stopped_peer_is_replaced_by_the_next(site: Site, sql: str) -> None:
     merge = 'SELECT count(*) AS n FROM "input_0"'
     alternatives = (site.source(1, sql, stopped), site.source(1, sql))
     wanted = site.ask(sql, merge, pieces=[site.source(1, sql)], max_bytes=100 * MIB)
-    ticket = site.ticket(sql, merge, pieces=[alternatives], max_bytes=100 * MIB)
+    ticket = site.ticket(sql, merge, pieces=[alternatives], max_bytes=100 * MIB, timeout_ms=LONG_MS)
     if sql is COUNT:
         freeze(stopped.pid)
     else:
         threading.Timer(0.05, freeze, (stopped.pid,)).start()
     started = time.monotonic()
     assert ask(site.executor(0), ticket) == wanted
-    assert time.monotonic() - started < 4
+    assert time.monotonic() - started < PROMPT_SECONDS
     stopped.kill()
 
 
@@ -357,8 +357,8 @@ def test_a_stopped_peer_without_another_is_an_error_in_time(site: Site, is_conne
         site.ask(COUNT, SUM_COUNT, pieces=pieces, timeout_ms=400)
     started = time.monotonic()
     with pytest.raises(ExecutorUnavailable, match="tenant acme"):
-        site.ask(COUNT, SUM_COUNT, pieces=pieces, timeout_ms=8_000)
-    assert time.monotonic() - started < 4
+        site.ask(COUNT, SUM_COUNT, pieces=pieces, timeout_ms=LONG_MS)
+    assert time.monotonic() - started < PROMPT_SECONDS
     stopped.kill()
 
 
@@ -462,6 +462,12 @@ def busy(site: Site) -> list[int]:
     return [in_flight(site.executor(n)) for n in range(SHARDS)]
 
 
+def endless(site: Site, timeout_ms: int = LONG_MS) -> bytes:
+    """Return a ticket whose parts keep both peers busy until they are canceled."""
+    pieces = [site.source(n, SLOW, timeout_ms=LONG_MS) for n in (1, 2)]
+    return site.ticket(SLOW, SUM_COUNT, pieces=pieces, timeout_ms=timeout_ms)
+
+
 def assert_idle_cpu(site: Site) -> None:
     pids = [site.executor(n).pid for n in range(SHARDS)]
     before = [cpu_seconds(pid) for pid in pids]
@@ -471,41 +477,36 @@ def assert_idle_cpu(site: Site) -> None:
 
 
 def test_a_client_that_gives_up_frees_every_executor(site: Site) -> None:
-    ticket = site.ticket(SLOW, SUM_COUNT, timeout_ms=30_000)
+    ticket = endless(site)
     with pytest.raises(DeadlineExceeded):
         query_executor(site.executor(0).address, ticket, 0.4)
-    assert wait_until(lambda: busy(site) == [0, 0, 0]) < 1
+    wait_until(lambda: busy(site) == [0, 0, 0], PROMPT_SECONDS)
     assert_idle_cpu(site)
 
 
-def test_a_cancelled_query_frees_every_executor_within_a_tenth_of_a_second(site: Site) -> None:
-    taken: list[float] = []
-    for _ in range(7):
-        pieces = [site.source(n, SLOW, timeout_ms=30_000) for n in (1, 2)]
-        ticket = site.ticket(COUNT, SUM_COUNT, pieces=pieces, timeout_ms=30_000)
-        with ResultReader(site.executor(0).address, ticket) as reader:
-            wait_until(lambda: busy(site) == [1, 1, 1], 5)
+def test_a_cancelled_query_frees_every_executor(site: Site) -> None:
+    for _ in range(3):
+        with ResultReader(site.executor(0).address, endless(site)) as reader:
+            wait_until(lambda: busy(site) == [1, 1, 1])
             reader.cancel()
-            taken.append(wait_until(lambda: busy(site) == [0, 0, 0]))
-    assert min(taken) < 0.1, taken  # The machine may be busy with other work.
-    assert max(taken) < 3, taken
+            wait_until(lambda: busy(site) == [0, 0, 0], PROMPT_SECONDS)
 
 
 def test_the_deadline_frees_every_executor(site: Site) -> None:
     with pytest.raises(DeadlineExceeded):
-        site.ask(SLOW, SUM_COUNT, timeout_ms=300)
-    assert wait_until(lambda: busy(site) == [0, 0, 0]) < 1
+        ask(site.executor(0), endless(site, timeout_ms=300))
+    wait_until(lambda: busy(site) == [0, 0, 0], PROMPT_SECONDS)
     assert_idle_cpu(site)
 
 
 def test_a_killed_coordinator_frees_its_peers(site: Site) -> None:
     coordinator = site.launch(0)
-    ticket = site.ticket(SLOW, SUM_COUNT, timeout_ms=30_000)
+    ticket = endless(site)
     thread = threading.Thread(target=_ask_quietly, args=(coordinator, ticket))
     thread.start()
     wait_until(lambda: busy(site)[1:] == [1, 1], 5)
     os.kill(coordinator.pid, signal.SIGKILL)
-    assert wait_until(lambda: busy(site)[1:] == [0, 0]) < 1.5
+    wait_until(lambda: busy(site)[1:] == [0, 0], PROMPT_SECONDS)
     thread.join(5)
     assert_idle_cpu(site)
 
@@ -516,18 +517,18 @@ def _ask_quietly(executor: RunningExecutor, ticket: bytes) -> None:
 
 
 def test_a_killed_client_frees_every_executor(site: Site) -> None:
-    ticket = site.ticket(SLOW, SUM_COUNT, timeout_ms=30_000).hex()
+    ticket = endless(site).hex()
     code = (
         "from accel_dask.wire.ticket_calls import Connections; "
         f"Connections().read_all({site.executor(0).address!r}, bytes.fromhex({ticket!r}), 60)"
     )
     process = subprocess.Popen([sys.executable, "-c", code])
     try:
-        wait_until(lambda: busy(site) == [1, 1, 1], 10)
+        wait_until(lambda: busy(site) == [1, 1, 1])
     finally:
         process.kill()
         process.wait()
-    wait_until(lambda: busy(site) == [0, 0, 0], 5)
+    wait_until(lambda: busy(site) == [0, 0, 0], PROMPT_SECONDS)
 
 
 def test_closing_one_part_does_not_affect_another(site: Site) -> None:

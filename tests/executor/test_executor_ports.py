@@ -100,12 +100,12 @@ def test_executor_on_a_reused_port_rejects_its_predecessors_ticket(
 
 def test_gateway_with_an_old_route_gets_no_rows_from_the_ports_new_owner(tmp_path: Path) -> None:
     with closing(SpreadSite(tmp_path, Quota(executor_memory_bytes=192 * MIB))) as site:
-        site.app._execution.retry_seconds = 0.2
         records = {one.worker: one for one in read_view(site.store).records(Executor)}
         # Only the incarnation tells these records from the executors at their addresses.
         put_record(site.store, replace(records["w2"], incarnation="exited"))
         site.wait_routed()
         assert site.ask("SELECT count(id + store) AS n FROM sales")["n"].to_pylist() == [ROWS]
+        site.app._execution.retry_seconds = 0.2
         put_record(site.store, replace(records["w1"], incarnation="exited"))
         site.wait_routed()
         for sql in ("SELECT max(id + store) FROM sales", "FROM sales WHERE id = 5"):

@@ -94,11 +94,11 @@ def test_cached_and_distributed_plans_avoid_an_unreachable_host(
         assert hosts_in_plans() == {"w1", "w2", "w3"}
         blocked.add(site.executors["w2"].address)
         wait_until(lambda: reported(site) == ("w2",))
-        assert hosts_in_plans() == {"w1", "w3"}
+        wait_until(lambda: hosts_in_plans() == {"w1", "w3"})
         assert site.ask("select count(*) as n from sales where store >= 0")["n"][0].as_py() == 30000
         blocked.clear()
         wait_until(lambda: reported(site) == ())
-        assert hosts_in_plans() == {"w1", "w2", "w3"}
+        wait_until(lambda: hosts_in_plans() == {"w1", "w2", "w3"})
 
 
 def test_new_generation_is_avoided_while_it_is_blocked(world: World, blocked: set[str]) -> None:
@@ -127,7 +127,7 @@ def test_gateway_leaves_the_balancer_only_for_a_better_gateway(
     wait_until(lambda: reported(world) == ("w2",))
     assert is_ready(), "the other replica has all shards"
     blocked.add(world.executors[0].address)
-    wait_until(lambda: reported(world) == ("w1", "w2"))
+    wait_until(lambda: reported(world) == ("w1", "w2") and len(world.app.routing.unreachable) == 2)
     assert is_ready("w1", "w2"), "no gateway can do better"
     assert not is_ready("w1")
     assert not is_ready()

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import pyarrow as pa
 import pytest
+from waiting import PROMPT_SECONDS
 
 from accel_dask.errors import (
     AccelError,
@@ -153,7 +154,7 @@ def test_hung_driver_times_out_at_deadline(
     began = time.monotonic()
     with pytest.raises(DeadlineExceeded, match="did not respond"):
         reader.read()
-    assert time.monotonic() - began < 3
+    assert time.monotonic() - began < PROMPT_SECONDS
     assert [type(one) for one in ends.seen] == [DeadlineExceeded]
     forever.set()
     time.sleep(0.05)

@@ -16,7 +16,7 @@ import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_world import World
 from pyarrow import flight
-from waiting import wait_until
+from waiting import LONG_MS, LONG_SECONDS, PROMPT_SECONDS, wait_until
 
 from accel_dask.model.tenant import Quota
 from flightsql_gateway.protocols.flight_sql import messages
@@ -466,14 +466,15 @@ def test_explain_shows_the_plan(world: World) -> None:
 
 def test_client_deadline_is_enforced(world: World) -> None:
     release = threading.Event()
-    world.executors[0].before = lambda _: release.wait(10) and None
+    world.executors[0].before = lambda _: release.wait(LONG_SECONDS) and None
     client = flight.FlightClient(world.url)
     header = client.authenticate_basic_token("acme", "secret-of-acme")
     options = flight.FlightCallOptions(headers=[header, (b"x-accel-deadline-ms", b"100")])
     started = time.monotonic()
-    with pytest.raises(flight.FlightTimedOutError, match="DEADLINE_EXCEEDED"):
+    with pytest.raises(flight.FlightTimedOutError, match="DEADLINE_EXCEEDED") as failed:
         client.do_get(statement_ticket("select 1 from flights"), options).read_all()
-    assert time.monotonic() - started < 3
+    assert " 100 ms" in str(failed.value)
+    assert time.monotonic() - started < PROMPT_SECONDS
     release.set()
     client.close()
 
@@ -511,13 +512,15 @@ def test_malformed_limit_is_rejected(world: World) -> None:
 def test_cancel_reaches_executor_before_first_batch(
     world: World,
 ) -> None:
+    world.tenant("acme", Quota(deadline_ms=LONG_MS))
+    world.wait_applied()
     executor = world.executors[0]
     reached, release = threading.Event(), threading.Event()
 
     def block(ticket: Any) -> None:
         if not ticket.describe_only:
             reached.set()
-            release.wait(10)
+            release.wait(LONG_SECONDS)
 
     executor.before = block
     with world.connect("acme", "secret-of-acme") as connection, connection.cursor() as cursor:
@@ -534,9 +537,7 @@ def test_cancel_reaches_executor_before_first_batch(
         thread.start()
         assert reached.wait(10)
         cursor.adbc_cancel()
-        started = time.monotonic()
-        wait_until(executor.is_gone[executor.tickets[-1].query_id])
-        assert time.monotonic() - started < 2
+        wait_until(executor.is_gone[executor.tickets[-1].query_id], PROMPT_SECONDS)
         release.set()
         thread.join(10)
         assert len(errors) == 1

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +19,7 @@ from adbc_driver_flightsql import dbapi
 from executor_results import query_executor
 from gateway_world import World
 from pyarrow import flight
+from waiting import LONG_SECONDS, wait_until
 
 from accel_dask.errors import Unauthenticated
 from accel_dask.metastore.records import delete_record, put_record, read_view
@@ -104,16 +106,26 @@ def test_connection_rate_limit_throttles_only_that_tenant(world: World) -> None:
     acme = Tenant(tenant=TenantId("acme"), quota=Quota(logins_per_second=2))
     put_record(world.store, acme)
     world.wait_applied()
-    started = time.monotonic()
+    waits: list[float] = []
+    may_continue = threading.Event()
+
+    def sleep(seconds: float) -> None:
+        waits.append(seconds)
+        may_continue.wait(LONG_SECONDS)
+
+    limiter = world.app._authenticator._limiter
+    limiter._clock, limiter._sleep = lambda: 0.0, sleep
     with ThreadPoolExecutor(8) as pool:  # a burst of five, then two per second
         logins = [pool.submit(world.client, "acme", "secret-of-acme") for _ in range(8)]
+        wait_until(lambda: len(waits) == 3 and sum(login.done() for login in logins) == 5)
         rival, _ = world.client("rival", "secret-of-rival")
-        assert time.monotonic() - started < 1.0
+        assert sum(login.done() for login in logins) == 5
+        may_continue.set()
         for login in logins:
             client, options = login.result()
             assert client.do_get(ticket("select 1"), options).read_all().num_rows == 1
             client.close()
-    assert time.monotonic() - started > 1.0
+    assert sorted(waits) == [0.5, 1.0, 1.5]
     rival.close()
 
 

@@ -16,6 +16,7 @@ from executor_builders import in_flight
 from freezing import frozen
 from pyarrow import flight
 from spread_site import SALES, SpreadSite
+from waiting import PROMPT_SECONDS, wait_until
 
 from accel_dask.errors import AccelError, DeadlineExceeded, ExecutorUnavailable
 from accel_dask.model.tenant import MIB, Quota
@@ -25,8 +26,7 @@ from flightsql_gateway.protocols.flight_sql import messages
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(120)]
 
-DEADLINE_SECONDS = 20.0
-WELL_BEFORE_SECONDS = 6.0
+DEADLINE_SECONDS = 25.0
 WHOLE = "select count(*) as n, max(id) as last from sales where id >= 21000 and store >= {n}"
 SPREAD = "select count(*) as n, max(id) as last, min(id) as first from sales where store >= {n}"
 PAIRS = (
@@ -112,7 +112,7 @@ def check(site: SpreadSite, sql: str, background: BackgroundQuery) -> None:
     assert background.table is not None
     expected = site.plain.execute(sql).fetchall()
     assert [tuple(row.values()) for row in background.table.to_pylist()] == expected
-    assert background.seconds < WELL_BEFORE_SECONDS
+    assert background.seconds < PROMPT_SECONDS
 
 
 # Before the first batch, a query succeeds if a replica exists.
@@ -182,11 +182,9 @@ SLOW = {
 def test_deadline_fails_query_and_stops_cpu_use(site: SpreadSite, sql: str) -> None:
     started = time.monotonic()
     kind, message = site.refusal(sql, {"x-accel-deadline-ms": "300"})
-    assert time.monotonic() - started < 2.5
+    assert time.monotonic() - started < PROMPT_SECONDS
     assert (kind, "300 ms" in message) == (DeadlineExceeded, True)
-    deadline = time.monotonic() + 2
-    while any(in_flight(executor) for executor in site.executors.values()):
-        assert time.monotonic() < deadline
+    wait_until(lambda: not any(map(in_flight, site.executors.values())), PROMPT_SECONDS)
     pids = [executor.pid for executor in site.executors.values()]
     used = sum(map(cpu_ns, pids))
     time.sleep(0.3)
@@ -216,7 +214,7 @@ def test_interrupted_result_fails_promptly(site: SpreadSite, harm: Harm) -> None
     error = from_flight(failed.value)
     assert isinstance(error, ExecutorUnavailable)
     assert "result was complete" in str(error)
-    assert time.monotonic() - started < WELL_BEFORE_SECONDS
+    assert time.monotonic() - started < PROMPT_SECONDS
     client.close()
 
 

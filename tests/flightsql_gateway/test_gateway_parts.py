@@ -227,18 +227,20 @@ def test_closed_scope_is_not_polled(watch: CancelMonitor) -> None:
     assert len(checks) == count
 
 
-def test_older_scopes_are_checked_less_often(watch: CancelMonitor) -> None:
+def test_older_scopes_are_checked_less_often() -> None:
     checks: list[float] = []
-    started = time.monotonic()
+    now = 0.0
 
     def is_client_gone() -> bool:
-        checks.append(time.monotonic() - started)
+        checks.append(now)
         return False
 
-    ended = threading.Event()
-    open_scope(watch, seconds=0.7, is_cancelled=is_client_gone).on_end(ended.set)
-    assert ended.wait(5)
-    assert max(checks[0], *(after - before for before, after in pairwise(checks))) < 0.5
+    monitor = CancelMonitor(clock=lambda: now)
+    monitor.close()  # The test polls the scope instead of the monitor's thread.
+    scope = monitor.open(is_client_gone, 0.7, "too slow")
+    while not scope.poll():
+        now += 0.01
+    assert max(after - before for before, after in pairwise([0.0, *checks, now])) < 0.07
     assert len(checks) < 35  # It would be 70 without backoff.
     assert client_check_interval(0.0) == 0.01
     assert (

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
-from free_ports import free_port
 from gateway_world import World, flights
 from http_requests import fetch
 from waiting import wait_until
@@ -19,19 +19,22 @@ from accel_dask.model.ids import GatewayId
 from accel_dask.model.member import Gateway, Leader
 from accel_dask.scheduler_plugin.status.evidence import FORGET_MINUTES
 from accel_dask.scheduler_plugin.status.probes import Prober, observe
+from accel_dask.system.reserved_port import ReservedPort
 from flightsql_gateway.observability.dataset_failures import DatasetFailures
 from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt
 
 
 @pytest.fixture
 def running() -> Iterator[World]:
-    world = World(settings=GatewaySettings(port=0, metrics_port=free_port()))
-    world.tenant("acme")
-    world.serve("acme", {"flights": (1, [flights()])})
-    world.start()
-    wait_until(lambda: known_gateways(world))
-    yield world
-    world.close()
+    with (
+        closing(ReservedPort()) as reserved,
+        closing(World(settings=GatewaySettings(port=0, metrics_port=reserved.port))) as world,
+    ):
+        world.tenant("acme")
+        world.serve("acme", {"flights": (1, [flights()])})
+        world.start()
+        wait_until(lambda: known_gateways(world))
+        yield world
 
 
 def known_gateways(world: World) -> set[str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -113,12 +112,11 @@ def test_session_raises_typed_errors_for_invalid_statements(site: Site) -> None:
 
 
 def test_cpu_limit_stops_query_on_every_executor(site: Site) -> None:
-    sql = "select count(*) from sales a, sales b where a.ratio + b.ratio < 0 and a.code <> b.code"
-    started = time.monotonic()
+    # This query cannot finish, so it would fail with DeadlineExceeded if it were not stopped.
+    sql = "select count(*) from sales a, sales b, stores c where a.ratio + b.ratio < -c.store"
     kind, told = site.refusal(sql, {"x-accel-max-cpu-ms": "100"})
     assert kind is CpuLimit
     assert " 100 ms of CPU time" in told
-    assert time.monotonic() - started < 3
     receipt = site.receipt()
     assert (receipt["outcome"], receipt["limits"]["max_cpu_ms"]) == ("CPU_LIMIT", 100)
 

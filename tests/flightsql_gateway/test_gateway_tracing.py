@@ -14,6 +14,7 @@ import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_world import World, flights
 from otlp_receiver import Receiver
+from waiting import LONG_SECONDS
 
 from accel_dask.config import TracingSettings
 from accel_dask.errors import ConfigError
@@ -25,7 +26,8 @@ SQL = "SELECT count(*) FROM flights WHERE 'private' <> 'value'"
 
 
 @pytest.fixture
-def receiver() -> Iterator[Receiver]:
+def receiver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Receiver]:
+    monkeypatch.setattr("flightsql_gateway.observability.tracing._CLOSE_SECONDS", LONG_SECONDS)
     with Receiver() as listening:
         yield listening
 

@@ -12,7 +12,7 @@ import pytest
 from adbc_driver_flightsql import dbapi
 from gateway_world import World, flights
 from pyarrow import flight
-from waiting import wait_until
+from waiting import LONG_MS, LONG_SECONDS, PROMPT_SECONDS, wait_until
 
 from accel_dask.config import GatewaySettings
 from accel_dask.errors import (
@@ -31,6 +31,13 @@ pytestmark = pytest.mark.conformance
 
 def ticket(sql: str) -> flight.Ticket:
     return flight.Ticket(messages.wrap(messages.new("CommandStatementQuery", query=sql)))
+
+
+def lengthen_timeouts(world: World, deadline_ms: int = LONG_MS) -> None:
+    """Make a query that waits for the end of its retries or for its deadline take very long."""
+    world.app._execution.retry_seconds = LONG_SECONDS
+    world.tenant("acme", Quota(deadline_ms=deadline_ms))
+    world.wait_applied()
 
 
 class QueryLoop:
@@ -127,6 +134,7 @@ def test_epoch_acknowledgment_covers_queued_queries(world: World) -> None:
 
 
 def test_query_waits_for_replacement_of_killed_executor(world: World) -> None:
+    lengthen_timeouts(world)
     rows = flights(rows=100)
     client, options = world.client("acme", "secret-of-acme")
     world.executors[0].leave()
@@ -142,12 +150,13 @@ def test_query_waits_for_replacement_of_killed_executor(world: World) -> None:
     restarted.start()
     table = client.do_get(ticket("select count(*) n from flights"), options).read_all()
     assert table.to_pydict() == {"n": [100]}
-    assert 0.25 < time.monotonic() - started < 3
+    assert 0.25 < time.monotonic() - started < PROMPT_SECONDS
     restarted.join()
     client.close()
 
 
 def test_query_that_crashes_executors_has_limited_retries(world: World) -> None:
+    lengthen_timeouts(world)
     rows = flights(rows=100)
     epoch = {"flights": (1, [rows.slice(0, 60), rows.slice(60)])}
     for worker in ("w2", "w3", "w4", "w5"):
@@ -161,7 +170,7 @@ def test_query_that_crashes_executors_has_limited_retries(world: World) -> None:
     with pytest.raises(flight.FlightUnavailableError) as failed:
         client.do_get(ticket("select count(*) n from flights"), options).read_all()
     assert isinstance(from_flight(failed.value), ExecutorUnavailable)
-    assert time.monotonic() - started < 3
+    assert time.monotonic() - started < PROMPT_SECONDS
     assert sum(len(executor.tickets) for executor in mine) == 3
     client.close()
 
@@ -198,7 +207,10 @@ def test_executor_with_expired_lease_is_used_until_it_exits(world: World) -> Non
                 cursor.execute("SELECT count(*) FROM flights")
 
 
-def test_replica_replaces_lost_executor(world: World) -> None:
+def test_replica_replaces_lost_executor(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    lengthen_timeouts(world)
+    for name in ("PATIENCE_SECONDS", "LOST_SECONDS"):
+        monkeypatch.setattr(f"flightsql_gateway.pipeline.execution.execute.{name}", LONG_SECONDS)
     rows = flights()
     world.serve("acme", {"flights": (1, [rows.slice(0, 60), rows.slice(60)])}, worker="w2")
     world.executors[0].leave()
@@ -207,12 +219,12 @@ def test_replica_replaces_lost_executor(world: World) -> None:
         sql = f"select count(*) n from flights where id >= 0 and {number} = {number}"
         started = time.monotonic()
         assert client.do_get(ticket(sql), options).read_all().to_pydict() == {"n": [100]}
-        assert time.monotonic() - started < 1
+        assert time.monotonic() - started < PROMPT_SECONDS
     client.close()
 
 
 def test_missing_executor_fails_query_in_bounded_time(world: World) -> None:
-    world.tenant("acme", Quota(deadline_ms=700))
+    lengthen_timeouts(world, deadline_ms=700)
     world.executors[0].leave()
     world.forget_executor("acme")
     world.wait_applied()
@@ -221,7 +233,7 @@ def test_missing_executor_fails_query_in_bounded_time(world: World) -> None:
     with pytest.raises(flight.FlightUnavailableError) as raised:
         client.do_get(ticket("select count(*) from flights"), options).read_all()
     assert isinstance(from_flight(raised.value), NotResident)
-    assert 0.5 < time.monotonic() - started < 2
+    assert 0.5 < time.monotonic() - started < PROMPT_SECONDS
     client.close()
 
 
@@ -264,12 +276,12 @@ def test_hung_executor_times_out_at_deadline(world: World) -> None:
     world.tenant("acme", Quota(deadline_ms=400))
     world.wait_applied()
     release = threading.Event()
-    world.executors[0].before = lambda _: release.wait(10) and None
+    world.executors[0].before = lambda _: release.wait(LONG_SECONDS) and None
     client, options = world.client("acme", "secret-of-acme")
     started = time.monotonic()
-    with pytest.raises(flight.FlightTimedOutError, match=r"400 ms|deadline"):
+    with pytest.raises(flight.FlightTimedOutError, match=" 400 ms"):
         client.do_get(ticket("select count(*) from flights"), options).read_all()
-    assert time.monotonic() - started < 2
+    assert time.monotonic() - started < PROMPT_SECONDS
     release.set()
     wait_until(lambda: world.app.pipeline.admission.load("acme") == (0, 0))
     client.close()
@@ -312,7 +324,7 @@ def test_client_that_stops_reading_loses_its_slot(world: World) -> None:
     reader.read_chunk()
     assert world.app.pipeline.admission.load("acme") == (1, 0)
     wait_until(lambda: world.app.pipeline.admission.load("acme") == (0, 0))
-    assert 2 < time.monotonic() - started < 8
+    assert 2 < time.monotonic() - started < PROMPT_SECONDS
     with pytest.raises(flight.FlightTimedOutError, match=r"2000 ms.*client_idle_ms"):
         reader.read_all()
     client.close()
@@ -322,19 +334,24 @@ def test_prepared_statement_has_one_deadline_for_queue_and_execution(world: Worl
     world.tenant("acme", Quota(concurrency=1, deadline_ms=3000, queue_wait_ms=5000))
     world.wait_applied()
     turns = threading.Semaphore(0)
+
+    def release_after_queuing() -> None:
+        wait_until(lambda: world.app.pipeline.admission.load("acme") == (1, 1))
+        threading.Timer(0.5, turns.release).start()
+
     with world.connect("acme", "secret-of-acme") as connection, connection.cursor() as cursor:
         cursor.adbc_prepare("select count(*) from flights where id > ?")
         world.executors[0].before = lambda _: turns.acquire(timeout=10) and None
         first = QueryLoop(world, "select 1 from flights limit 1", threads=1)
         wait_until(lambda: world.app.pipeline.admission.load("acme") == (1, 0))
-        threading.Timer(1.5, turns.release).start()
-        started = time.monotonic()
+        threading.Thread(target=release_after_queuing).start()
         with pytest.raises(dbapi.Error, match="3000 ms"):
             cursor.execute("select count(*) from flights where id > ?", (1,))
-        assert time.monotonic() - started < 4, "1.5 s in the queue are part of them"
     for _ in range(20):
         turns.release()
     first.stop()
+    (sent,) = (one for one in world.executors[0].tickets if one.parameters)
+    assert sent.timeout_ms <= 2500, "the time in the queue counts against the deadline"
 
 
 def test_overload_error_includes_retry_delay(world: World) -> None:

@@ -146,7 +146,9 @@ def _put_unless_serving(store: Any, record: Any) -> None:
 
 
 @pytest.fixture
-def site() -> Iterator[Site]:
+def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    # The tests decide when a sample is verified.
+    monkeypatch.setattr("flightsql_gateway.pipeline.upkeep.verification._INTERVAL_SECONDS", 3600)
     made = Site()
     wait_until(lambda: made.pipeline.admission.share(ACME, Quota()) > 1)
     yield made

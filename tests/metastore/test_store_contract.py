@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 from memory_store import MemoryStore
 from store_support import etcd_members, events_until, eventually, fresh_settings, put, short_ttl
+from waiting import PROMPT_SECONDS
 
 from accel_dask.errors import (
     CommitConflict,
@@ -337,7 +338,7 @@ def test_idle_watch_times_out_and_updates_last_contact(store: StateStore) -> Non
     before = time.monotonic()
     assert watch.next(0) is None
     assert watch.next(0.2) is None
-    assert time.monotonic() - before < 1
+    assert time.monotonic() - before < PROMPT_SECONDS
     eventually(lambda: watch.last_contact() > before)
     watch.close()
 

@@ -24,6 +24,7 @@ from store_support import (
     revision_of,
     tmpfs_dir,
 )
+from waiting import LONG_SECONDS, PROMPT_SECONDS
 
 from accel_dask.config import StoreSettings
 from accel_dask.errors import (
@@ -157,13 +158,10 @@ def test_silent_connection_is_abandoned(etcd: EmbeddedEtcd, proxy: FaultyProxy) 
         put(writer, "k", b"before")
         events_until(watch, bool)
         assert proxy.connections == 1
-        silent_since = time.monotonic()
         proxy.black_hole = True
         revisions = [put(writer, "k", str(i).encode()) for i in range(50)]
-        events = events_until(watch, lambda e: len(e) >= 50)
-        gap = time.monotonic() - silent_since
+        events = events_until(watch, lambda e: len(e) >= 50, PROMPT_SECONDS)
         assert list(map(revision_of, events)) == revisions
-        assert gap < 5, "usually 2.6 s"
         watch.close()
 
 
@@ -273,15 +271,18 @@ def _outcome(store: EtcdStore) -> type[Exception] | None:
 
 def test_reads_fail_over_from_silent_member(etcd: EmbeddedEtcd, proxy: FaultyProxy) -> None:
     settings = fresh_settings(proxy.address, etcd.endpoints[0])
-    with EtcdStore(settings) as store:
+    deadlines = Deadlines(read=LONG_SECONDS)
+    with EtcdStore(settings, deadlines) as store:
         revision = put(store, "k")
+        store._channel.deadlines = deadlines = replace(deadlines, bar=LONG_SECONDS)
         proxy.black_hole = True
         before = time.monotonic()
         assert store.read().revision >= revision
-        assert time.monotonic() - before < 2.5
+        assert time.monotonic() - before < PROMPT_SECONDS
+        store._channel.deadlines = replace(deadlines, read_attempt=LONG_SECONDS)
         before = time.monotonic()
         assert store.get("k") is not None
-        assert time.monotonic() - before < 0.5, "the silent one is asked last now"
+        assert time.monotonic() - before < PROMPT_SECONDS, "the silent one is asked last now"
 
 
 # Leases

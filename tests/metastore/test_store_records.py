@@ -334,9 +334,8 @@ def test_a_listener_that_fails_does_not_stop_the_mirror(store: StateStore) -> No
 
 def test_mirror_closes_promptly(store: StateStore) -> None:
     mirror = Mirror(store).start()
-    before = time.monotonic()
     mirror.close()
-    assert time.monotonic() - before < 1
+    assert not mirror._thread.is_alive(), "close has given up waiting for the thread"
 
 
 def test_mirror_start_fails_without_metastore() -> None:

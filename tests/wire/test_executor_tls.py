@@ -14,6 +14,7 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 from authorities import Authority, write_pem
+from waiting import PROMPT_SECONDS, wait_until
 
 from accel_dask.errors import ConfigError, DeadlineExceeded, ExecutorUnavailable
 from accel_dask.executor.engine.threads import EngineThreads
@@ -207,7 +208,7 @@ def test_cancellation_wakes_the_reader_and_reaches_the_executor() -> None:
             threading.Timer(0.05, call.cancel).start()
             with pytest.raises(ExecutorUnavailable):
                 call.read()
-            assert here.is_gone[0]()
+            wait_until(here.is_gone[0], PROMPT_SECONDS)
         release.set()
         assert here.echo(pool) == [b"ticket"] * 2
 
@@ -216,7 +217,8 @@ def test_routine_probes_need_no_handshake_but_still_need_a_new_connection() -> N
     with serving() as here, closing(Connections(TLS)) as pool:
         prober = probing.Prober(pool, lambda _: None)
         assert prober._reply_of(here.address) is not None
-        assert not here.server._unauthenticated, "the connection is not closed after a time"
+        # A connection that stayed unauthenticated would be closed after a time.
+        wait_until(lambda: not here.server._unauthenticated, PROMPT_SECONDS)
         here.server.tls = ExecutorTls(FOREIGN)  # Any further handshake fails.
         assert prober._reply_of(here.address, may_reuse=True) is not None
         assert prober._reply_of(here.address) is None

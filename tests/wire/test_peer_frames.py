@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import socket
 import struct
 import threading
@@ -13,6 +14,7 @@ from typing import Any
 import pytest
 from executor_builders import make_input, make_source, make_ticket
 from peer_doubles import ALL, SCHEMA, WAIT, FrameListener, PeerWorld, batch, schema_frame
+from waiting import LONG_MS, LONG_SECONDS, PROMPT_SECONDS
 
 from accel_dask.errors import (
     AccelError,
@@ -127,15 +129,16 @@ def test_truncated_response_is_an_error(
 
 
 def test_incomplete_response_ends_at_the_deadline(
-    world: PeerWorld, raw_peers: list[RawPeer]
+    world: PeerWorld, raw_peers: list[RawPeer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("accel_dask.executor.parts.inputs.LOST_SECONDS", LONG_SECONDS)
     raw_peers += [RawPeer(WHOLE[:cut]) for cut in (4, 30, len(WHOLE) - 20)]
     for odd in raw_peers:
         good = world.peer(batch(4))
         started = time.monotonic()
         with pytest.raises((DeadlineExceeded, ExecutorUnavailable)):
             world.rows(good.source(), odd.source(), timeout_ms=300)
-        assert time.monotonic() - started < 1
+        assert time.monotonic() - started < PROMPT_SECONDS
 
 
 def test_peer_that_closes_silently_is_retried_once(world: PeerWorld) -> None:
@@ -207,11 +210,12 @@ def test_framing_overhead_does_not_count_against_the_limit(world: PeerWorld) -> 
 
 
 def test_endless_empty_batches_end_at_the_deadline(world: PeerWorld) -> None:
-    endless = world.peer(*[batch()] * 1_000_000)
+    endless = world.peer()
+    endless.steps = itertools.repeat(batch())  # type: ignore[assignment]
     started = time.monotonic()
     with pytest.raises(DeadlineExceeded):
         world.rows(endless.source(), world.peer(WAIT).source(), timeout_ms=300)
-    assert time.monotonic() - started < 1
+    assert time.monotonic() - started < PROMPT_SECONDS
 
 
 # Connecting and sending
@@ -227,7 +231,7 @@ def test_a_query_ends_while_it_connects_and_leaves_no_connection(
 
     def slowly(pool: Connections, to: str) -> TicketCall:
         is_connecting.set()
-        assert may_go_on.wait(10)
+        assert may_go_on.wait(LONG_SECONDS)
         made.append(connect(pool, to))
         return made[-1]
 
@@ -235,7 +239,7 @@ def test_a_query_ends_while_it_connects_and_leaves_no_connection(
     started = time.monotonic()
     with pytest.raises(DeadlineExceeded):
         world.rows(peer.source(), world.peer(batch(2)).source(), timeout_ms=200)
-    assert time.monotonic() - started < 2
+    assert time.monotonic() - started < PROMPT_SECONDS
     assert is_connecting.is_set()
     may_go_on.set()
     deadline = time.monotonic() + 5
@@ -267,16 +271,18 @@ class _Deaf:
         self._listener.close()
 
 
-def test_peer_that_does_not_read_blocks_nothing(world: PeerWorld) -> None:
+def test_peer_that_does_not_read_blocks_nothing(
+    world: PeerWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("accel_dask.wire.ticket_calls._SEND_SECONDS", LONG_SECONDS)
     deaf = _Deaf()
     large = "SELECT 1" + " " * (32 * MIB)
     source = make_source(deaf.address, large)
     started = time.monotonic()
     with pytest.raises(DeadlineExceeded):
         world.rows(source, timeout_ms=300)
-    assert time.monotonic() - started < 1
-    assert world.rows((source, world.peer(batch(1)).source())) == [{"x": 1}]
-    assert time.monotonic() - started < 4
+    assert world.rows((source, world.peer(batch(1)).source()), timeout_ms=LONG_MS) == [{"x": 1}]
+    assert time.monotonic() - started < PROMPT_SECONDS
     deaf.close()
 
 
@@ -291,7 +297,8 @@ def test_stopped_query_ends_immediately_and_cancels_its_parts(
     def run() -> None:
         inputs = (make_input(waiting.source(), streaming.source()),)
         try:
-            world.engine.run(make_ticket(ALL, inputs=inputs), is_cancelled=gone.is_set)
+            ticket = make_ticket(ALL, inputs=inputs, timeout_ms=LONG_MS)
+            world.engine.run(ticket, is_cancelled=gone.is_set)
         except AccelError as error:
             failed.append(error)
 
@@ -299,13 +306,11 @@ def test_stopped_query_ends_immediately_and_cancels_its_parts(
     thread.start()
     assert waiting.is_asked.wait(5)
     assert streaming.is_asked.wait(5)
-    stopped_at = time.monotonic()
     gone.set()
-    thread.join(5)
-    assert time.monotonic() - stopped_at < 2
-    assert isinstance(failed[0], QueryCancelled)
+    thread.join(PROMPT_SECONDS)
+    assert [type(error) for error in failed] == [QueryCancelled]
     for peer in (waiting, streaming):
-        assert peer.is_cancelled.wait(2), "the end of the connection says it"
+        assert peer.is_cancelled.wait(PROMPT_SECONDS), "the end of the connection says it"
 
 
 def test_malformed_measurements_and_errors_are_handled(

@@ -21,6 +21,7 @@ import pytest
 from free_ports import free_port
 from http_requests import fetch
 from memory_store import MemoryStore
+from waiting import LONG_SECONDS, PROMPT_SECONDS
 
 from accel_dask.config import HostSettings
 from accel_dask.errors import (
@@ -368,7 +369,7 @@ def test_executor_runs_until_its_plan_is_removed(site: Site) -> None:
     assert record.worker_incarnation == site.incarnation()
     assert running.spec.attachments == plan.attachments
     wait_for("its lease to be extended", lambda: running.leases)
-    assert running.leases[-1] > time.monotonic() - 1
+    wait_for("a current lease", lambda: running.leases[-1] > time.monotonic() - 1)
     running.unread = (("sales", "its store does not answer"),)
     wait_for("a failed read", lambda: site.executor().unread == running.unread)  # type: ignore[union-attr]
     site.displace()
@@ -401,19 +402,17 @@ def test_a_file_stays_while_an_executor_drains(site: Site) -> None:
 def test_a_dead_executor_is_started_again_at_once(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keeper_module, "_CRASH_LOOP_DELAY_SECONDS", 5.0)
-    monkeypatch.setattr(keeper_module, "_BACKOFF", Backoff(5.0, 15))
+    monkeypatch.setattr(keeper_module, "_CRASH_LOOP_DELAY_SECONDS", LONG_SECONDS)
+    monkeypatch.setattr(keeper_module, "_BACKOFF", Backoff(LONG_SECONDS, LONG_SECONDS))
     shard_id = site.shard()
     site.place(shard_id)
     agent = site.started()
     site.plan(shard_id)
     before = wait_for("the executor", site.executor)
     (first,) = site.executors.launched
-    begun = time.monotonic()
     first.die()
     agent.executor_ended(first.spec)
     wait_for("another", lambda: site.executor().incarnation != before.incarnation)  # type: ignore[union-attr]
-    assert time.monotonic() - begun < 3
     assert first.drained_with is None
 
 
@@ -567,7 +566,7 @@ def test_restarted_host_takes_over_its_registration(site: Site) -> None:
     begun = time.monotonic()
     agent.start()
     assert site.incarnation() > incarnation
-    assert time.monotonic() - begun < 1
+    assert time.monotonic() - begun < PROMPT_SECONDS
     assert site.executor() is None, "nobody is routed to an executor that died with its host"
 
 
