@@ -114,7 +114,8 @@ class MasterSettings:
     """An epoch fails if its executors do not start within this time."""
     reach_seconds: float = 10.0
     """An epoch fails if more than half of the gateways cannot reach its executors for this long.
-    With 0, the master does not check whether gateways can reach new executors.
+    A move of replicas fails likewise. With 0, the master does not check whether gateways can reach
+    new executors.
     """
     retire_grace_seconds: float = 0.0
     """Minimum time that a replaced epoch stays loaded after all gateways have switched to the new

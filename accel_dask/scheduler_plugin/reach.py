@@ -4,6 +4,8 @@ Gateways probe each new executor and report the result in their records. At leas
 gateways must succeed. One broken gateway among several therefore blocks nothing; it leaves its load
 balancer instead. Without gateways, every executor counts as reachable.
 
+Leaving a host is subject to one more rule: no gateway may lose access to data that it can reach.
+
 The functions in this module have no side effects.
 """
 
@@ -18,13 +20,17 @@ from accel_dask.model.datasets.epoch import Epoch
 from accel_dask.model.ids import Path
 from accel_dask.model.member import Gateway
 from accel_dask.model.serving.executor import ExecutorKind, ExecutorPlan, executor_path
-from accel_dask.scheduler_plugin.round import Round, attachments_of, executor_of
+from accel_dask.scheduler_plugin.round import Round, attachments_of, executor_of, is_up
 
 _REPORT_SECONDS: Final = 4.0
 """How long the master waits for a gateway's report on a new executor. After that, the gateway is
 ignored. A working gateway reports within milliseconds, and at least every two seconds.
 """
 _SHOWN: Final = 3
+_ADVICE: Final = (
+    "check that host.host is an address that gateways can reach, and that firewalls allow the "
+    "executors' ports"
+)
 
 
 class Reach(Enum):
@@ -54,17 +60,45 @@ def why_unreachable(round_: Round, epoch: Epoch, plans: Sequence[ExecutorPlan]) 
 
     `plans` are the plans of the epoch's READY executors.
     """
-    ages, settings = round_.ages, round_.settings
     if reach_of_epoch(round_, epoch, plans) is not Reach.UNREACHED:
         return ""
-    paths = (epoch.path, *map(_executor_path, plans))
-    is_overdue = all(ages.exceeds(path, settings.reach_seconds) for path in paths)
-    if not is_overdue and not ages.exceeds(epoch.path, settings.validate_seconds):
+    if not is_overdue(round_, epoch.path, plans):
         return ""
-    return (
-        f"{describe_unreached(round_.view, epoch, plans)}; check that host.host is an address that "
-        "gateways can reach, and that firewalls allow the executors' ports"
-    )
+    return f"{describe_unreached(round_.view, epoch, plans)}; {_ADVICE}"
+
+
+def why_irreplaceable(
+    round_: Round, old: Sequence[ExecutorPlan], new: Sequence[ExecutorPlan]
+) -> str:
+    """Return why queries cannot move from the executors of `old` to any one of `new` yet.
+
+    Return an empty string if they can. The executors of `new` must be running. Every gateway that
+    reaches `old` must have reached one of them, and so must half of all gateways.
+    """
+    view = round_.view
+    gateways = _probing(view) if round_.settings.reach_seconds else ()
+    failing = [g for g in gateways if not any(_has_reached(view, g, plan) for plan in new)]
+    if not failing:
+        return ""
+    running = [plan.executor_id for plan in old if is_up(view, plan)]
+    is_needed = any(gateway.reaches(key) for gateway in failing for key in running)
+    if not is_needed and _verdict(round_, new, lambda g: g not in failing) is Reach.REACHED:
+        return ""
+    return f"{_cannot_reach(view, failing, new)}; {_ADVICE}"
+
+
+def is_overdue(round_: Round, waiting: Path, plans: Sequence[ExecutorPlan]) -> bool:
+    """Return whether the record at `waiting` has waited too long for gateways to reach `plans`."""
+    ages, settings = round_.ages, round_.settings
+    if ages.exceeds(waiting, settings.reach_seconds) and is_settled(round_, plans):
+        return True
+    return ages.exceeds(waiting, settings.validate_seconds)
+
+
+def is_settled(round_: Round, plans: Sequence[ExecutorPlan]) -> bool:
+    """Return whether the executors of `plans` have been unchanged for `reach_seconds`."""
+    seconds = round_.settings.reach_seconds
+    return all(round_.ages.exceeds(_executor_path(plan), seconds) for plan in plans)
 
 
 def describe_unreached(view: ClusterView, epoch: Epoch, plans: Sequence[ExecutorPlan]) -> str:
@@ -73,14 +107,14 @@ def describe_unreached(view: ClusterView, epoch: Epoch, plans: Sequence[Executor
     Return an empty string if there are none.
     """
     gateways = [g for g in _probing(view) if not _covers(view, g, epoch, plans)]
-    if not gateways:
-        return ""
-    executors = [
-        f"{plan.worker} ({executor.address})"
-        for plan in plans
-        if (executor := executor_of(view, plan))
-        and not all(gateway.reaches(plan.executor_id) for gateway in gateways)
-    ]
+    unreached = [plan for plan in plans if not all(g.reaches(plan.executor_id) for g in gateways)]
+    return _cannot_reach(view, gateways, unreached) if gateways else ""
+
+
+def _cannot_reach(
+    view: ClusterView, gateways: Sequence[Gateway], plans: Sequence[ExecutorPlan]
+) -> str:
+    executors = [f"{p.worker} ({one.address})" for p in plans if (one := executor_of(view, p))]
     names = [gateway.gateway for gateway in gateways]
     return f"{_listed(names)} cannot reach its executors on {_listed(executors)}"
 
@@ -106,6 +140,12 @@ def _verdict(
 
 def _probing(view: ClusterView) -> list[Gateway]:
     return [gateway for gateway in view.records(Gateway) if gateway.probed_revision]
+
+
+def _has_reached(view: ClusterView, gateway: Gateway, plan: ExecutorPlan) -> bool:
+    entry = view.get(_executor_path(plan))
+    is_probed = entry is not None and gateway.probed_revision >= entry.mod_revision
+    return is_probed and gateway.reaches(plan.executor_id)
 
 
 def _covers(

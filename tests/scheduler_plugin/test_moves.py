@@ -140,6 +140,67 @@ def test_old_replica_stays_if_a_gateway_does_not_reach_the_new_one(probed_revisi
     assert routed(world, FLIGHTS) == {"host-1"}
 
 
+def probed(world: World, **unreachable: tuple[str, ...]) -> None:
+    """Register gateways that have probed everything, with the hosts that each cannot reach."""
+    for name, hosts in unreachable.items():
+        gateway = Gateway(gateway=name, address="", applied_revision=10**6, probed_revision=10**6)
+        world.write(replace(gateway, unreachable=hosts))
+
+
+@pytest.mark.parametrize(
+    ("unreachable", "is_moved"),
+    [
+        ({"a": (), "b": ("host-1", "host-2")}, True),
+        ({"a": (), "b": (), "c": ("host-2",)}, False),
+        ({"a": ("host-1", "host-2")}, False),
+    ],
+    ids=["broken gateway", "gateway would lose the data", "no gateway reaches the target"],
+)
+def test_gateways_that_do_not_reach_the_target_of_a_move(
+    unreachable: dict[str, tuple[str, ...]], is_moved: bool
+) -> None:
+    world = serving(FLIGHTS)
+    world.host_up("host-2")
+    drain(world, "host-1")
+    decide(world)
+    probed(world, **unreachable)
+    world.settle()
+    world.now_ns += 11 * SECOND
+    world.settle()
+    assert routed(world, FLIGHTS) == {"host-2" if is_moved else "host-1"}
+    assert drain_progress(world.view, "host-1").is_stuck != is_moved
+
+
+def test_gateway_that_reaches_no_host_does_not_block_a_drain() -> None:
+    world = serving(FLIGHTS)
+    world.host_up("host-2")
+    probed(world, working=(), broken=("host-1", "host-2"))
+    drain(world, "host-1")
+    world.settle()
+    assert drain_progress(world.view, "host-1").is_done
+
+
+@pytest.mark.parametrize(
+    "dataset",
+    [make_dataset(spread=Spread.EVERYWHERE), make_dataset(cold=ColdPolicy.ALLOW, hot_shards=0)],
+    ids=["everywhere", "cold"],
+)
+def test_drain_keeps_the_last_executor_that_gateways_reach(dataset: Dataset) -> None:
+    world = serving(dataset, hosts=2)
+    assert routed(world, dataset) == {"host-1", "host-2"}
+    probed(world, a=("host-2",))
+    drain(world, "host-1")
+    world.settle()
+    world.now_ns += 11 * SECOND
+    world.settle()
+    assert "host-1" in routed(world, dataset)
+    assert drain_progress(world.view, "host-1").is_stuck
+    probed(world, a=())
+    world.now_ns += round(RETRY_SECONDS * SECOND)
+    world.settle()
+    assert drain_progress(world.view, "host-1").is_done
+
+
 def test_move_waits_for_rollups() -> None:
     dataset = make_dataset(
         rollups=(Rollup(name="daily", dimensions=("day",), measures=("sum(delay)",)),)

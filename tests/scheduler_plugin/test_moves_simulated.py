@@ -16,6 +16,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.member import Gateway
 from accel_dask.model.moves import drain_progress
 from accel_dask.model.serving.placement import Placement
+from accel_dask.scheduler_plugin.moves import steps
 
 pytestmark = pytest.mark.property
 
@@ -23,9 +24,9 @@ SMALL = Shape(hosts=6, tenants=4, datasets=2, shards=4, rack_hosts=2)
 FAULTS = Faults(lost=0.1, delayed=0.15, doubled=0.15)
 
 
-def storm(shape: Shape, seed: int, *, is_checked: bool) -> Simulation:
+def storm(shape: Shape, seed: int, *, is_checked: bool, firewalls: bool = False) -> Simulation:
     simulation = Simulation(shape, seed, is_checked=is_checked, rebalance_seconds=3)
-    simulation.storm(60, FAULTS, drains=True)
+    simulation.storm(60, FAULTS, drains=True, firewalls=firewalls)
     simulation.clock.run(45)  # Wait until all hosts have returned and resumed.
     simulation.settle()
     return simulation
@@ -33,7 +34,7 @@ def storm(shape: Shape, seed: int, *, is_checked: bool) -> Simulation:
 
 def check_storms(seed: int, *, is_checked: bool) -> None:
     storm(replace(SMALL, host_mib=325), seed, is_checked=is_checked)
-    simulation = storm(SMALL, seed, is_checked=is_checked)
+    simulation = storm(SMALL, seed, is_checked=is_checked, firewalls=seed % 2 == 1)
     for placement in simulation.view.records(Placement):
         replicas = simulation.view.dataset(placement.dataset_id).replicas
         assert {len(hosts) for _, hosts in placement.hosts if hosts} <= {replicas}
@@ -81,6 +82,7 @@ def test_drain_finishes_under_constant_publishes_and_keeps_joins_local() -> None
 @pytest.mark.chaos
 def test_invariants_detect_a_move_that_ignores_gateways(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Gateway, "revision_for", lambda *_: 10**9)
+    monkeypatch.setattr(steps, "why_irreplaceable", lambda *_: "")
     simulation = Simulation(SMALL)
     simulation.gateways[0].paused_until = 100
     simulation.drain("host-0000")

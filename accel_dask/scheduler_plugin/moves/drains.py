@@ -16,6 +16,7 @@ from accel_dask.model.commit import Commit, Delete, Put, apply_commit
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
 from accel_dask.model.ids import TenantId, WorkerId
 from accel_dask.model.moves import active_move, drain_revision, draining_hosts, tenants_on
+from accel_dask.model.serving.executor import ExecutorKind
 from accel_dask.model.serving.move import (
     Drain,
     DrainCause,
@@ -31,7 +32,8 @@ from accel_dask.scheduler_plugin.moves.holdings import Unit, holdings, receiving
 from accel_dask.scheduler_plugin.moves.steps import begin, extended_placements, staying_hosts
 from accel_dask.scheduler_plugin.placement.budget import Ledger, mib
 from accel_dask.scheduler_plugin.placement.cold_plans import cold_hosts
-from accel_dask.scheduler_plugin.round import Round
+from accel_dask.scheduler_plugin.reach import is_settled, why_irreplaceable
+from accel_dask.scheduler_plugin.round import Round, cold_plans_of, is_up
 
 RETRY_SECONDS: Final = 30.0
 """The delay before a failed move off a draining host is attempted again."""
@@ -44,9 +46,11 @@ _TRANSIENT: Final = OPEN_STATES | {EpochState.RETIRING}
 def drain_commit(round_: Round, source: WorkerId, tenant: TenantId) -> Commit | None:
     """Return a commit that begins to move a tenant off a draining host, or records the obstacle."""
     view = round_.view
-    if source not in draining_hosts(view) or source not in view.workers:
-        return None
-    if active_move(view, tenant) is not None:
+    if (
+        source not in draining_hosts(view)
+        or source not in view.workers
+        or active_move(view, tenant)
+    ):
         return None
     entry = view.get(move_path(tenant, source))
     known = view.find(Move, move_path(tenant, source))
@@ -56,14 +60,19 @@ def drain_commit(round_: Round, source: WorkerId, tenant: TenantId) -> Commit | 
         return None
     try:
         move = plan_drain(view, source, tenant, avoid=failed.targets if failed else ())
+        obstacle = "" if move else _why_cold_executor_stays(round_, source, tenant)
     except QuotaExceeded as error:
-        blocked = Move(tenant=tenant, source=source, cause=MoveCause.DRAIN, state=MoveState.BLOCKED)
-        blocked = replace(blocked, reason=str(error))
         # During a publish, two epochs are in memory, so the shortage may be about to end.
         is_temporary = any(epoch.state in _TRANSIENT for epoch in view.records(Epoch, tenant))
-        if (is_current and known == blocked) or (is_temporary and receiving_hosts(view)):
+        if is_temporary and receiving_hosts(view, source):
             return None
-        because = f"tenant {tenant} cannot leave {source}: {error}"
+        move, obstacle = None, str(error)
+    if obstacle:
+        blocked = Move(tenant=tenant, source=source, cause=MoveCause.DRAIN, state=MoveState.BLOCKED)
+        blocked = replace(blocked, reason=obstacle)
+        if is_current and known == blocked:
+            return None
+        because = f"tenant {tenant} cannot leave {source}: {obstacle}"
         return round_.commit(because, (blocked.path,), Put(blocked))
     if move is not None:
         return begin(round_, move)
@@ -71,6 +80,16 @@ def drain_commit(round_: Round, source: WorkerId, tenant: TenantId) -> Commit | 
         because = f"nothing keeps tenant {tenant} on {source} any longer"
         return round_.commit(because, (known.path,), Delete(known.path))
     return None
+
+
+def _why_cold_executor_stays(round_: Round, source: WorkerId, tenant: TenantId) -> str:
+    """Return why gateways cannot use the successors of a cold executor, or an empty string."""
+    view = round_.view
+    old = view.plans_on(source, tenant, ExecutorKind.COLD)
+    new = [p for p in cold_plans_of(view, tenant) if p.worker != source and is_up(view, p)]
+    if old and new and is_settled(round_, new):
+        return why_irreplaceable(round_, old, new)
+    return ""
 
 
 def plan_drain(
@@ -84,18 +103,18 @@ def plan_drain(
         QuotaExceeded: If something is left on the host, and none of it can move.
     """
     held, ledger = holdings(view, source, tenant), Ledger(view, tenant)
-    obstacles: list[str] = []
+    receiving, obstacles = receiving_hosts(view, source), list[str]()
 
     def choose(unit: Unit, subject: str, used: Callable[[WorkerId], int]) -> WorkerId | None:
         def rank(w: WorkerId) -> tuple[bool, int, int, int]:
             return w in avoid, unit.zone_conflicts(view, w), used(w), -ledger.host_free_bytes(w)
 
-        candidates = sorted((w for w in receiving_hosts(view) if not unit.is_on(w)), key=rank)
+        candidates = sorted((w for w in receiving if not unit.is_on(w)), key=rank)
         target = next((w for w in candidates if not ledger.shortage(w, unit.shards)), None)
         if target is not None:
             ledger.add(target, unit.shards)
         elif not obstacles:
-            obstacles.append(_describe_obstacle(view, ledger, unit, subject, candidates))
+            obstacles.append(_describe_obstacle(receiving, ledger, unit, subject, candidates))
         return target
 
     group_target = None
@@ -141,9 +160,9 @@ def _bytes_by_dataset(
 
 
 def _describe_obstacle(
-    view: ClusterView, ledger: Ledger, unit: Unit, subject: str, candidates: list[WorkerId]
+    receiving: list[WorkerId], ledger: Ledger, unit: Unit, subject: str, candidates: list[WorkerId]
 ) -> str:
-    if not receiving_hosts(view):
+    if not receiving:
         return "every other host is draining, offline or unreachable"
     if not candidates:
         return f"every other host already has a replica of {subject}"

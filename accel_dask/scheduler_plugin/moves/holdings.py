@@ -18,7 +18,7 @@ from accel_dask.model.serving.placement import Placement
 from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
 from accel_dask.model.views.view import Index
 
-UNREACHABLE: Final = Index(Gateway, lambda g: {(w, g.gateway): True for w in g.unreachable})
+_UNREACHABLE: Final = Index(Gateway, lambda g: {(w, g.gateway): True for w in g.unreachable})
 """The gateways that cannot reach a host, by host."""
 
 
@@ -71,7 +71,13 @@ def holdings(view: ClusterView, source: WorkerId, tenant: TenantId) -> Holdings:
     return found
 
 
-def receiving_hosts(view: ClusterView) -> list[WorkerId]:
-    """Return the hosts to which replicas may move."""
-    excluded = draining_hosts(view).union(view.names(UNREACHABLE))
+def receiving_hosts(view: ClusterView, source: WorkerId | None = None) -> list[WorkerId]:
+    """Return the hosts to which replicas may move: those that all gateways can reach.
+
+    Gateways that cannot reach `source` either are ignored, because a move takes nothing from them.
+    """
+    ignored = set(view.names(_UNREACHABLE, source) if source else ())
+    excluded = draining_hosts(view).union(
+        w for w in view.names(_UNREACHABLE) if not ignored.issuperset(view.names(_UNREACHABLE, w))
+    )
     return [worker for worker in view.workers if worker not in excluded]

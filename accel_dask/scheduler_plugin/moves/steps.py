@@ -23,14 +23,14 @@ from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.model.member import Gateway
 from accel_dask.model.moves import draining_hosts, spread_of, targets_in, without_replicas
-from accel_dask.model.serving.executor import ExecutorState, executor_path
+from accel_dask.model.serving.executor import ExecutorPlan, ExecutorState
 from accel_dask.model.serving.move import Move, MoveCause, MoveState
 from accel_dask.model.serving.placement import Placement
 from accel_dask.model.serving.replica import Replica, ReplicaState
 from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
 from accel_dask.scheduler_plugin.epochs.retention import retire_retained
-from accel_dask.scheduler_plugin.moves.holdings import UNREACHABLE
 from accel_dask.scheduler_plugin.placement.budget import Ledger
+from accel_dask.scheduler_plugin.reach import is_overdue, why_irreplaceable
 from accel_dask.scheduler_plugin.round import (
     Round,
     attachments_of,
@@ -114,8 +114,10 @@ def advance(round_: Round, move: Move) -> Commit | None:
         return _cancel(round_, move, parts, because)
     if any(part.unplaced for part in parts):
         return _extend(round_, move, parts)
-    if all(_is_served(view, move, part) for part in parts):
-        return _hand_over(round_, move, parts)
+    groups = (plans for part in parts for plans in _successors(view, move, part))
+    successors = {tuple(plan.path for plan in plans): plans for plans in groups}.values()
+    if all(successors):
+        return _hand_over(round_, move, parts, successors)
     if move.state is not MoveState.COPYING:
         return _set_state(round_, move, MoveState.COPYING, "wait for a new executor")
     return _end_if_failed(round_, move, parts)
@@ -163,29 +165,34 @@ def _extend(round_: Round, move: Move, parts: Sequence[_Part]) -> Commit:
     return _commit(round_, move, "now include further epochs", placements, move, move)
 
 
-def _is_served(view: ClusterView, move: Move, part: _Part) -> bool:
-    """Return whether the epoch can be queried without the source, or is not visible yet."""
+def _successors(view: ClusterView, move: Move, part: _Part) -> Iterator[tuple[ExecutorPlan, ...]]:
+    """Yield the executors that serve the epoch once the source is gone, in groups.
+
+    Queries need one executor of each group. A group is empty until one of its executors is running.
+    An epoch that is not visible yet has no groups, because it is checked before it becomes READY.
+    """
+    placement = part.placement
+
+    def serving(*workers: WorkerId) -> tuple[ExecutorPlan, ...]:
+        loaded = (w for w in workers if view.ready_shards(w).issuperset(placement.shards_on(w)))
+        return tuple(filter(None, (plan_serving(view, part.epoch, placement, w) for w in loaded)))
+
     if part.epoch.state in OPEN_STATES:
-        return True
-
-    def serves(worker: WorkerId) -> bool:
-        is_loaded = view.ready_shards(worker).issuperset(part.placement.shards_on(worker))
-        return is_loaded and plan_serving(view, part.epoch, part.placement, worker) is not None
-
+        return
     if not part.is_everywhere:
-        return all(map(serves, set(part.targets.values())))
+        yield from map(serving, sorted(set(part.targets.values())))
+        return
     # The moved shards are joined with this dataset on their new hosts.
-    if not all(serves(worker) for worker in move.targets if worker in part.placement.by_host):
-        return False
-    return not move.empties_source or any(map(serves, staying_hosts(view, part.placement)))
+    yield from (serving(worker) for worker in move.targets if worker in placement.by_host)
+    if move.empties_source:
+        yield serving(*staying_hosts(view, placement))
 
 
-def _hand_over(round_: Round, move: Move, parts: Sequence[_Part]) -> Commit | None:
+def _hand_over(
+    round_: Round, move: Move, parts: Sequence[_Part], successors: Iterable[Sequence[ExecutorPlan]]
+) -> Commit | None:
     """Return the next commit of a move whose targets serve all shards."""
     view = round_.view
-    if cut_off := set(view.names(UNREACHABLE)).intersection(move.targets):
-        failure = f"a gateway cannot reach host {min(cut_off)}"
-        return _cancel(round_, move, parts, failure, failure=failure)
     if move.state is MoveState.COPYING:
         if failure := next(_differences(view, move, parts), ""):
             return _cancel(round_, move, parts, failure, failure=failure)
@@ -197,25 +204,12 @@ def _hand_over(round_: Round, move: Move, parts: Sequence[_Part]) -> Commit | No
         assert entry is not None
         if any(g.revision_for(move.tenant) < entry.mod_revision for g in view.records(Gateway)):
             return None
-        if failure := next(_unreached(view, move, parts), ""):
-            is_late = round_.ages.exceeds(move.path, round_.settings.validate_seconds)
-            return _cancel(round_, move, parts, failure, failure=failure) if is_late else None
+        old = view.plans_on(move.source, move.tenant)
+        for plans in successors:
+            if failure := why_irreplaceable(round_, old, plans):
+                is_late = is_overdue(round_, move.path, plans)
+                return _cancel(round_, move, parts, failure, failure=failure) if is_late else None
     return _drop(round_, move, parts, "every gateway routes to the new hosts")
-
-
-def _unreached(view: ClusterView, move: Move, parts: Sequence[_Part]) -> Iterator[str]:
-    """Yield a message for each new executor that a gateway's probes have not reached."""
-    gateways = [gateway for gateway in view.records(Gateway) if gateway.probed_revision]
-    for part in (part for part in parts if part.epoch.state not in OPEN_STATES):
-        for target in sorted(set(part.targets.values())):
-            plan = plan_serving(view, part.epoch, part.placement, target)
-            entry = view.get(executor_path(target, move.tenant, plan.generation)) if plan else None
-            assert plan is not None, "the targets serve all shards"
-            assert entry is not None
-            for gateway in gateways:
-                is_probed = gateway.probed_revision >= entry.create_revision
-                if not is_probed or not gateway.reaches(plan.executor_id):
-                    yield f"{gateway.gateway} cannot reach the new executor on host {target}"
 
 
 def _differences(view: ClusterView, move: Move, parts: Sequence[_Part]) -> Iterator[str]:

@@ -50,17 +50,12 @@ def cold_attachments(view: ClusterView, tenant: TenantId) -> ShardsByEpoch:
     }
 
 
-def is_spare_cold(
-    view: ClusterView, plan: ExecutorPlan, attachment: Attachment, *, is_replaced: bool
-) -> bool:
-    """Return whether a cold executor no longer needs to serve the shard in `attachment`.
-
-    `is_replaced` is True if cold executors on other hosts are taking over from this executor.
-    """
+def is_spare_cold(view: ClusterView, plan: ExecutorPlan, attachment: Attachment) -> bool:
+    """Return whether the cold executor of a lost host no longer needs to serve `attachment`."""
     epoch = view.epoch(DatasetId(plan.tenant, attachment.dataset), attachment.epoch)
     if epoch is None or epoch.cold is ColdPolicy.REFUSE:
         return True
-    return is_replaced and any(
+    return any(
         attachment in other.attached and is_up(view, other)
         for other in cold_plans_of(view, plan.tenant)
         if other.worker != plan.worker

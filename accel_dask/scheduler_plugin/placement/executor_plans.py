@@ -14,7 +14,7 @@ from typing import Final
 
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put, Requirement, UnchangedUnder
-from accel_dask.model.datasets.dataset import Dataset, dataset_path
+from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, dataset_path
 from accel_dask.model.datasets.epoch import Epoch, EpochState, epoch_path
 from accel_dask.model.guarantees import quotas_unchanged
 from accel_dask.model.ids import DatasetId, Path, ShardId, TenantId, WorkerId
@@ -37,7 +37,7 @@ from accel_dask.scheduler_plugin.placement.cold_plans import (
     cold_hosts,
     is_spare_cold,
 )
-from accel_dask.scheduler_plugin.reach import Reach, reach_of_executor
+from accel_dask.scheduler_plugin.reach import Reach, reach_of_executor, why_irreplaceable
 from accel_dask.scheduler_plugin.round import (
     Round,
     ShardsByEpoch,
@@ -303,7 +303,9 @@ def _removable(
         if plan is target:
             continue
         others = [other for other in retained if _can_replace(round_, other, plan)]
-        if all(_is_spare(view, plan, a, others, target) for a in plan.attachments):
+        if plan.kind is ExecutorKind.COLD and target is None:
+            others += _cold_successors(round_, plan)
+        if all(_is_spare(view, plan, a, others) for a in plan.attachments):
             removable.append(plan)
             retained.remove(plan)
     return removable
@@ -324,12 +326,17 @@ def _can_replace(round_: Round, other: ExecutorPlan, plan: ExecutorPlan) -> bool
     )
 
 
+def _cold_successors(round_: Round, plan: ExecutorPlan) -> Iterator[ExecutorPlan]:
+    """Yield the cold executors on other hosts that can take over from the executor of `plan`."""
+    view = round_.view
+    for other in cold_plans_of(view, plan.tenant):
+        is_candidate = other.worker != plan.worker and is_up(view, other)
+        if is_candidate and not why_irreplaceable(round_, (plan,), (other,)):
+            yield other
+
+
 def _is_spare(
-    view: ClusterView,
-    plan: ExecutorPlan,
-    attachment: Attachment,
-    others: Iterable[ExecutorPlan],
-    target: ExecutorPlan | None,
+    view: ClusterView, plan: ExecutorPlan, attachment: Attachment, others: Iterable[ExecutorPlan]
 ) -> bool:
     """Return whether the executor of `plan` no longer needs to serve the shard in `attachment`."""
     dataset = DatasetId(plan.tenant, attachment.dataset)
@@ -343,7 +350,7 @@ def _is_spare(
     if any(attachment in other.attached for other in others):
         return True
     if plan.kind is ExecutorKind.COLD:
-        return is_spare_cold(view, plan, attachment, is_replaced=target is None)
+        return epoch.cold is ColdPolicy.REFUSE
     placement = view.placement(dataset, attachment.epoch)
     if placement is None:
         return True
@@ -454,7 +461,7 @@ def _is_obsolete(
     if epoch is None or placement is None or epoch.state is EpochState.FAILED:
         return True
     if plan.kind is ExecutorKind.COLD:
-        return is_spare_cold(view, plan, attachment, is_replaced=True)
+        return is_spare_cold(view, plan, attachment)
     if plan.worker in placement.workers_of(attachment.shard_id):
         return False
     return not is_responding or serving_plans(view, epoch, placement) is not None
