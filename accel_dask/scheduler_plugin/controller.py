@@ -111,6 +111,7 @@ class Controller:
     ) -> None:
         self._store = store
         self._settings = settings
+        self._address = address
         self._loads = loads
         self._wake = threading.Event()
         self._closing = threading.Event()
@@ -214,7 +215,9 @@ class Controller:
         from a long round keeps the longer limit. Otherwise, on overloaded machines, the masters
         would keep replacing each other.
         """
-        is_replaceable = len(self.view.names(Master)) > 1 and time.monotonic() > self._slow_until
+        # This master's own record cannot be counted, because it expires when the master is stuck.
+        has_standby = any(master.address != self._address for master in self.view.records(Master))
+        is_replaceable = has_standby and time.monotonic() > self._slow_until
         limit = _STUCK_WITH_STANDBY_SECONDS if is_replaceable else _STUCK_SECONDS
         return max(limit, 3 * self._settings.master.tick_seconds)
 

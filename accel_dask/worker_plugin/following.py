@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import random
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -52,6 +53,16 @@ def scheduler_to_join(view: ClusterView, current: str, dask_version: str) -> str
     address = view.leader.address if view.leader else current
     master = view.find(Master, master_path(address))
     return address if master is None or master.dask_version == dask_version else None
+
+
+def greeting_delay(hosts: int) -> float:
+    """Return the seconds until a host's next greeting to a master, in a cluster of `hosts` hosts.
+
+    All hosts first greet a master when it starts. With equal delays, they would stay in step, and
+    the master of a large cluster would appear unreachable between two rounds of greetings.
+    """
+    spread = 2 * max(0, hosts / _GREETERS - 1)
+    return _GREETING_SECONDS * (1 + spread * random.random())  # noqa: S311 - not a secret
 
 
 class LeaderFollower:
@@ -194,8 +205,7 @@ class LeaderFollower:
                 while True:
                     async with asyncio.timeout(_TIMEOUT_SECONDS):
                         await scheduler.accel_greet()
-                    hosts = len(self._view().names(Worker))
-                    await asyncio.sleep(_GREETING_SECONDS * max(1, hosts / _GREETERS))
+                    await asyncio.sleep(greeting_delay(len(self._view().names(Worker))))
         except Exception as error:  # noqa: BLE001 - Dask raises many classes, and all mean the same
             logger.debug("Could not greet the master at %s: %s", address, error)
             await asyncio.sleep(_RETRY_SECONDS)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import random
 import threading
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import accumulate
 
 import pytest
 from memory_store import MemoryStore
@@ -22,7 +24,7 @@ from accel_dask.scheduler_plugin.direct_loads import (
     Disconnections,
     direct_load_commits,
 )
-from accel_dask.worker_plugin.following import scheduler_to_join
+from accel_dask.worker_plugin.following import greeting_delay, scheduler_to_join
 
 ONE, TWO = WorkerId("host-1"), WorkerId("host-2")
 
@@ -66,6 +68,21 @@ def test_unreachable_master_yields_only_to_a_reachable_one(store: MemoryStore) -
     assert not may_lead_at(candidacy, store, 119)
     delete_record(store, master("b").path)
     assert may_lead_at(candidacy, store, 120)
+
+
+def test_master_of_a_large_cluster_is_greeted_continuously(
+    store: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(random, "random", random.Random(0).random)
+    candidacy, hosts = Candidacy(store, master("a"), 60), 1000
+    put_record(store, master("b", is_reachable=True))
+    seconds = {
+        int(at) for _ in range(hosts) for at in accumulate((greeting_delay(hosts),), initial=0.0)
+    }
+    for now in range(40):
+        if now in seconds:
+            candidacy.greeted(now)
+        assert may_lead_at(candidacy, store, now)
 
 
 def test_master_record_is_written_once_restored_if_deleted_and_removed_at_close(

@@ -38,7 +38,7 @@ from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.set_switch import SetSwitch
 from accel_dask.model.datasets.snapshot import DataFile, SnapshotId, SourceSnapshot
 from accel_dask.model.ids import GatewayId, Revision, TenantId, WorkerId
-from accel_dask.model.member import LEADER_PATH, Gateway, Leader, Worker
+from accel_dask.model.member import LEADER_PATH, Gateway, Leader, Master, Worker
 from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorState
 from accel_dask.model.serving.merge import Merge
 from accel_dask.model.serving.replica import Replica, ReplicaState
@@ -282,6 +282,16 @@ def test_a_published_snapshot_becomes_ready_and_a_second_one_replaces_it(
     assert [line.state.value for line in epoch.story] == ["LOADING", "VALIDATING", "READY"]
     sentences = [told.sentence for told in master.story()]
     assert any("acme.flights@2 serves now" in sentence for sentence in sentences)
+
+
+def test_stuck_master_keeps_the_short_limit_after_its_own_record_has_expired(
+    bench: Bench, master: Controller
+) -> None:
+    alone = master.hang_seconds()
+    standby = Master(master="m2", address="tcp://m2", version="1", protocol=1, dask_version="1")
+    revision = put_record(bench.store, standby)
+    master._mirror.wait_for(lambda view: view.revision >= revision, 60)
+    assert master.hang_seconds() < alone
 
 
 def test_a_shard_that_two_epochs_share_is_loaded_once(bench: Bench, master: Controller) -> None:
