@@ -17,7 +17,7 @@ from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import encode
 from accel_dask.model.compatibility import check_compatible
 from accel_dask.model.gateway_reports import REPORT_PATH, GatewayReport
-from accel_dask.model.ids import ExecutorId, Revision, TenantId
+from accel_dask.model.ids import ExecutorId, TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Tenant
@@ -127,9 +127,10 @@ class GatewayApp:
             store,
             frozen_serving_seconds=settings.frozen_serving_seconds,
             lease_seconds=settings.lease_seconds,
+            hosts=self._prober,
+            may_be_unregistered=self._shares.store_unreachable,
             on_applied=self._applied,
             on_deferral_end=self._report_now,
-            why_unsafe=self._why_unsafe,
         )
         self._execution = Execution(
             self.routing, self._clients, self._prober.suspect, settings.retry_seconds
@@ -277,13 +278,16 @@ class GatewayApp:
         """
         if self._is_leaving:
             return "The gateway is shutting down."
-        if not self._has_started:
+        if not self._has_started or self._registration is None:
             return "The gateway is starting."
         try:
             table = self.routing.current()
         except StoreError as error:
             return str(error)
-        if has_better_peer(self.routing.view, table, self.routing.unreachable):
+        # During an outage of the metastore, every gateway's record still shows its earlier state.
+        if not self.routing.may_be_outdated() and has_better_peer(
+            self._registration.gateway, self.routing.view, table, self.routing.unreachable
+        ):
             return "The gateway cannot reach data that another gateway can reach."
         return ""
 
@@ -308,10 +312,6 @@ class GatewayApp:
 
     def _cache_usage(self, tenant: TenantId) -> tuple[int, int, int]:
         return self.pipeline.results.usage(tenant)
-
-    def _why_unsafe(self, revision: Revision) -> str:
-        # While the gateway's lease is valid, the master keeps the gateway's epochs available.
-        return self._prober.why_unconfirmed(revision) if self._shares.store_unreachable() else ""
 
     def _paths_changed(self, unreachable: frozenset[ExecutorId]) -> None:
         self.routing.avoid(unreachable)

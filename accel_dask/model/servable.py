@@ -15,15 +15,15 @@ MAX_UNSERVABLE: Final = 200
 
 def unservable(table: RoutingTable) -> tuple[DatasetId, ...]:
     """Return the datasets in `table` that have a shard without a reachable executor."""
-    found = (key for key, route in table.datasets.items() if not _is_servable(route))
+    routes = table.datasets.items()
+    found = (key for key, route in routes if route.missing_because or unreachable_shards(route))
     return tuple(islice(found, MAX_UNSERVABLE))
 
 
-def _is_servable(route: DatasetRoute) -> bool:
-    if route.missing_because:
-        return False
+def unreachable_shards(route: DatasetRoute) -> set[Attachment]:
+    """Return the shards that no reachable executor has, if any of the executors is unreachable."""
     reachable = [executor for executor in route.executors if not executor.is_unreachable]
     if len(reachable) == len(route.executors):
-        return True
+        return set()
     needed = (Attachment(route.dataset_id.name, route.epoch, s.shard_id) for s in route.shards)
-    return all(any(shard in executor.attachments for executor in reachable) for shard in needed)
+    return {shard for shard in needed if not any(shard in one.attachments for one in reachable)}

@@ -7,17 +7,18 @@ gateway: if a host is down for all gateways, they all stay and serve the remaini
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.ids import ExecutorId
+from accel_dask.model.ids import ExecutorId, GatewayId
 from accel_dask.model.member import Gateway
 from accel_dask.model.routing import RoutingTable
-from accel_dask.model.serving.executor import Attachment, Executor
+from accel_dask.model.servable import unreachable_shards
+from accel_dask.model.serving.executor import Executor
 
 
-def has_better_peer(view: ClusterView, table: RoutingTable, failed: frozenset[ExecutorId]) -> bool:
-    """Return whether another gateway reaches data that this gateway cannot reach.
+def has_better_peer(
+    name: GatewayId, view: ClusterView, table: RoutingTable, failed: frozenset[ExecutorId]
+) -> bool:
+    """Return whether another gateway reaches data that the gateway `name` cannot reach.
 
     `failed` is the set of executors that this gateway cannot reach, and `table` is its routing
     table.
@@ -30,17 +31,12 @@ def has_better_peer(view: ClusterView, table: RoutingTable, failed: frozenset[Ex
     reached_elsewhere: set[ExecutorId] = set()
     for gateway in view.records(Gateway):
         others = {key for key in registered if not gateway.reaches(key)}
-        if gateway.probed_revision and others < own:
+        if gateway.gateway != name and gateway.probed_revision and others < own:
             reached_elsewhere |= own - others
-    return bool(reached_elsewhere) and not reached_elsewhere.isdisjoint(_indispensable(table))
-
-
-def _indispensable(table: RoutingTable) -> Iterator[ExecutorId]:
-    """Yield the unreachable executors that have a shard that no reachable executor has."""
-    for dataset, route in table.datasets.items():
-        if unreachable := [one for one in route.executors if one.is_unreachable]:
-            missing = {Attachment(dataset.name, route.epoch, s.shard_id) for s in route.shards}
-            for executor in route.executors:
-                if not executor.is_unreachable:
-                    missing = missing - executor.attachments
-            yield from (one.executor_id for one in unreachable if missing & one.attachments)
+    return bool(reached_elsewhere) and any(
+        executor.executor_id in reached_elsewhere and not missing.isdisjoint(executor.attachments)
+        for route in table.datasets.values()
+        if (missing := unreachable_shards(route))
+        for executor in route.executors
+        if executor.is_unreachable
+    )

@@ -97,7 +97,7 @@ class Registration:
         self._current_routes = routing.current
         self._urls = urls
         self._lease_seconds = lease_seconds
-        self._gets_on = routing.is_progressing
+        self._is_progressing = routing.is_progressing
         self._deferred = routing.deferred
         self._mismatches = mismatches
         self._paths = paths
@@ -188,12 +188,12 @@ class Registration:
     def _write(self) -> None:
         lease = self._lease
         if lease is None or lease.is_lost():
-            if not self._gets_on():
+            if not self._is_progressing():
                 raise StoreUnavailable(
                     "The routing table has stopped updating. Restart the gateway."
                 )
             lease = self._lease = self._store.lease(
-                self._lease_seconds, self._gets_on, self._wake_up
+                self._lease_seconds, self._is_progressing, self._wake_up
             )
             self._shares.leased(lease)
         with self._wake:

@@ -6,7 +6,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, Protocol
 
 from accel_dask.errors import StoreUnavailable, Unauthenticated
 from accel_dask.metastore.base import StateStore
@@ -33,6 +33,17 @@ _HUNG_SECONDS: Final = 30.0
 
 Updates normally take milliseconds, or seconds under load.
 """
+_RETRY: Final = "Retry when the metastore is available, or use another gateway."
+
+
+class HostReports(Protocol):
+    """The results of probes, which show whether a table is current during a metastore outage."""
+
+    def last_change(self) -> int:
+        """Return the revision of the latest change that gateways must not miss."""
+
+    def is_isolated(self) -> bool:
+        """Return whether there are executors, and none of them responds."""
 
 
 class RoutingCache:
@@ -48,16 +59,17 @@ class RoutingCache:
         *,
         frozen_serving_seconds: float,
         lease_seconds: float,
+        hosts: HostReports,
+        may_be_unregistered: Callable[[], bool],
         on_applied: Callable[[ClusterView], None] | None = None,
         on_deferral_end: Callable[[], None] = lambda: None,
-        why_unsafe: Callable[[Revision], str] = lambda _: "",
     ) -> None:
         """Create the cache.
 
         `on_applied` is called with each new cluster view, after queries have switched to that view.
         Some tenants may switch later, because their new routes are deferred; see `deferred`.
-        `on_deferral_end` is called whenever such a tenant switches. While the metastore is silent,
-        `why_unsafe` returns why a table of the given revision must not be used, or an empty string.
+        `on_deferral_end` is called whenever such a tenant switches. `may_be_unregistered` returns
+        whether the gateway's lease may have expired.
         """
         self.preparation: Preparation | None = None
         """The task that prepares for new routes while they are deferred.
@@ -65,7 +77,10 @@ class RoutingCache:
         If it is None, route changes are never deferred.
         """
         self._on_deferral_end = on_deferral_end
-        self._why_unsafe = why_unsafe
+        self._hosts = hosts
+        self._may_be_unregistered = may_be_unregistered
+        self._catching_up_until = 0.0
+        """The time until which a table that has missed a change is rejected after an outage."""
         self.unreachable: frozenset[ExecutorId] = frozenset()
         """The executors that queries avoid. Use `avoid` to change the set."""
         self._deferrals: dict[TenantId, Deferral] = {}
@@ -263,19 +278,41 @@ class RoutingCache:
             StoreUnavailable: If the metastore has been unreachable for over
                 `frozen_serving_seconds`, or is unreachable and the table may be out of date.
         """
-        silence = time.monotonic() - self._mirror.last_contact
+        now = time.monotonic()
+        silence = now - self._mirror.last_contact
+        if silence > self._lease_seconds / 2 or now < self._catching_up_until:
+            self._check_changes(now, silence)
         if silence > self._frozen_serving_seconds:
             raise StoreUnavailable(
                 f"This gateway has not reached the metastore for {silence:.0f} s, which exceeds "
-                f"frozen_serving_seconds ({self._frozen_serving_seconds:.0f} s). Retry when the "
-                "metastore is available, or use another gateway."
+                f"frozen_serving_seconds ({self._frozen_serving_seconds:.0f} s). {_RETRY}"
             )
-        if silence > self._lease_seconds / 2 and (why := self._why_unsafe(self._table.revision)):
+        if self._is_cut_off(silence) and self._hosts.is_isolated():
             raise StoreUnavailable(
-                f"This gateway has not reached the metastore for {silence:.0f} s, and {why}. Retry "
-                "when the metastore is available, or use another gateway."
+                f"This gateway has not reached the metastore for {silence:.0f} s, and no executor "
+                f"responds either. {_RETRY}"
             )
         return self._table
+
+    def _is_cut_off(self, silence: float) -> bool:
+        return silence > self._lease_seconds / 2 and self._may_be_unregistered()
+
+    def _check_changes(self, now: float, silence: float) -> None:
+        """Raise `StoreUnavailable` if the table lacks a change because of an outage.
+
+        Neither a valid lease nor a response from the metastore proves that the table is current.
+        After an outage, both can return seconds before the watch delivers the missed changes.
+        """
+        if self._hosts.last_change() <= self._table.revision:
+            self._catching_up_until = 0.0
+            return
+        if silence > self._lease_seconds or self._is_cut_off(silence):
+            self._catching_up_until = now + self._lease_seconds
+        if now < self._catching_up_until:
+            raise StoreUnavailable(
+                "Users, datasets or executors have changed while this gateway could not reach the "
+                f"metastore. {_RETRY}"
+            )
 
     def last_contact(self) -> float:
         """Return the monotonic time of the last response from the metastore."""

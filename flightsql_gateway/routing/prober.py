@@ -13,7 +13,7 @@ from typing import Final
 from accel_dask.errors import AccelError, ExecutorUnavailable
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import decode
-from accel_dask.model.ids import ExecutorId, Revision
+from accel_dask.model.ids import ExecutorId
 from accel_dask.model.reachability import ProbeReply
 from accel_dask.model.serving.executor import Executor
 from accel_dask.wire.frames import FrameKind, read_error
@@ -82,15 +82,15 @@ class Prober:
         with self._lock:
             return self._paths.report()
 
-    def why_unconfirmed(self, revision: Revision) -> str:
-        """Return why the hosts do not confirm that a routing table of `revision` is current.
-
-        Return an empty string if they confirm it, or if the cluster has no executors.
-        """
+    def last_change(self) -> int:
+        """Return the revision of the latest change that a host has reported. See `LastChange`."""
         with self._lock:
-            if self._paths.last_change > revision:
-                return "users, datasets or executors have changed since then"
-            return "no executor responds either" if self._paths.is_isolated else ""
+            return self._paths.last_change
+
+    def is_isolated(self) -> bool:
+        """Return whether there are executors, and none of them responds."""
+        with self._lock:
+            return self._paths.is_isolated
 
     def _run(self) -> None:
         sample_at = time.monotonic() + _INTERVAL_SECONDS

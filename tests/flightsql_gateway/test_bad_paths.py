@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -16,7 +17,7 @@ from spread_site import SpreadSite
 from waiting import wait_until
 
 from accel_dask.config import GatewaySettings
-from accel_dask.errors import ExecutorUnavailable
+from accel_dask.errors import ExecutorUnavailable, StoreUnavailable
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.member import Gateway, WireProtocol
@@ -24,6 +25,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.model.reachability import ProbeReply
 from accel_dask.model.tenant import MIB, Quota
 from accel_dask.wire.ticket_calls import Connections, TicketCall
+from flightsql_gateway.membership.registration import Registration
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.routing import prober
 
@@ -135,6 +137,18 @@ def test_gateway_leaves_the_balancer_only_for_a_better_gateway(
     wait_until(is_ready)
 
 
+def test_gateway_does_not_leave_the_balancer_for_its_own_outdated_record(
+    world: World, blocked: set[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait_until(lambda: any(g.probed_revision for g in world.app.routing.view.records(Gateway)))
+    (record,) = world.app.routing.view.records(Gateway)
+    monkeypatch.setattr(Registration, "record", lambda _: record)
+    blocked.add(world.executors[0].address)
+    wait_until(lambda: world.app.routing.unreachable)
+    assert world.app.routing.latest().datasets  # This waits for the table that avoids the executor.
+    assert world.app.why_not_ready() == ""
+
+
 def test_failed_queries_do_not_change_the_predicted_wait(world: World, blocked: set[str]) -> None:
     assert count(world) == 7
     line = world.app.pipeline.admission._queue.lines["acme"]
@@ -167,6 +181,41 @@ class TestWithoutMetastore:
         assert (count(world), world.app.why_not_ready()) == (7, "")
         world.executors[0].probe_reply = ProbeReply(last_change=10**9)
         self.assert_refuses_everything(world)
+
+    @pytest.mark.parametrize("restored", ["lease", "contact"])
+    def test_gateway_rejects_queries_until_it_has_the_missed_change(
+        self, world: World, monkeypatch: pytest.MonkeyPatch, restored: str
+    ) -> None:
+        routing = world.app.routing
+        monkeypatch.setattr(routing, "_lease_seconds", 600)
+        monkeypatch.setattr(Mirror, "last_contact", time.monotonic() - 1200)
+        missed = routing.view.revision + 100
+        world.executors[0].probe_reply = ProbeReply(last_change=missed)
+        wait_until(world.app.why_not_ready)
+        monkeypatch.setattr(MemoryLease, "valid_until", lambda _: math.inf)
+        if restored == "contact":
+            monkeypatch.setattr(Mirror, "last_contact", time.monotonic())
+        with pytest.raises(StoreUnavailable):
+            routing.current()
+        other = Gateway(gateway="other", address="", applied_revision=1)
+        while put_record(world.store, other) < missed:
+            pass
+        world.wait_applied()
+        assert routing.current().revision >= missed
+
+    def test_gateway_does_not_leave_the_balancer_for_frozen_records(
+        self, world: World, blocked: set[str]
+    ) -> None:
+        world.tenant("other")
+        lost = world.serve("other", {"flights": (1, [flights(rows=7)])}, worker="w2")
+        peer = Gateway(gateway="other", address="", applied_revision=1, probed_revision=1)
+        put_record(world.store, peer)
+        world.wait_applied()
+        blocked.add(lost.address)
+        wait_until(lambda: reported(world) == ("w2",))
+        wait_until(lambda: world.app.routing.unreachable)
+        assert world.app.routing.latest().datasets
+        assert (count(world), world.app.why_not_ready()) == (7, "")
 
     def test_gateway_serves_only_while_an_executor_responds(
         self, world: World, blocked: set[str]
