@@ -175,4 +175,4 @@ def _log_changes(before: frozenset[ExecutorId], after: frozenset[ExecutorId]) ->
     if failed := sorted({key.worker for key in after - before}):
         log.warning("Cannot reach executors on %s. Queries avoid them.", ", ".join(failed))
     if recovered := sorted({key.worker for key in before} - {key.worker for key in after}):
-        log.info("No executor on %s is unreachable any more.", ", ".join(recovered))
+        log.info("The executors on %s are no longer avoided.", ", ".join(recovered))

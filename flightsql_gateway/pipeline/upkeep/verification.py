@@ -16,7 +16,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from accel_dask.errors import AccelError
+from accel_dask.errors import AccelError, StoreUnavailable
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Mismatch
 from accel_dask.model.routing import DisabledRollups, RoutingTable
@@ -147,6 +147,8 @@ class Verifier:
         while not self._closing.wait(_INTERVAL_SECONDS):
             try:
                 self.step()
+            except StoreUnavailable:
+                continue  # The gateway rejects all queries, so there is nothing to verify.
             except Exception as error:  # Later samples must still be verified.
                 log.exception("Failed to verify a sample.", exc_info=without_text(error))
 
