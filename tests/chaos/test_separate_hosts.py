@@ -13,7 +13,10 @@ from collections.abc import Iterator
 
 import pytest
 from network_hosts import Host
-from separate_hosts import TABLE, TENANT, Outcome, Site, running_site
+from separate_hosts import PATIENCE, TABLE, TENANT, Outcome, Site, running_site
+from waiting import wait_until
+
+from accel_dask.model.versions import PROTOCOL
 
 pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(1200)]
 
@@ -88,17 +91,22 @@ def test_gateway_cut_from_etcd_serves_until_its_routes_are_replaced(site: Site) 
         site.network.cut([cut], site.masters, ETCD)
         site.wait_for_status(WARNING, "GATEWAY_UNREGISTERED")
         assert site.http_status(cut, 9464, "/readyz") == 200
-        site.wait_for_results()
-        site.publish(site.write())
-        site.wait_for_balancer([other])
+    # The gateway rejects queries from the publish until the balancer's checks have failed.
+    site.publish(site.write())
+    site.wait_for_balancer([other])
+    with site.no_failed_query():
         assert site.http_status(cut, 9464, "/healthz") == 200
 
 
 def test_firewall_between_gateways_and_workers_is_an_error(site: Site) -> None:
     site.network.cut(site.gateways, site.workers, EXECUTORS)
     site.wait_for_status(ERROR, "DATASET_UNREACHABLE")
-    site.write()
+    version = site.write()
     assert site.command("publish", f"{TENANT}.{TABLE}").returncode != 0
+    site.network.heal()
+    site.wait_for_results(version=version - 1)
+    site.wait_for_status(WARNING, "PUBLISH_FAILED")
+    site.publish(version)
 
 
 def test_unreachable_replica_is_avoided(site: Site) -> None:
@@ -152,15 +160,17 @@ def test_drained_worker_gives_up_its_replicas(site: Site) -> None:
         site.run("worker", "resume", drained.ip)
 
 
-def test_rolling_restart_fails_no_query(site: Site) -> None:
-    ports = [(site.masters, 8787), (site.workers, 9465), (site.gateways, 9464)]
-    with site.no_failed_query():
-        for hosts, port in ports:
-            for host in hosts:
-                site.stop(host)
-                site.start(host)
-                site.wait_until_ready(host, port)
-                site.wait_for_balancer(site.gateways)
+def test_incompatible_gateways_refuse_to_start(site: Site) -> None:
+    for host in site.gateways:
+        site.stop(host)
+        site.install_release(host, PROTOCOL + 2)
+        site.start(host)
+    for host in site.gateways:
+        wait_until(lambda host=host: f"uses protocol {PROTOCOL + 2}" in site.log(host), PATIENCE)
+    site.wait_for_status(ERROR, "NO_GATEWAY")
+    for host in site.gateways:
+        site.power_off(host)
+        site.install_release(host, None)
 
 
 def test_sighup_stops_no_process(site: Site) -> None:
@@ -170,3 +180,19 @@ def test_sighup_stops_no_process(site: Site) -> None:
             site.send(host, signal.SIGHUP)
         site.publish(site.write())
         assert all(map(site.is_running, site.machines))
+
+
+def test_rolling_upgrade_to_the_next_protocol_fails_no_query(site: Site) -> None:
+    ports = [(site.masters, 8787), (site.workers, 9465), (site.gateways, 9464)]
+    with site.no_failed_query():
+        for hosts, port in ports:
+            for host in hosts:
+                site.stop(host)
+                site.install_release(host, PROTOCOL + 1)
+                site.start(host)
+                site.wait_until_ready(host, port)
+                site.wait_for_balancer(site.gateways)
+            site.publish(site.write())
+    status = site.wait_for_status(HEALTHY)
+    versions = [row["version"] for role in ("masters", "hosts", "gateways") for row in status[role]]
+    assert versions == [str(PROTOCOL + 1)] * len(site.machines)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import csv
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -27,6 +28,9 @@ from network_hosts import Host, Network, network_of
 from required_programs import find_program
 from waiting import wait_until
 from whole_cluster import CHECK, Lakehouse
+
+import accel_dask
+import flightsql_gateway
 
 TENANT: Final = "acme"
 TABLE: Final = "facts"
@@ -82,6 +86,7 @@ class Site:
         self._shards = shards
         self._lakehouse = Lakehouse(directory / "lakehouse")
         self._services: dict[Host, subprocess.Popen[bytes]] = {}
+        self._releases: dict[Host, Path] = {}
         self._environ = {k: v for k, v in os.environ.items() if not k.startswith("ACCEL_GATEWAY")}
         self._environ["ACCEL_CONFIG"] = str(self.folders / "admin" / "accel.toml")
 
@@ -136,8 +141,8 @@ class Site:
     def _launch(self, host: Host, *argv: Any, **environ: str) -> None:
         with (self._directory / f"{host.name}.log").open("ab") as log:
             self._services[host] = subprocess.Popen(
-                host.command(*argv), env=self._environ | environ, stdin=subprocess.DEVNULL,
-                stdout=log, stderr=log,
+                host.command(*argv), env=self._environ | environ, cwd=self._directory,
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             )  # fmt: skip
 
     # Machines
@@ -153,7 +158,31 @@ class Site:
                 ACCEL_MASTER_DATA_DIR=str(self._directory / host.name),
                 ACCEL_HOST_SHARD_DIR=str(self._shards / host.name),
                 ACCEL_HOST_ENFORCEMENT="nice",
+                PYTHONPATH=str(self._releases.get(host, "")),
             )  # fmt: skip
+
+    def install_release(self, host: Host, protocol: int | None) -> None:
+        """Make `host` run a copy of this code with another protocol version from its next start.
+
+        The copy's version number is the protocol version. None selects this code again.
+        """
+        if protocol is None:
+            del self._releases[host]
+            return
+        release = self._releases[host] = self._directory / f"release-{protocol}"
+        if release.exists():
+            return
+        for package in (accel_dask, flightsql_gateway):
+            shutil.copytree(package.__path__[0], release / package.__name__)
+        for name, pattern, value in (
+            ("__init__.py", "^__version__ = .*", f'__version__ = "{protocol}"'),
+            ("model/versions.py", "^PROTOCOL: .*", f"PROTOCOL = {protocol}"),
+        ):
+            file = release / "accel_dask" / name
+            file.write_text(re.sub(pattern, value, file.read_text(), flags=re.MULTILINE))
+
+    def log(self, host: Host) -> str:
+        return (self._directory / f"{host.name}.log").read_text()
 
     def send(self, host: Host, number: signal.Signals) -> None:
         """Send a signal to the machine's main process, as a service manager does."""
