@@ -101,6 +101,14 @@ def check(roles: Collection[Role], settings: Settings) -> None:
                 "run code on this machine. Set the certificates in [dask]. `accel-dask cluster "
                 "init` creates them."
             )
+    for role, setting, host in (
+        (Role.MASTER, "master.host", settings.master.host),
+        (Role.WORKER, "host.host", settings.host.host),
+        (Role.GATEWAY, "gateway.host", settings.gateway.host),
+    ):
+        # Names and wildcards are left to each process, because resolving them may require waiting.
+        if role in roles and parse_ip(host) is not None and not is_wildcard(host):
+            _ip_of(setting, host, settings)
     if Role.MASTER in roles and settings.master.etcd_peers:
         _check_etcd(settings)
 

@@ -24,6 +24,23 @@ def test_dask_never_listens_on_the_network_without_tls() -> None:
         check([Role.WORKER], exposed)
 
 
+@pytest.mark.parametrize(
+    ("role", "section"), [(Role.MASTER, "master"), (Role.WORKER, "host"), (Role.GATEWAY, "gateway")]
+)
+def test_the_address_of_another_machine_is_rejected_before_any_process_starts(
+    tmp_path: Path, role: Role, section: str
+) -> None:
+    def settings(host: str) -> Settings:
+        tls = "".join(f'{name}_file = "accel.toml"\n' for name in ("ca", "cert", "key"))
+        (tmp_path / "accel.toml").write_text(f'[dask]\n{tls}[{section}]\nhost = "{host}"')
+        return load_settings(tmp_path / "accel.toml", {})
+
+    with pytest.raises(ConfigError, match=f"{section}.host: {ELSEWHERE}"):
+        check([role], settings(ELSEWHERE))
+    check(set(Role) - {role}, settings(ELSEWHERE))
+    check([role], settings("not-in-the-dns-yet.invalid"))
+
+
 def test_an_etcd_member_needs_a_certificate() -> None:
     with pytest.raises(ConfigError):
         check([Role.MASTER], Settings(master=MasterSettings(etcd_peers=("127.0.0.1:2380",))))
