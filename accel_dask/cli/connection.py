@@ -6,12 +6,16 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
 
 from accel_dask.client.connection_file import find_current
 from accel_dask.config import Settings, load_settings
 from accel_dask.errors import ConfigError
 from accel_dask.local.current import require_current
 from accel_dask.metastore.base import StateStore
+
+DEFAULT_FILE: Final = Path("/etc/accel-dask/accel.toml")
+"""The settings file that `serve` reads by default. Other commands do not select it implicitly."""
 
 
 @contextmanager
@@ -51,7 +55,20 @@ def cluster_settings(config: Path | None) -> Settings:
     Raises:
         ConfigError: If the local cluster is not running or the settings file cannot be read.
     """
-    return load_settings(settings_file(config) or require_current().config_file)
+    if named := settings_file(config):
+        return load_settings(named)
+    try:
+        current = require_current()
+    except ConfigError as error:
+        raise ConfigError(f"{error}{_default_file_hint()}") from None
+    return load_settings(current.config_file)
+
+
+def _default_file_hint() -> str:
+    """Return a sentence on selecting the cluster that this machine belongs to, if there is one."""
+    if not DEFAULT_FILE.parent.is_dir():  # Only its owner may be able to see the file itself.
+        return ""
+    return f" For the cluster that this machine belongs to, pass --config {DEFAULT_FILE}."
 
 
 def gateway_ca_file(config: Path | None) -> str | None:
@@ -76,7 +93,7 @@ def find_gateway(config: Path | None) -> str:
             raise ConfigError(
                 "No local cluster is running. Start one with `accel-dask up`. To use a remote "
                 "cluster, pass --gateway, --user and --token-file, or set ACCEL_URL, "
-                "ACCEL_USER and ACCEL_TOKEN."
+                f"ACCEL_USER and ACCEL_TOKEN.{_default_file_hint()}"
             )
         return current.gateways[0]
     if url := cluster_settings(config).gateway.public_url:

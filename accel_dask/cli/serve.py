@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from accel_dask.cli.connection import settings_file
+from accel_dask.cli.connection import DEFAULT_FILE, settings_file
 from accel_dask.cli.keys import ROTATE_KEY_EXAMPLES, rotate_key
 from accel_dask.cli.options import parse_names
 from accel_dask.cli.terminal import console, examples
@@ -21,7 +21,6 @@ from accel_dask.errors import ConfigError
 if TYPE_CHECKING:
     from accel_dask.service.layout import Layout
 
-DEFAULT_FILE: Final = Path("/etc/accel-dask/accel.toml")
 SERVE_EXAMPLES: Final = examples(
     "accel-dask serve",
     "accel-dask serve worker --config prod/10.0.0.4/accel.toml",

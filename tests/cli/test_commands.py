@@ -904,6 +904,23 @@ def test_accel_config_overrides_local_cluster(
         credentials(None, None, None)
 
 
+@pytest.mark.parametrize("select", [connection.cluster_settings, connection.find_gateway])
+def test_error_names_the_settings_file_on_a_machine_of_a_cluster(
+    select: Callable[[None], object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "etc" / "accel.toml"
+    monkeypatch.setenv("ACCEL_HOME", str(tmp_path / "home"))
+    monkeypatch.delenv("ACCEL_CONFIG", raising=False)
+    monkeypatch.setattr(connection, "DEFAULT_FILE", file)
+    with pytest.raises(ConfigError) as elsewhere:
+        select(None)
+    file.parent.mkdir()
+    with pytest.raises(ConfigError) as on_a_machine:
+        select(None)
+    assert str(file) not in str(elsewhere.value)
+    assert str(file) in str(on_a_machine.value)
+
+
 def test_default_user_requires_single_tenant(
     local: Path,
 ) -> None:
