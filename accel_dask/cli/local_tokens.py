@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -67,10 +68,14 @@ def _missing_user_message(saved: tuple[str, ...], *, is_local: bool) -> str:
 def read_given_token(token: str | None, file: Path | None) -> str | None:
     """Return the token from `--token` or `--token-file`, or None if neither was given.
 
+    With `--token -`, the token is read from a pipe or prompted for.
+
     Raises:
         ConfigError: If the file cannot be read or is empty.
     """
-    if token == "-":  # noqa: S105 - "-" means prompt
+    if token == "-":  # noqa: S105 - not a token
+        if not sys.stdin.isatty():
+            return sys.stdin.readline().strip()
         return str(typer.prompt("token", hide_input=True, err=True))
     return token or (read_token(str(file)) if file else None)
 

@@ -115,7 +115,9 @@ class LeaderFollower:
     def _why_waiting(self, address: str | None) -> str:
         if address is None:
             return f"the leader does not run this host's Dask version, {distributed.__version__}"
-        return f"{address} does not respond" if self._view().leader else "there is no leader"
+        leader = self._view().leader
+        is_leader = leader is not None and leader.address == address
+        return f"{address} does not respond" if is_leader else "there is no leader"
 
     async def _responds(self, address: str) -> bool:
         """Return whether a scheduler responds. Give up as soon as another master is the leader."""

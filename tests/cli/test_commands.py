@@ -993,6 +993,9 @@ def test_token_is_read_from_file_or_prompt(tmp_path: Path, monkeypatch: pytest.M
     assert read_given_token("given", file) == "given"
     assert read_given_token(None, None) is None
     monkeypatch.setattr(typer, "prompt", lambda *_, hide_input, err: f"typed {hide_input}")
+    monkeypatch.setattr(sys, "stdin", StringIO("piped\n"))
+    assert read_given_token("-", None) == "piped"
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
     assert read_given_token("-", None) == "typed True"
     with pytest.raises(ConfigError, match="No such file"):
         read_given_token(None, tmp_path / "other")

@@ -339,7 +339,8 @@ class EtcdChannel:
                 return failure
         return StoreUnavailable(
             f"{operation} failed: no etcd member responded in time "
-            f"({'; '.join(str(failure) for failure in failures)}). Nothing was changed."
+            f"({'; '.join(str(failure) for failure in failures)}). Nothing was changed. "
+            "Check that etcd is running and that `[store] endpoints` is correct."
         )
 
     def _in_order(self) -> list[Member]:

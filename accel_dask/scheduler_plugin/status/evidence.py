@@ -109,7 +109,8 @@ def check_metastore(probes: Probes) -> Iterator[Problem]:
             yield Condition.ETCD_MEMBER_DOWN.problem(
                 f"etcd member {member.address}",
                 f"{state}: {member.failure}",
-                "restart the member or repair its network, before another failure ends the quorum",
+                "restart the member, repair its network, or replace it if its data is lost, before "
+                "another failure ends the quorum",
             )
     elif any(member.revision for member in failed):
         yield Condition.ETCD_NO_QUORUM.problem(
