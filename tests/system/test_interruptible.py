@@ -44,5 +44,5 @@ def test_etcd_calls_avoid_main_thread() -> None:
         member.call("Range", None, 1.0, ()),
         member.call("Watch", iter(()), 1.0, ()),
     ]
-    member.channel.close()
+    member.close()
     assert threading.main_thread() not in found
