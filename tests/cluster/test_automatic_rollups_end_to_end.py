@@ -18,7 +18,7 @@ from waiting import wait_until
 from accel_dask.cli.main import app
 from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 ROWS = """
 SELECT TIMESTAMP '2024-01-01' + to_seconds(i * 30) AS ts, (hash(i) % 20)::INT AS store,

@@ -39,7 +39,7 @@ from accel_dask.model.datasets.dataset import Dataset, SourceSpec, Spread
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.tenant import MIB, Quota
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(180)]
 
 FILES, ROWS = 6, 1000
 SCHEMA = pa.schema(

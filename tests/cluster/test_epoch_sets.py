@@ -32,7 +32,7 @@ from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.serving.executor import Executor, ExecutorPlan
 from accel_dask.model.tenant import MIB, Quota
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 PROTOCOLS = ("flight", "postgres", "mysql")
 ERRORS = (dbapi.Error, psycopg.Error, pymysql.Error)

@@ -17,7 +17,7 @@ from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.tenant import MIB, Quota
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 @pytest.fixture

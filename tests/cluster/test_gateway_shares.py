@@ -39,7 +39,7 @@ from accel_dask.model.tenant import MIB, Quota, Tenant
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight
 from flightsql_gateway.protocols.flight_sql import messages
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(180)]
 
 LEASE_SECONDS = 4.0
 SMALL = Quota(

@@ -15,7 +15,7 @@ from accel_dask.client.groups.cutting import cut
 from accel_dask.local.cluster import LocalAccelCluster
 from accel_dask.model.datasets.epoch import Epoch
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_idle_dataset_is_repeatedly_merged_into_one_shard(

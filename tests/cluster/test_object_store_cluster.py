@@ -20,7 +20,7 @@ from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import MIB, Quota
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 SQL = "SELECT year, count(*), sum(id), max(page) FROM visits GROUP BY year ORDER BY year"
 

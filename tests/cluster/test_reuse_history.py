@@ -43,7 +43,7 @@ from accel_dask.model.member import Gateway
 from accel_dask.model.serving.executor import Executor
 from accel_dask.model.tenant import Quota
 
-pytestmark = [pytest.mark.cluster, pytest.mark.property]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.property]
 
 SEED = int(os.environ.get("ACCEL_CHAOS_SEED", "0")) or random.SystemRandom().randrange(10**6)
 ROUNDS = int(os.environ.get("ACCEL_CHAOS_ROUNDS", "3"))

@@ -85,6 +85,7 @@ def test_plain_duckdb_gives_expected_rows(file: LogicFile, plain: Plain) -> None
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 @each_file
 def test_one_executor_gives_the_same_rows(
     file: LogicFile, plain: Plain, one: GatewayClient
@@ -93,6 +94,7 @@ def test_one_executor_gives_the_same_rows(
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 @each_file
 def test_several_executors_with_some_shards_cold_give_the_same_rows(
     file: LogicFile, plain: Plain, several: GatewayClient
@@ -101,6 +103,7 @@ def test_several_executors_with_some_shards_cold_give_the_same_rows(
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 @pytest.mark.parametrize("bound", ["?", "?::DATE"])
 def test_a_calendar_takes_its_bounds_from_parameters(
     bound: str, plain: Plain, several: GatewayClient
