@@ -10,7 +10,7 @@ AccelError
 │                           SchemaUnsupported · ValidationFailed · ShardDamaged ·
 │                           LoaderCrashed
 ├─ AdmissionError           QuotaExceeded · ResourceExhausted
-├─ AuthError                Unauthenticated
+├─ AuthError                Unauthenticated · PermissionDenied
 ├─ QueryError               InvalidQuery · UnknownTable · UnsupportedQuery ·
 │  │                        ReadOnly
 │  └─ LimitExceeded         RowLimit · ByteLimit · ScanLimit · CpuLimit · MemoryLimit ·
@@ -315,7 +315,7 @@ class ResourceExhausted(AdmissionError):
 
 
 class AuthError(AccelError):
-    """The client could not be authenticated."""
+    """The client could not be authenticated, or lacks a permission."""
 
     advice = "Check the user name and the token."
 
@@ -327,6 +327,15 @@ class Unauthenticated(AuthError):
         "Check the user name and the token. An operator can issue a new token with `accel-dask "
         "user rotate-token`."
     )
+
+
+class PermissionDenied(AuthError):
+    """The user's roles do not allow the request.
+
+    A table or column without a grant does not cause this error. It is reported as unknown.
+    """
+
+    advice = "Ask an operator for a role that allows the request."
 
 
 class QueryError(AccelError):

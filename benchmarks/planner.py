@@ -125,7 +125,7 @@ def new_literal_timings(plan_context: PlanContext) -> dict[str, float]:
     """Time statements of a known form with new literals, natively and in each dialect."""
     cache, postgres, mysql = PlanCache(), PostgresTranslator(), MySqlTranslator()
     columns = plan_context.routing.datasets[DatasetId(TENANT, "flights")].columns
-    principal = Principal("ann", TENANT)
+    principal = Principal("ann", TENANT, roles=("admin",))
     settings = initial_settings(principal)
     relation = Relation("flights", tuple(Output(c.name, c.name, sql_type(c.type)) for c in columns))
     mysql_context = MySqlContext(

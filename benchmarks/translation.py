@@ -297,7 +297,7 @@ def all_cases() -> list[Case]:
 def translate(dialect: str, query: str) -> str:
     """Return DuckDB's SQL for a query of the benchmark's table."""
     if dialect == POSTGRES:
-        principal = Principal(user="ann", tenant=TenantId("main"))
+        principal = Principal(user="ann", tenant=TenantId("main"), roles=("admin",))
         columns = [Column(name=name, type=kind) for name, (kind, _) in COLUMNS.items()]
         context = postgres_context.Context(
             principal=principal,

@@ -11,6 +11,7 @@ from copy import copy
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
+from accel_dask.model.access.roles import NO_DEFINITIONS, Role, SqlView, TenantAccess
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Rollup
 from accel_dask.model.datasets.epoch import Epoch, EpochState, ShardSummary
@@ -199,6 +200,8 @@ class RoutingTable:
         """
         self.quotas = quotas
         self.users = users
+        self.access: Mapping[TenantId, TenantAccess] = {}
+        """The roles and views of each tenant that has any."""
         self.ticket_key = ticket_key
         """The cluster's secret key, or empty if it has not been created yet. `tenant_key` uses it
         to derive the keys that sign tickets.
@@ -308,7 +311,7 @@ class RoutingTable:
         return tuple(key for key, other in others if other.epoch_set == route.epoch_set)
 
     def is_same_for(self, tenant: TenantId, other: RoutingTable) -> bool:
-        """Return whether this table and `other` agree on the tenant's datasets and quota.
+        """Return whether this table and `other` agree on the tenant's tables, roles and quota.
 
         The entries are compared with `is`, not `==`. The result can therefore be False even if the
         entries are equal.
@@ -320,7 +323,15 @@ class RoutingTable:
             (self.fallbacks.of(tenant), other.fallbacks.of(tenant)),
         )
         is_shared = all(own is theirs or not (own or theirs) for own, theirs in pairs)
-        return is_shared and self.quota_of(tenant) is other.quota_of(tenant)
+        return (
+            is_shared
+            and self.quota_of(tenant) is other.quota_of(tenant)
+            and self.access_of(tenant) is other.access_of(tenant)
+        )
+
+    def access_of(self, tenant: TenantId) -> TenantAccess:
+        """Return the tenant's roles and views. The object is replaced only when they change."""
+        return self.access.get(tenant, NO_DEFINITIONS)
 
     def datasets_of(self, tenant: TenantId) -> tuple[DatasetRoute, ...]:
         """Return the routes of the tenant's datasets, ordered by name."""
@@ -389,6 +400,10 @@ class Router:
             table.quotas = {tenant.tenant: tenant.quota for tenant in view.records(Tenant)}
         if any(view.changes_since(self._view, User)):
             table.users = {user.name: user for user in view.records(User)}
+        if any(view.changes_since(self._view, Role)) or any(
+            view.changes_since(self._view, SqlView)
+        ):
+            table.access = _access(view, table.access)
         self._view, self._table = view, table
         return table
 
@@ -448,6 +463,17 @@ class Router:
                 name for of, name in self._disabled if of == epoch.dataset_id
             ),
         )
+
+
+def _access(
+    view: ClusterView, before: Mapping[TenantId, TenantAccess]
+) -> dict[TenantId, TenantAccess]:
+    """Return each tenant's roles and views, reusing the objects in `before` that are unchanged."""
+    access = {}
+    for tenant in {*view.names(Role), *view.names(SqlView)}:
+        latest = TenantAccess.of(view.records(Role, tenant), view.records(SqlView, tenant))
+        access[TenantId(tenant)] = before[tenant] if before.get(tenant) == latest else latest
+    return access
 
 
 def _row_counts(stored: StoredRollup) -> tuple[int | None, ...]:

@@ -6,7 +6,9 @@ import hashlib
 from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
+from accel_dask.model.access.roles import ADMIN
 from accel_dask.model.ids import Path, TenantId
+from accel_dask.model.principal import Claims
 from accel_dask.model.verifiers import Verifiers, verifiers_of
 
 MIB = 1024 * 1024
@@ -167,6 +169,9 @@ class User:
     """The data that verifies the token in PostgreSQL and MySQL logins. None for a token from an
     older version, which works only with Flight SQL.
     """
+    roles: tuple[str, ...] = (ADMIN,)
+    """The names of the user's roles, sorted. Users from before roles existed are administrators."""
+    claims: Claims = ()
 
     @classmethod
     def with_token(cls, name: str, tenant: TenantId, token: str) -> User:

@@ -217,4 +217,4 @@ def _parse_basic(encoded: str) -> Password:
 
 
 def _principal(user: User) -> Principal:
-    return Principal(user=user.name, tenant=user.tenant)
+    return Principal(user.name, user.tenant, user.roles, user.claims)

@@ -124,7 +124,7 @@ def gateway_metrics() -> list[Any]:
     found.registry.register(code.UpkeepCollector(warmer, verifier))
     found.registry.register(code.HealthCollector(_HEALTH))
     found.registry.register(code.CertificateCollector())
-    principal = code.Principal(user="ann", tenant=code.TenantId("acme"))
+    principal = code.Principal(user="ann", tenant=code.TenantId("acme"), roles=("admin",))
     found.observe(principal, code.Receipt(
         query_id="", tenant="acme", user="ann", sql="", outcome="OK", reason="",
     ))  # fmt: skip

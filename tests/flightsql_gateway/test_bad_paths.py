@@ -87,7 +87,9 @@ def test_cached_and_distributed_plans_avoid_an_unreachable_host(
             hosts = set()
             for first in (*range(4), *range(21_000, 21_004)):
                 sql = f"select count(*) from sales where id >= {first}"
-                query = Query(sql=sql, principal=Principal(user="ann", tenant="acme"))
+                query = Query(
+                    sql=sql, principal=Principal(user="ann", tenant="acme", roles=("admin",))
+                )
                 (fragment,) = site.app.pipeline.planner.plan(query).fragments
                 parts = [part for source in fragment.inputs for part in source.parts]
                 hosts |= {one.worker for step in (fragment, *parts) for one in step.candidates}

@@ -52,7 +52,9 @@ def world() -> Iterator[World]:
 
 
 def query(sql: str, tenant: str = "acme", **more: Any) -> Query:
-    return Query(sql=sql, principal=Principal(user=tenant, tenant=TenantId(tenant)), **more)
+    return Query(
+        sql=sql, principal=Principal(user=tenant, tenant=TenantId(tenant), roles=("admin",)), **more
+    )
 
 
 def execute(world: World, sql: str, tenant: str = "acme", **more: Any) -> list[tuple[Any, ...]]:

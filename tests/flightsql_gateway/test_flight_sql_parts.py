@@ -136,7 +136,8 @@ def test_query_sent_as_update_mentions_executemany() -> None:
 def test_sql_info_is_complete_and_typed() -> None:
     command = messages.new("CommandGetSqlInfo")
     call = SimpleNamespace(
-        table=build_routing(ClusterView(0, {})), principal=Principal("ann", "acme")
+        table=build_routing(ClusterView(0, {})),
+        principal=Principal("ann", "acme", roles=("admin",)),
     )
     table = get_sql_info.result(command, call)
     table.validate(full=True)

@@ -446,7 +446,7 @@ def log_statement_of(engine: EngineWorld) -> str:
 
 
 def run_directly(world: FallbackWorld) -> QueryResult:
-    principal = Principal(user="acme", tenant=TENANT)
+    principal = Principal(user="acme", tenant=TENANT, roles=("admin",))
     with world.app.pipeline.run(Query(sql=SQL, principal=principal), lambda: False) as result:
         return to_result(pa.Table.from_batches(list(result.batches()), result.schema))
 
@@ -557,7 +557,7 @@ def test_disconnect_or_cancel_stops_source_query(
     world.declare_fallback(fallback_to(engine, policy))
     world.lose_serving()
     gone = threading.Event()
-    principal, service = Principal(user="acme", tenant=TENANT), world.app.pipeline
+    principal, service = Principal(user="acme", tenant=TENANT, roles=("admin",)), world.app.pipeline
     # Sail finishes a join even after a cancel. Use a join of a few seconds and wait for it, so that
     # the next test finds Sail idle. The other engines stop.
     is_sail = engine.name == "sail"

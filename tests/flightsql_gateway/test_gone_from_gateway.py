@@ -97,7 +97,7 @@ def test_tenant_state_is_removed_with_tenant(is_there_again: bool) -> None:
     app = GatewayApp(GatewaySettings(port=0), MemoryStore())
     app._applied(world.view)
     tenant = TenantId("acme")
-    principal = Principal(user="ann", tenant=tenant)
+    principal = Principal(user="ann", tenant=tenant, roles=("admin",))
     receipt = Receipt(
         query_id="q",
         tenant=tenant,
@@ -136,7 +136,7 @@ def test_recreated_tenant_has_fresh_login_limit() -> None:
 
 def test_new_tenant_sees_no_receipts_while_its_predecessor_still_runs_a_query() -> None:
     world, tenant = World().begin(), TenantId("acme")
-    principal = Principal(user="ann", tenant=tenant)
+    principal = Principal(user="ann", tenant=tenant, roles=("admin",))
 
     def receipt(query_id: str, started_at: float) -> Receipt:
         return Receipt(

@@ -18,7 +18,7 @@ from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.observability.receipts import Receipt, Receipts
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 
-ANN = Principal(user="ann", tenant=TenantId("acme"))
+ANN = Principal(user="ann", tenant=TenantId("acme"), roles=("admin",))
 
 
 def receipt(number: int) -> Receipt:

@@ -35,7 +35,7 @@ from flightsql_gateway.protocols.postgres.values.data_rows import data_rows
 from flightsql_gateway.protocols.rows import cells
 from flightsql_gateway.protocols.tcp import listener
 
-ACME = Principal("acme", TenantId("acme"))
+ACME = Principal("acme", TenantId("acme"), roles=("admin",))
 DIALECTS = {flight_sql: "duckdb", postgres: "postgres", mysql: "mysql"}
 Connect = Callable[[World], Any]
 

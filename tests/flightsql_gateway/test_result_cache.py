@@ -101,7 +101,9 @@ class Site:
         self, sql: str, tenant: str = "acme", is_cancelled: Any = lambda: False, **fields: Any
     ) -> tuple[list[Any], Receipt]:
         """Return the values of the result's first column, and the receipt."""
-        query = Query(sql=sql, principal=Principal(tenant, TenantId(tenant)), **fields)
+        query = Query(
+            sql=sql, principal=Principal(tenant, TenantId(tenant), roles=("admin",)), **fields
+        )
         with self.pipeline.run(query, is_cancelled) as result:
             table = pa.Table.from_batches(list(result.batches()), result.schema)
         assert result.summary is not None
@@ -306,7 +308,7 @@ def test_waiting_query_can_be_cancelled_and_times_out(site: Site) -> None:
 
 def test_client_that_does_not_read_delays_no_equal_query(site: Site) -> None:
     site.publish(t=[rows(*range(2500))])
-    query = Query(sql="SELECT x FROM t", principal=Principal("acme", ACME))
+    query = Query(sql="SELECT x FROM t", principal=Principal("acme", ACME, roles=("admin",)))
     with site.pipeline.run(query, lambda: False):
         assert site.outcome(query.sql) == (list(range(2500)), "hit")
 

@@ -88,7 +88,7 @@ def test_similar_statements_have_their_own_results(
 
 
 def test_statement_and_parameters_do_not_run_into_each_other() -> None:
-    principal = Principal("acme", ACME)
+    principal = Principal("acme", ACME, roles=("admin",))
     first = Query(sql="SELECT 1", parameters=b"23", principal=principal)
     second = Query(sql="SELECT 12", parameters=b"3", principal=principal)
     assert statement_of(first) != statement_of(second)
@@ -132,7 +132,7 @@ def test_no_session_changes_the_settings_that_duckdbs_functions_follow(events: S
 def test_result_that_the_client_abandons_is_not_stored_in_part(site: Site) -> None:
     site.world.tenant("acme", replace(QUOTA, result_cache_bytes=16 * 10_000))
     site.publish(t=[rows(*range(5000))])
-    query = Query(sql="SELECT x FROM t", principal=Principal("acme", ACME))
+    query = Query(sql="SELECT x FROM t", principal=Principal("acme", ACME, roles=("admin",)))
     with site.pipeline.run(query, lambda: False) as result:
         assert next(iter(result.batches())).num_rows < 5000
     assert site.outcome(query.sql) == (list(range(5000)), "scan")

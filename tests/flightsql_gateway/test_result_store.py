@@ -19,7 +19,7 @@ from flightsql_gateway.pipeline.result_cache.entries import CachedResult, new_en
 from flightsql_gateway.pipeline.result_cache.keys import DataVersion, Statement
 from flightsql_gateway.pipeline.result_cache.store import MAX_VERSIONS, ResultStore
 
-PRINCIPAL = Principal("ann", TenantId("acme"))
+PRINCIPAL = Principal("ann", TenantId("acme"), roles=("admin",))
 PLAN = local_plan("", PRINCIPAL.tenant, Quota(), "constants", 0)
 LARGE = pa.record_batch({"x": pa.array(range(100_000))})
 

@@ -164,7 +164,7 @@ def test_every_wait_for_a_turn_ends_with_the_query(
             object.__setattr__(table, "always_fallback_tenants", frozenset([ACME]))
             monkeypatch.setattr(pipeline.routing, "current", lambda: table)
         request = Request(
-            principal=Principal("acme", ACME),
+            principal=Principal("acme", ACME, roles=("admin",)),
             dialect=DUCKDB,
             text="EXPLAIN " * (stage == "explain") + "SELECT id FROM flights",
             options=Options(limits=(("deadline_ms", 50),) * (error is DeadlineExceeded)),

@@ -118,7 +118,9 @@ class Site:
     def run(
         self, sql: str, tenant: str = "acme", other: GatewayApp | None = None, **fields: Any
     ) -> tuple[Any, Receipt]:
-        query = Query(sql=sql, principal=Principal(tenant, TenantId(tenant)), **fields)
+        query = Query(
+            sql=sql, principal=Principal(tenant, TenantId(tenant), roles=("admin",)), **fields
+        )
         with (other or self).pipeline.run(query, lambda: False) as result:
             table = pa.Table.from_batches(list(result.batches()), result.schema)
         assert result.summary is not None

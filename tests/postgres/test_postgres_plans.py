@@ -28,7 +28,7 @@ def world() -> Iterator[SpreadWorld]:
 
 
 def translated(world: SpreadWorld, sql: str) -> str:
-    principal = Principal(user="ann", tenant=ACME)
+    principal = Principal(user="ann", tenant=ACME, roles=("admin",))
     context = Context(
         principal=principal,
         settings=initial_settings(principal),

@@ -225,7 +225,7 @@ def columns_of(world: SpreadWorld, name: str) -> tuple[Column, ...]:
 
 
 def from_postgres(world: SpreadWorld, sql: str) -> str:
-    principal = Principal(user="ann", tenant=ACME)
+    principal = Principal(user="ann", tenant=ACME, roles=("admin",))
     context = Context(
         principal=principal,
         settings=initial_settings(principal),

@@ -423,7 +423,7 @@ def _translated(world: SpreadWorld, dialect: str, sql: str) -> str:
             table=lambda *_: relation, variable=lambda _: None, facts={}, now=FIRST, parameters={}
         )
         return MySqlTranslator().translate(sql, session).sql
-    principal = Principal(user="ann", tenant=ACME)
+    principal = Principal(user="ann", tenant=ACME, roles=("admin",))
     context = postgres_context.Context(
         principal=principal,
         settings={**initial_settings(principal), "timezone": dialect},

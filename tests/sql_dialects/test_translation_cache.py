@@ -89,7 +89,7 @@ def postgres_context(
             raise UnknownTable(name)
         return tuple(Column(name=key, type=kind) for key, kind in columns.items())
 
-    principal = Principal(user, TenantId("acme"))
+    principal = Principal(user, TenantId("acme"), roles=("admin",))
     return Context(
         principal=principal,
         settings={**initial_settings(principal), **settings},

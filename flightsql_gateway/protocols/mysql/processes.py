@@ -72,7 +72,7 @@ class Processes:
 
     def _kill_here(self, user: str, tenant: TenantId, number: int, query_only: bool) -> bool:
         process = self._open.get(number)
-        if process is None or process.principal != Principal(user, tenant):
+        if process is None or (process.principal.user, process.principal.tenant) != (user, tenant):
             return False
         process.is_killed = True
         if not query_only:

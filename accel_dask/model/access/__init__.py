@@ -1,0 +1,1 @@
+"""The records that decide who may read what: roles, grants and views. Start with `roles`."""

@@ -1,0 +1,103 @@
+"""Roles with their grants, and views."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import ClassVar, Final
+
+from accel_dask.model.ids import Path, TenantId
+
+ADMIN: Final = "admin"
+"""The built-in role that reads all of a tenant's tables, and the queries of all its users."""
+READER: Final = "reader"
+"""The built-in role that reads all of a tenant's tables, but only the user's own queries."""
+BUILT_IN_ROLES: Final = (ADMIN, READER)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Mask:
+    """An expression whose value a role sees in place of a column's value."""
+
+    column: str
+    expression: str
+    """An SQL expression on the table's unmasked columns, such as `null` or `left(email, 1)`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grant:
+    """The permission to read a dataset or view, or some of its rows and columns."""
+
+    table: str
+    """The name of a dataset or view of the role's tenant."""
+    columns: tuple[str, ...] | None = None
+    """The columns that may be read. None includes every column, also those that are added later."""
+    where: str | None = None
+    """The row policy, which is an SQL condition on the table's unmasked columns.
+
+    It may call `claim('name')`, and its subqueries may read any of the tenant's datasets. None
+    includes every row.
+    """
+    masks: tuple[Mask, ...] = ()
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the grant includes every row and every value."""
+        return self.columns is None and self.where is None and not self.masks
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Role:
+    """A named set of grants within one tenant. It has at most one grant for each table."""
+
+    KIND: ClassVar[str] = "role"
+
+    tenant: TenantId
+    name: str
+    grants: tuple[Grant, ...] = ()
+
+    @property
+    def path(self) -> Path:
+        return role_path(self.tenant, self.name)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SqlView:
+    """A named SELECT statement on a tenant's datasets and other views.
+
+    A user needs a grant on the view, but not on the tables that the view reads.
+    """
+
+    KIND: ClassVar[str] = "view"
+
+    tenant: TenantId
+    name: str
+    sql: str
+
+    @property
+    def path(self) -> Path:
+        return view_path(self.tenant, self.name)
+
+
+@dataclass(frozen=True, slots=True)
+class TenantAccess:
+    """The roles and views of one tenant, by name."""
+
+    roles: Mapping[str, Role] = field(default_factory=dict)
+    views: Mapping[str, SqlView] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, roles: Iterable[Role], views: Iterable[SqlView]) -> TenantAccess:
+        """Return the collection of `roles` and `views`, which must belong to one tenant."""
+        return cls({role.name: role for role in roles}, {view.name: view for view in views})
+
+
+NO_DEFINITIONS: Final = TenantAccess()
+
+
+def role_path(tenant: TenantId, name: str) -> Path:
+    return (Role.KIND, tenant, name)
+
+
+def view_path(tenant: TenantId, name: str) -> Path:
+    return (SqlView.KIND, tenant, name)
