@@ -119,6 +119,8 @@ class DatasetRoute:
     """
     disabled_rollups: frozenset[str] = frozenset()
     """The names of the rollups that must not be read, because they gave a wrong result."""
+    is_view: bool = False
+    """Whether this entry lists a view in a catalog. Such a route has columns, but no data."""
 
     def has_rows_of(self, epoch: int) -> bool:
         """Return whether this route's epoch and the given `epoch` contain identical rows."""

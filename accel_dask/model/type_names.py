@@ -45,6 +45,11 @@ def enum_labels(kind: str) -> tuple[str, ...]:
     return tuple(label.replace("''", "'") for label in _LABEL.findall(kind))
 
 
+def without_enums(kind: str) -> str:
+    """Return the type `kind` with VARCHAR in place of each ENUM type, at any depth."""
+    return _ENUM.sub("VARCHAR", kind)
+
+
 def abbreviated(kind: str) -> str:
     """Shorten a long ENUM type name for display. Other type names are returned unchanged."""
     is_long = "ENUM(" in kind and len(kind) > _MAX_SHOWN_CHARACTERS

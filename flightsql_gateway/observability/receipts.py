@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
@@ -69,6 +69,8 @@ class Receipt:
     """The tenant that ran the query."""
     user: str
     """The user who ran the query."""
+    impersonator: str = ""
+    """The administrator who ran the query as `user`, or empty."""
     sql: str
     """The statement as the client sent it."""
     dialect: str = "duckdb"
@@ -79,6 +81,10 @@ class Receipt:
     """`OK`, or the error code if the query failed."""
     reason: str
     """An explanation of why the query ran where it did, or the error message if it failed."""
+    public_reason: str = ""
+    """The error message that the client received. It omits details for a restricted user."""
+    tables: tuple[str, ...] = ()
+    """The datasets and views that the statement names."""
     route: str = ""
     """Where the rows came from: `hot`, `cold`, `hot+cold` or `olap`.
 
@@ -169,6 +175,34 @@ class Receipt:
     """The number of queries that this receipt represents. Repeated cache hits share a receipt."""
     request: str = ""
     """The name that the client set in the `x-accel-request` header, or empty."""
+
+    def redacted(self) -> Receipt:
+        """Return the receipt for a restricted user, which has nothing that hidden data affects."""
+        return Receipt(
+            query_id=self.query_id,
+            tenant=self.tenant,
+            user=self.user,
+            impersonator=self.impersonator,
+            sql=self.sql,
+            dialect=self.dialect,
+            translated_sql=self.translated_sql,
+            outcome=self.outcome,
+            reason=self.public_reason,
+            public_reason=self.public_reason,
+            tables=self.tables,
+            datasets=tuple(
+                replace(used, snapshot="", shards=0, total_shards=0, rollup="", cold_shards=0)
+                for used in self.datasets
+                if used.dataset in self.tables
+            ),
+            started_at_ms=self.started_at_ms,
+            total_ms=self.total_ms,
+            rows=self.rows,
+            is_pinned=False if self.is_pinned is False else None,
+            limits=self.limits,
+            repeats=self.repeats,
+            request=self.request,
+        )
 
     @property
     def duckdb_sql(self) -> str:

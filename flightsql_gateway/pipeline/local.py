@@ -58,6 +58,11 @@ def explanation(query: Query, plan: QueryPlan, results: ResultCache) -> str:
     The output has the plan and a `reuse` line. That line predicts how the result would be produced
     now: `hit`, `rollup` or `scan`. If no rollup is used, the plan explains why.
     """
+    if query.is_protected and query.authorization is not None:
+        return (
+            f"tenant {plan.tenant}\ntables: {', '.join(query.authorization.tables)}\n"
+            "plan: not shown, because it depends on data that this user's roles do not include"
+        )
     if not plan.datasets:
         return explain(plan)
     cache = results.explain(query, plan)

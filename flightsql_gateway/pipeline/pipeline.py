@@ -17,6 +17,7 @@ from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql_text.cache import CacheBudget
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
+from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.constant_statements import local_plan
@@ -92,8 +93,9 @@ class Pipeline:
         self.planner: Final = Planner(
             routing, parts.observations.heat, self.turns, tenants, budget.split(2)
         )
+        self.access: Final = AuthorizationStage(self.turns, tenants, budget.split(8))
         self.translation: Final = TranslationStage(
-            routing, self.planner, self.turns, tenants, budget.split(6)
+            routing, self.planner, self.access, self.turns, tenants, budget.split(6)
         )
         self.results: Final = ResultCache(
             routing, parts.observations, tenants, is_enabled=parts.caches_results
@@ -128,6 +130,7 @@ class Pipeline:
         with self._start(query, is_cancelled) as running:
             if (flavor := flavor_of(query)) is not None:
                 return running.result(self._query_catalog(running, flavor))
+            query = running.continue_with(self.authorize(query, running.raise_if_ended))
             rows = evaluate_locally(
                 query, running.quota, self.planner, self.results, running.raise_if_ended
             )
@@ -163,6 +166,26 @@ class Pipeline:
             self.record_error(request.principal, request.dialect.name, request.text, error)
             raise
 
+    def authorize(self, query: Query, is_cancelled: Callable[[], bool]) -> Query:
+        """Return `query` with its views expanded and its user's grants applied.
+
+        Raises:
+            AccelError: See `AuthorizationStage.authorize`.
+        """
+        authorized = self.access.authorize(query, self.routing.current(), is_cancelled)
+        if authorized.sql is query.sql:
+            return authorized
+        return self.translation.with_clock(authorized, is_cancelled)
+
+    def prepare(self, request: Request[Any], is_cancelled: Callable[[], bool]) -> Query:
+        """Translate and authorize a request that is going to be planned but not run.
+
+        Raises:
+            AccelError: If the statement is invalid or not supported.
+        """
+        with self.recording_errors(request.principal, request.dialect.name, request.text):
+            return self.authorize(self.translate(request, is_cancelled)[0], is_cancelled)
+
     def check(self, request: Request[Any], is_cancelled: Callable[[], bool]) -> None:
         """Check everything that can be checked without running the statement.
 
@@ -171,7 +194,7 @@ class Pipeline:
             NotResident: If one of its datasets has never been loaded.
         """
         with self.recording_errors(request.principal, request.dialect.name, request.text):
-            self._descriptions.check(self.translate(request, is_cancelled)[0], is_cancelled)
+            self._descriptions.check(self.prepare(request, is_cancelled), is_cancelled)
 
     def describe(
         self, request: Request[Any], is_cancelled: Callable[[], bool]
@@ -181,8 +204,7 @@ class Pipeline:
         This method raises the same errors as `run`.
         """
         with self.recording_errors(request.principal, request.dialect.name, request.text):
-            query, _ = self.translate(request, is_cancelled)
-            return self._descriptions.describe(query, is_cancelled)
+            return self._descriptions.describe(self.prepare(request, is_cancelled), is_cancelled)
 
     def issue_ticket(self, request: Request[Any]) -> tuple[QueryPlan, bytes]:
         """Return a statement's plan and a signed ticket for running it directly on an executor.
@@ -192,7 +214,7 @@ class Pipeline:
         Raises:
             AccelError: If the statement cannot be planned.
         """
-        query, _ = self.translate(request, lambda: False)
+        query = self.prepare(request, lambda: False)
         record = QueryRecord(query, self._parts.observations)
         try:
             plan = self.planner.plan(query, record)
@@ -284,6 +306,7 @@ class Pipeline:
         query, record = running.query, running.record
         started = time.monotonic()
         running.switch_to_fallback()
+        record.has_tried_fallback = True
         try:
             table = self.routing.current()
             planned, scope = plan_fallback(request, table, running.quota), running.scope
@@ -312,8 +335,8 @@ class Pipeline:
         """Run a catalog query, such as SHOW TABLES, in the tenant's catalog process."""
         query = running.query
         tenant, pins = query.principal.tenant, query.options.pins
-        table, wanted = seen_by(running.table, tenant, pins, query.transaction)
-        check_named(pins, wanted)
+        check_named(pins, seen_by(running.table, tenant, pins, query.transaction)[1])
+        table = self.access.visible(query.principal, running.table, pins, query.transaction)
         self._admit(running)
         rows, parameter_count = self._parts.catalogs.execute(query, flavor, table, running.scope)
         running.release_slot()

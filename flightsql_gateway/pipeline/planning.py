@@ -10,6 +10,7 @@ from typing import Final
 from accel_dask.errors import (
     AccelError,
     InvalidQuery,
+    InvariantViolated,
     NotResident,
     QueryCancelled,
     QueryError,
@@ -105,7 +106,7 @@ class Planner:
         table, wanted = seen_by(
             table or self.routing.current(), tenant, query.options.pins, transaction
         )
-        context = self._context(query.principal, query.options.limits, table)
+        context = self._authorized_context(query, table)
         plan = self._plan(
             query, context, avoid, self._turns.of(tenant, is_cancelled, len(query.sql))
         )
@@ -161,7 +162,7 @@ class Planner:
         Raises:
             AccelError: If the query cannot be planned.
         """
-        context = self._context(query.principal, query.options.limits, table)
+        context = self._authorized_context(query, table)
         # Do not take the tenant's compilation turn, because that would block client statements.
         if cache is not None:
             return cache.plan(query.sql, context)
@@ -188,7 +189,7 @@ class Planner:
             QueryError: If the gate rejects the query, or it names an unknown table.
             NotResident: If one of its datasets has never been loaded.
         """
-        context = self._context(query.principal)
+        context = self._authorized_context(query)
         turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         self._caches[context.tenant].check(query.sql, context, turn)
 
@@ -204,28 +205,35 @@ class Planner:
         turn = self._turns.of(context.tenant, is_cancelled, len(query.sql))
         return self._caches[context.tenant].form_key(query.sql, context, turn)
 
-    def shards(
-        self, sql: str, principal: Principal, table: RoutingTable, is_cancelled: Callable[[], bool]
-    ) -> tuple[Scan, ...]:
-        """Return the shards that `sql` reads, grouped by dataset.
+    def shards(self, query: Query, is_cancelled: Callable[[], bool]) -> tuple[Scan, ...]:
+        """Return the shards that `query` reads, grouped by dataset.
 
         Raises:
             AccelError: If the query cannot be planned.
         """
-        with self._turns.of(principal.tenant, is_cancelled, len(sql)):
-            return shards_to_read(sql, self._context(principal, table=table))
+        tenant = query.principal.tenant
+        table, _ = seen_by(self.routing.current(), tenant, query.options.pins, None)
+        with self._turns.of(tenant, is_cancelled, len(query.sql)):
+            return shards_to_read(query.sql, self._authorized_context(query, table))
 
-    def lineage(self, query: Query, is_cancelled: Callable[[], bool]) -> Lineage:
-        """Return the lineage of `query`, which maps its result columns to dataset columns.
+    def lineage(
+        self, query: Query, table: RoutingTable, is_cancelled: Callable[[], bool]
+    ) -> Lineage:
+        """Return the lineage of `query`, which maps its result columns to columns of `table`.
 
-        The lineage is empty if the planner does not handle the statement, as with SHOW.
+        `table` must have only what the user sees. The lineage is empty if the planner does not
+        handle the statement, as with SHOW.
         """
-        table, _ = seen_by(self.routing.current(), query.principal.tenant, query.options.pins, None)
         try:
             with self._turns.of(query.principal.tenant, is_cancelled, len(query.sql)):
                 return result_lineage(query.sql, self._context(query.principal, table=table))
         except (QueryError, NotResident):
             return Lineage()
+
+    def _authorized_context(self, query: Query, table: RoutingTable | None = None) -> PlanContext:
+        if query.principal.is_restricted and query.authorization is None:
+            raise InvariantViolated("A restricted user's query reached the planner unauthorized.")
+        return self._context(query.principal, query.options.limits, table)
 
     def _context(
         self, principal: Principal, limits: RequestedLimits = (), table: RoutingTable | None = None

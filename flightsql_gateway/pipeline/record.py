@@ -23,6 +23,7 @@ from flightsql_gateway.observability.receipts import (
     Receipt,
     shortened,
 )
+from flightsql_gateway.pipeline.redaction import redact
 from flightsql_gateway.pipeline.requests.query import Query
 
 _MAX_SUMMARY_REASON: Final = 500
@@ -75,6 +76,7 @@ class QueryRecord:
         self.plan: QueryPlan | None = None
         self.stream: BatchStream | None = None
         self.fallback: FallbackNote | None = None
+        self.has_tried_fallback = False
         self.note = ""
         """Additional text to append to the `reason` field of the receipt."""
         self.not_cached = ""
@@ -85,11 +87,11 @@ class QueryRecord:
         self.queue_ms = self.run_ms = 0.0
         self.rows = self.bytes = 0
         self.error: AccelError | None = None
-        self.query: Final = query
+        self.query = query
         self._observations = observations
         self._outcome = ""
         """`OK` or an error code, once the query has finished."""
-        self._reason = ""
+        self._reason = self._public_reason = ""
         self._total_ms = self._rollup_saved_cpu_ms = 0.0
         self._started = time.monotonic() - query.translate_ms / 1000
         self._started_at_ms = int(time.time() * 1000)
@@ -122,6 +124,9 @@ class QueryRecord:
             self.error, self._reason = error, str(error)
         elif error is not None:
             self._reason = "Internal error."
+        if self.error is not None and self.query.principal.is_restricted:
+            redact(self.error, has_tried_fallback=self.has_tried_fallback)
+        self._public_reason = self._reason if self.error is None else str(self.error)
         self._outcome = "OK" if error is None else getattr(error, "code", "ACCEL_ERROR")
         if not self.query.describe_only:
             if self.error is not None:
@@ -137,7 +142,8 @@ class QueryRecord:
         if not self._outcome:
             return None
         reason = self._full_reason()[:_MAX_SUMMARY_REASON] if self.fallback else ""
-        return self._build("", "", reason)
+        summary = self._build("", "", reason)
+        return summary.redacted() if self.query.principal.is_restricted else summary
 
     def _observe(self) -> Receipt:
         """Add the query's shard reads to the heat counts, and return its full receipt."""
@@ -161,7 +167,8 @@ class QueryRecord:
     def receipt(self) -> Receipt:
         """Return the full receipt of the finished query."""
         query = self.query
-        translated = "" if query.dialect == "duckdb" else shortened(query.sql)
+        statement = query.authorization.statement if query.authorization else query.sql
+        translated = "" if query.dialect == "duckdb" else shortened(statement)
         return self._build(shortened(query.text or query.sql), translated, self._full_reason())
 
     def _full_reason(self) -> str:
@@ -194,11 +201,14 @@ class QueryRecord:
             query_id=self.query_id,
             tenant=query.principal.tenant,
             user=query.principal.user,
+            impersonator=query.principal.impersonator,
             sql=sql,
             dialect=query.dialect,
             translated_sql=translated_sql,
             outcome=self._outcome,
             reason=reason,
+            public_reason=self._public_reason,
+            tables=query.authorization.tables if query.authorization else _tables(plan),
             route=_route(plan, executor, measured, self.fallback),
             fallback=str(self.fallback.reason) if self.fallback else "",
             engine=self.fallback.engine if self.fallback else "",
@@ -233,6 +243,10 @@ def _verdict(verdict: Verdict) -> str:
 @lru_cache(maxsize=1000)
 def _limits(quota: Quota) -> dict[str, int]:
     return {name: getattr(quota, name) for name in _LIMITS}
+
+
+def _tables(plan: QueryPlan | None) -> tuple[str, ...]:
+    return tuple(used.dataset_id.name for used in plan.datasets) if plan else ()
 
 
 def _measured(plan: QueryPlan | None, measured: Measured | None) -> dict[str, Any]:

@@ -41,7 +41,7 @@ class RunningQuery:
     ) -> None:
         self._turns = turns
         self._outer_query = logged_query.get()
-        self.query: Final = query
+        self.query = query
         self.table: Final = table
         """The routing table that was current when the query arrived."""
         self.record: Final = record
@@ -57,6 +57,11 @@ class RunningQuery:
             f"The query took longer than {deadline_ms} ms, {origin}",
             client_limit(tenant, self.quota),
         )
+
+    def continue_with(self, query: Query) -> Query:
+        """Replace the query with its authorized form, and return that."""
+        self.query = self.record.query = query
+        return query
 
     def raise_if_ended(self) -> bool:
         """Raise an error if the query was canceled or timed out, and otherwise return False.

@@ -66,7 +66,13 @@ def check_names(table: RoutingTable, tenant: TenantId, pins: Pins) -> None:
     epoch.
     """
     known = {folded(key.name) for key in (*table.declared.of(tenant), *table.datasets.of(tenant))}
+    views = {folded(key.name) for key, route in table.datasets.of(tenant).items() if route.is_view}
     for name, _ in pins:
+        if folded(name) in views:
+            raise UnknownTable(
+                f"Invalid AS OF clause: {name} is a view and has no epochs. Name the datasets that "
+                "it reads instead."
+            )
         if folded(name) not in known:
             hint = did_you_mean(name, known)
             raise UnknownTable(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
@@ -138,7 +139,7 @@ def _route_of(
             f"Dataset {dataset} is not in memory because {why}. It can be queried as soon as a "
             "publish has finished loading."
         )
-    raise UnknownTable(_unknown_table_message(reference, own, context))
+    raise UnknownTable(unknown_table_message(reference, own, context.tenant))
 
 
 def _check_unambiguous(route: DatasetRoute, context: PlanContext) -> None:
@@ -152,13 +153,12 @@ def _check_unambiguous(route: DatasetRoute, context: PlanContext) -> None:
         )
 
 
-def _unknown_table_message(
-    reference: TableReference, own: dict[str, DatasetRoute], context: PlanContext
-) -> str:
-    known = sorted(own)
+def unknown_table_message(reference: TableReference, tables: Iterable[str], tenant: str) -> str:
+    """Return the error message for a table that is not among the user's `tables`."""
+    known = sorted(tables)
     hint = did_you_mean(folded(reference.table), known)
     listed = ", ".join(known[:20]) + (", ..." if len(known) > 20 else "")
     return (
-        f"Tenant {context.tenant} has no table {'.'.join(reference.parts)[:200]!r}{hint or '.'} "
+        f"Tenant {tenant} has no table {'.'.join(reference.parts)[:200]!r}{hint or '.'} "
         f"Available tables: {listed or 'none'}."
     )

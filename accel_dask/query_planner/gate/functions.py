@@ -133,7 +133,8 @@ If a column has the same name as the keyword, the column takes precedence.
 """
 CLOCK_FUNCTIONS: Final = frozenset(_names(_CLOCK))
 """The functions that can read the clock."""
-UNREPEATABLE: Final = CLOCK_WORDS.union(CLOCK_FUNCTIONS, _names(_UUIDS, "random"))
+RANDOM_FUNCTIONS: Final = _names(_UUIDS, "random")
+UNREPEATABLE: Final = CLOCK_WORDS.union(CLOCK_FUNCTIONS, RANDOM_FUNCTIONS)
 """Volatile functions, whose results may differ between executors or between calls."""
 
 TYPES_WITH_ARGUMENTS: Final = frozenset(

@@ -74,6 +74,11 @@ def plan_fallback(request: FallbackRequest, table: RoutingTable, quota: Quota) -
     query, reason, error = request.query, request.reason, request.error
     if not query.options.may_fall_back:
         raise _forbidden(error)
+    if query.authorization is not None and query.authorization.has_barrier:
+        raise NotPortable(
+            "The query has a condition that can fail, and a fallback engine might evaluate it on "
+            "rows that a policy hides."
+        )
     quota = lowered_at_engine(quota, query.options.limits)
     target = target_of(request, table)
     because = "" if error is None else f"{error.code}: {error}"

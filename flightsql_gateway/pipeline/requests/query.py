@@ -31,6 +31,19 @@ class CatalogFlavor:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Authorization:
+    """What the authorization stage found out about a query."""
+
+    statement: str
+    """The statement in DuckDB's SQL before views and grants were applied."""
+    tables: tuple[str, ...]
+    """The datasets and views that the statement names."""
+    is_rewritten: bool = False
+    has_barrier: bool = False
+    """Whether the statement relies on DuckDB's order of evaluation to protect hidden rows."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
     """A statement in DuckDB's SQL, with its principal, parameters and options."""
 
@@ -65,3 +78,11 @@ class Query:
     """The statement as the client sent it. If empty, it equals `sql`."""
     dialect: str = "duckdb"
     translate_ms: float = 0.0
+    authorization: Authorization | None = None
+    """The result of the authorization stage, which the planner requires for a restricted user."""
+
+    @property
+    def is_protected(self) -> bool:
+        """Whether the query reads rows or values that are hidden from its user."""
+        authorization = self.authorization
+        return self.principal.is_restricted and bool(authorization and authorization.is_rewritten)

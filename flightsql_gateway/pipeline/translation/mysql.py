@@ -184,11 +184,7 @@ class Tables:
         """Raise StaleEpoch if a dataset no longer has the columns that the translation assumed."""
         for route in plan.routes:
             before = self._read.get(route.dataset_id, route)
-            if (
-                route.epoch != before.epoch
-                and route.table == before.table
-                and route.columns != before.columns
-            ):
+            if route.table == before.table and route.columns != before.columns:
                 raise StaleEpoch(
                     f"The columns of {route.dataset_id} have just changed. Run the query again."
                 )

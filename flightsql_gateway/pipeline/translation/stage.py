@@ -11,13 +11,14 @@ from accel_dask.model.names import quoted
 from accel_dask.model.principal import Principal
 from accel_dask.model.routing import RoutingTable
 from accel_dask.sql_text.cache import CacheBudget
+from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request, TranslationContext, Translators
 from flightsql_gateway.pipeline.requests.turns import Turns
 from flightsql_gateway.pipeline.translation.clock import ClockConstants, utc_now
 from flightsql_gateway.routing.cache import RoutingCache
-from flightsql_gateway.routing.pins import Pins, check_names, seen_by, split_as_of
+from flightsql_gateway.routing.pins import Pins, check_names, split_as_of
 from flightsql_gateway.routing.transactions import Transaction
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
@@ -31,6 +32,7 @@ class TranslationStage:
         self,
         routing: RoutingCache,
         planner: Planner,
+        access: AuthorizationStage,
         turns: Turns,
         tenants: TenantStates,
         budget: CacheBudget,
@@ -41,6 +43,7 @@ class TranslationStage:
         """The clock that statements read."""
         self._routing = routing
         self._planner = planner
+        self._access = access
         self._turns = turns
 
     def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
@@ -55,10 +58,12 @@ class TranslationStage:
         principal, options = request.principal, request.options
         text, pins = split_as_of(request.text)
         if pins:
-            check_names(self._routing.current(), principal.tenant, pins)
-            options = replace(options, pins=(*options.pins, *pins))
-        if options.pins:
-            self._routing.catch_up(principal.tenant, options.pins)
+            visible = self._access.visible(principal, self._routing.current())
+            check_names(visible, principal.tenant, pins)
+        if pins or options.pins:
+            pins = self._access.own_pins(principal, self._routing.current(), (*options.pins, *pins))
+            options = replace(options, pins=pins)
+            self._routing.catch_up(principal.tenant, pins)
         context = self.context(
             principal, options.pins, request.transaction, is_cancelled, len(text)
         )
@@ -80,6 +85,14 @@ class TranslationStage:
         )
         return self._clock.replace(query, context, is_cancelled), translation.description
 
+    def with_clock(self, query: Query, is_cancelled: Callable[[], bool]) -> Query:
+        """Return `query` with constants for the uses of the clock in its views and policies."""
+        principal, length = query.principal, len(query.sql)
+        context = self.context(principal, (), None, is_cancelled, length)
+        # The statement now names datasets and columns that the user may not see.
+        context = context._replace(routing=self._routing.current)
+        return self._clock.replace(query, context, is_cancelled)
+
     def context(
         self,
         principal: Principal,
@@ -92,10 +105,11 @@ class TranslationStage:
         tenant = principal.tenant
 
         def routing() -> RoutingTable:
-            return seen_by(self._routing.current(), tenant, pins, transaction)[0]
+            return self._access.visible(principal, self._routing.current(), pins, transaction)
 
         def check_dataset(name: str) -> None:
             query = Query(sql=f"FROM {quoted(name)}", principal=principal)
+            query = self._access.authorize(query, self._routing.current(), is_cancelled)
             self._planner.check(query, is_cancelled)
 
         turn = self._turns.of(tenant, is_cancelled, length)

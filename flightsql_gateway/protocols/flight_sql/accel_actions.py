@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from typing import Any
 
-from accel_dask.errors import InvalidQuery
+from accel_dask.errors import InvalidQuery, PermissionDenied
 from accel_dask.model.codec import encode
+from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.local import explanation
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
@@ -19,22 +21,31 @@ def receipts(body: bytes, call: FlightCall) -> bytes:
     The body `{"last": 10}` selects the tenant's newest receipts. Add `"mine": true` to get only the
     caller's own receipts. The body `{"query_id": ...}` selects one query by its ID. The body
     `{"request": ...}` selects one query by the name in its `x-accel-request` header.
+
+    Only an administrator gets the receipts of other users. A restricted user's are redacted.
     """
-    fields = read_body(body)
+    principal = call.principal
+    selected = [
+        receipt.redacted() if principal.is_restricted else receipt
+        for receipt in _selected_receipts(read_body(body), call)
+        if receipt is not None and (principal.is_admin or receipt.user == principal.user)
+    ]
+    return encode(selected)
+
+
+def _selected_receipts(fields: dict[str, Any], call: FlightCall) -> Sequence[Receipt | None]:
     tenant = call.principal.tenant
     query_id = fields.get("query_id")
     if query_id is not None:
-        receipt = call.receipts.find(tenant, str(query_id))
-        return encode([] if receipt is None else [receipt])
+        return [call.receipts.find(tenant, str(query_id))]
     request_name = fields.get("request")
     if request_name is not None:
-        receipt = call.receipts.named(tenant, call.principal.user, str(request_name))
-        return encode([] if receipt is None else [receipt])
+        return [call.receipts.named(tenant, call.principal.user, str(request_name))]
     last = fields.get("last", 10)
     if not isinstance(last, int):
         raise InvalidQuery("The field 'last' of the action body must be an integer.")
-    user = call.principal.user if fields.get("mine") is True else ""
-    return encode(call.receipts.last(tenant, last, user))
+    is_own = fields.get("mine") is True or not call.principal.is_admin
+    return call.receipts.last(tenant, last, call.principal.user if is_own else "")
 
 
 def history(body: bytes, call: FlightCall) -> bytes:
@@ -43,15 +54,21 @@ def history(body: bytes, call: FlightCall) -> bytes:
     The request body is ignored.
     """
     del body
+    if not call.principal.is_admin:
+        raise PermissionDenied(
+            "The query history contains other users' statements, and requires the role admin."
+        )
     return encode(call.receipts.history.shapes(call.principal.tenant))
 
 
 def datasets(body: bytes, call: FlightCall) -> bytes:
     """Return the tenant's datasets and the epoch that each serves. The request body is ignored."""
     del body
+    visible = call.pipeline.access.visible(call.principal, call.table).datasets
     listed = [
         {"dataset": route.dataset_id.name, "epoch": route.epoch, "same_rows_as": route.same_rows_as}
         for route in call.table.datasets_of(call.principal.tenant)
+        if route.dataset_id in visible
     ]
     return json.dumps(listed).encode()
 
@@ -80,7 +97,7 @@ def explain(body: bytes, call: FlightCall) -> bytes:
         raise InvalidQuery("The field 'sql' of the action body must be a string.")
     with call.recording_errors(sql):
         request = Request(principal=call.principal, dialect=DUCKDB, text=sql, options=call.options)
-        query, _ = call.pipeline.translate(request, call.is_cancelled)
+        query = call.pipeline.prepare(request, call.is_cancelled)
         plan = call.pipeline.planner.plan(query, is_cancelled=call.is_cancelled)
     return json.dumps(explanation(query, plan, call.pipeline.results)).encode()
 

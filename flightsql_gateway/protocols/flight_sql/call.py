@@ -15,7 +15,6 @@ from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql.bindings import Bindings
 from flightsql_gateway.protocols.flight_sql.open_sessions import FlightSession, OpenSessions
 from flightsql_gateway.protocols.sessions.commands import command_of
-from flightsql_gateway.routing.pins import seen_by
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,7 +23,7 @@ class FlightCall:
 
     principal: Principal
     table: RoutingTable
-    """The routing table at the start of the call, used by metadata commands."""
+    """The routing table at the start of the call, with the datasets of all tenants and users."""
     pipeline: Pipeline
     sessions: OpenSessions
     session_id: str
@@ -44,13 +43,13 @@ class FlightCall:
         return self.sessions.find(self.principal, self.session_id)
 
     @property
-    def pinned_table(self) -> RoutingTable:
-        """The routing table for this call.
+    def visible_table(self) -> RoutingTable:
+        """The tables that the caller sees; see `AuthorizationStage.visible`.
 
-        If the call's headers request specific epochs, the table routes to those epochs. A requested
+        If the call's headers request specific epochs, the table describes those epochs. A requested
         epoch is ignored if it no longer exists.
         """
-        return seen_by(self.table, self.principal.tenant, self.options.pins, None)[0]
+        return self.pipeline.access.visible(self.principal, self.table, self.options.pins)
 
     def recording_errors(self, sql: str) -> AbstractContextManager[None]:
         """Return a context manager that writes a receipt for `sql` if an error is raised."""

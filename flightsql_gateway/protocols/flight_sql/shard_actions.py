@@ -11,7 +11,9 @@ from typing import Any
 
 from accel_dask.errors import InvalidQuery
 from accel_dask.model.datasets.epoch import ShardSummary
+from flightsql_gateway.pipeline.authorization import shards_denied
 from flightsql_gateway.pipeline.requests.options import Options, parse_shard, pin_of
+from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
 from flightsql_gateway.protocols.flight_sql.accel_actions import read_body
@@ -27,9 +29,11 @@ def shards(body: bytes, call: FlightCall) -> bytes:
     """
     sql = _string_field(body, "sql")
     with call.recording_errors(sql):
-        scans = call.pipeline.planner.shards(
-            sql, call.principal, call.pinned_table, call.is_cancelled
-        )
+        query = Query(sql=sql, principal=call.principal, options=call.options)
+        query = call.pipeline.authorize(query, call.is_cancelled)
+        if query.authorization is not None and query.authorization.is_rewritten:
+            raise shards_denied(query.authorization.tables)
+        scans = call.pipeline.planner.shards(query, call.is_cancelled)
     routes = {scan.route.dataset_id: scan.route for scan in scans}
     if len(routes) != 1:
         raise InvalidQuery("A query must read exactly one dataset to be split into shards.")

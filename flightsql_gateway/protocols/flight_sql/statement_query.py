@@ -39,7 +39,9 @@ def annotated_schema(handle: StatementHandle, call: FlightCall) -> pa.Schema:
     """Return the result's schema, with column metadata copied from the datasets."""
     _, schema = describe(handle, call)
     query, _ = call.pipeline.translate(_request(handle, call), call.is_cancelled)
-    return annotated(schema, call.pipeline.planner.lineage(query, call.is_cancelled))
+    return annotated(
+        schema, call.pipeline.planner.lineage(query, call.visible_table, call.is_cancelled)
+    )
 
 
 def run(handle: StatementHandle, call: FlightCall) -> QueryResult:

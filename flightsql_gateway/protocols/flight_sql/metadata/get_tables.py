@@ -71,7 +71,7 @@ def schema(command: Any) -> pa.Schema:
 
 def result(command: Any, call: FlightCall) -> pa.Table:
     routes = [
-        route for route in visible_routes(call.pinned_table, call.principal.tenant)
+        route for route in visible_routes(call.visible_table, call.principal.tenant)
         if _matches_filters(command, route)
     ]  # fmt: skip
     columns: dict[str, list[Any]] = {

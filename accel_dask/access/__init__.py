@@ -1,0 +1,1 @@
+"""Applies grants, row policies, masks and views to SQL statements. Start with `rewrite`."""

@@ -1,0 +1,53 @@
+"""Converts a user's claims to SQL constants, for the places in which a policy uses them."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from accel_dask.model.names import quoted_text
+from accel_dask.model.principal import Principal
+from accel_dask.model.type_names import INTEGERS
+
+_SUBJECT: Final = "sub"
+_INTEGER, _UUID, _TEXT = "i", "u", "t"
+_ONE, _LIST = "1", "*"
+_PATTERNS: Final = {
+    # DuckDB would convert '042' and '41.6' to 42, and so give one customer's rows to another.
+    _INTEGER: re.compile(r"0|-?[1-9][0-9]{0,19}"),
+    _UUID: re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"),
+    _TEXT: re.compile(r"[^\0\ud800-\udfff]*"),
+}
+
+
+def claim_use(name: str, column_type: str, *, is_list: bool) -> str:
+    """Describe one use of the claim `name`, in a string that `claim_sql` accepts.
+
+    `column_type` is the type of the column that the claim is compared with, or ''. `is_list` says
+    whether the claim is in an IN list, where it may have several values.
+    """
+    kind = _INTEGER if column_type in INTEGERS else _UUID if column_type == "UUID" else _TEXT
+    return f"{kind}{_LIST if is_list else _ONE}{name}"
+
+
+def is_checked(column_type: str) -> bool:
+    """Return whether a claim can be compared with a column of this type without failing."""
+    return column_type in {*INTEGERS, "UUID", "VARCHAR"} or column_type.startswith("ENUM(")
+
+
+def claim_sql(use: str, principal: Principal) -> str | None:
+    """Return the value of a claim as SQL constants, separated by commas.
+
+    Return None if the user lacks the claim, if it is an empty list, or if its value does not fit
+    the use. The claim `sub` defaults to the user's name.
+    """
+    kind, count, name = use[0], use[1], use[2:]
+    default = (principal.user,) if name == _SUBJECT else ()
+    values = next((values for claim, values in principal.claims if claim == name), default)
+    if not values or (len(values) > 1 and count == _ONE):
+        return None
+    if not all(map(_PATTERNS[kind].fullmatch, values)):
+        return None
+    if kind != _INTEGER:
+        return ", ".join(map(quoted_text, values))
+    return ", ".join(f"({value})" if value[0] == "-" else value for value in values)

@@ -1,0 +1,190 @@
+"""Checks the SQL of row policies and masks, and compiles it to text with holes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from sqlglot import exp
+
+from accel_dask.access import holes
+from accel_dask.access.claims import claim_use, is_checked
+from accel_dask.access.leakproof import NULL, Conditions
+from accel_dask.access.relations import CompiledGrant, Relation, names_of, parse_definition
+from accel_dask.errors import InvalidQuery
+from accel_dask.model.access.roles import Grant
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.names import did_you_mean, folded, quoted
+from accel_dask.model.type_names import without_enums
+from accel_dask.query_planner.bind.nodes import conjuncts_of, has_only, own_nodes
+from accel_dask.query_planner.distribute.aggregates import is_aggregate
+from accel_dask.query_planner.gate.functions import RANDOM_FUNCTIONS
+from accel_dask.query_planner.gate.lexemes import LexemeKind, tokenize
+from accel_dask.query_planner.physical import SplicedText, apply_edits, placeholders, table_edit
+from accel_dask.query_planner.plan import Edit, ParsedQuery, TableReference
+
+Lookup = Callable[[TableReference], Relation]
+"""Returns the relation that a table name refers to for a user with full access, or raises."""
+
+
+def compile_grant(grant: Grant, table: Relation, lookup: Lookup) -> CompiledGrant:
+    """Return `grant` in the form in which it is applied to `table`.
+
+    Raises:
+        QueryError: If the grant names an unknown column, or its SQL is invalid or not allowed.
+        NotResident: If its policy reads a dataset that has never been published.
+    """
+    types = {folded(column.name): column.type for column in table.columns}
+    for name in (*(grant.columns or ()), *(mask.column for mask in grant.masks)):
+        if folded(name) not in types:
+            raise _unknown_column(name, table)
+    granted = types if grant.columns is None else [*map(folded, grant.columns)]
+    if not granted:
+        raise InvalidQuery("The grant includes no column. List at least one.")
+    columns = {name: holes.hole(holes.COLUMN, name) for name in granted}
+    for mask in grant.masks:
+        name = folded(mask.column)
+        if name not in columns:
+            raise InvalidQuery(f"The column {mask.column} has a mask, but is not granted.")
+        columns[name] = _Expression(mask.expression, table, lookup).mask(without_enums(types[name]))
+    policy = _Expression(grant.where, table, lookup) if grant.where is not None else None
+    conditions = tuple(policy.conjuncts()) if policy else ()
+    return CompiledGrant(
+        conditions=conditions,
+        columns=columns,
+        mappings=policy.mappings if policy else frozenset(),
+        aliases=policy.aliases if policy else frozenset(),
+        claims=holes.names_of("".join((*conditions, *columns.values())), holes.CLAIM),
+    )
+
+
+def parse_expression(sql: str, table: DatasetId) -> tuple[ParsedQuery, list[str]]:
+    """Parse a policy or mask as the condition of a SELECT from `table`.
+
+    Each call of `claim` becomes a parameter. Return the statement and the name of each claim.
+
+    Raises:
+        QueryError: If `sql` is not a single expression that the gate accepts.
+    """
+    lexemes, edits, claims, depth = tokenize(sql)[1], [], [], 0
+    for index, lexeme in enumerate(lexemes):
+        call = lexemes[index + 1 : index + 4]
+        depth += {"(": 1, ")": -1}.get(lexeme.text, 0)
+        if depth < 0:
+            raise InvalidQuery("The parentheses are not balanced. Write a single expression.")
+        if lexeme.text in {"?", "$"}:
+            raise InvalidQuery("Parameters are not allowed. Use claim('name') instead.")
+        if lexeme.word in RANDOM_FUNCTIONS and call and call[0].text == "(":
+            raise InvalidQuery(f"{lexeme.word}() is not allowed, because it is not repeatable.")
+        if lexeme.word != "claim" or not call or call[0].text != "(":
+            continue
+        if len(call) < 3 or call[1].kind is not LexemeKind.TEXT or call[2].text != ")":
+            raise InvalidQuery("The argument of claim must be a string, as in claim('customer').")
+        claims.append(call[1].text[1:-1].replace("''", "'"))
+        edits.append(Edit(start=lexeme.start, end=call[2].end, replacement=f"${len(claims)}"))
+    if not lexemes:
+        raise InvalidQuery("The expression is empty.")
+    statement = f"FROM {quoted(table.name)} WHERE ({apply_edits(sql, edits)}\n)"
+    parsed = parse_definition(statement, table.tenant)
+    if any(not edit.replacement.startswith(" AS ") for edit in parsed.edits):
+        raise InvalidQuery("Session functions are not allowed. Use claim('sub') for the user.")
+    return parsed, claims
+
+
+class _Expression:
+    """A policy or a mask, with its names resolved."""
+
+    def __init__(self, sql: str, table: Relation, lookup: Lookup) -> None:
+        parsed, self._claims = parse_expression(sql, table.id)
+        mappings = [lookup(reference) for reference in parsed.tables[1:]]
+        if view := next((mapping for mapping in mappings if mapping.is_view), None):
+            raise InvalidQuery(f"A policy can read only datasets, but {view.id.name} is a view.")
+        self._parsed, self._table, own = parsed, table, parsed.tables[0].node
+        self._names = names_of(parsed, [table, *mappings])
+        self._root: exp.Expr = parsed.tree.args["where"].this
+        self.mappings = frozenset(mapping.id.name for mapping in mappings)
+        inner = [node for node in parsed.find_all(exp.Table, exp.TableAlias) if node is not own]
+        self.aliases = frozenset(folded(node.name) for node in inner)
+        self._checked_claims: list[exp.Expr] = []
+        self._check()
+        tables = (
+            table_edit(reference, mapping.base.source)
+            for reference, mapping in zip(parsed.tables[1:], mappings, strict=True)
+        )
+        self._text = SplicedText(parsed, [*tables, *self._column_edits(), *self._claim_edits()])
+
+    def conjuncts(self) -> Iterator[str]:
+        """Yield the conjuncts of a policy. One that fails on a row hides that row."""
+        conditions = Conditions(
+            self._names,
+            lambda _: True,
+            dict.fromkeys(map(id, self._checked_claims), NULL),
+            trusts_constants=True,
+        )
+        parts = conjuncts_of(self._root)
+        for part in parts if all(map(self._text.span, parts)) else [self._root]:
+            # The message of an error would quote the hidden row. TRY does not accept subqueries.
+            is_kept = part.find(exp.Query) is not None or conditions.is_leakproof(part)
+            yield f"({self._sql(part)})" if is_kept else f"TRY({self._sql(part)})"
+
+    def mask(self, column_type: str) -> str:
+        """Return a mask's value, which is NULL for a row on which the expression fails."""
+        if self._root.find(exp.Query) is not None:
+            raise InvalidQuery("A mask cannot contain a subquery.")
+        if isinstance(self._root.unnest(), exp.Null):
+            return f"CAST(NULL AS {column_type})"
+        return f"TRY_CAST(TRY({self._sql(self._root)}) AS {column_type})"
+
+    def _sql(self, node: exp.Expr) -> str:
+        span = self._text.span(node)
+        assert span is not None
+        return self._text.cut(*span)
+
+    def _check(self) -> None:
+        tree, bindings = self._parsed.tree, self._names.bindings
+        is_single = has_only(tree, "expressions", "from_", "where")
+        if not is_single or not isinstance(self._root, exp.Paren | exp.Subquery):
+            raise InvalidQuery("The SQL is not a single expression.")
+        if any(
+            is_aggregate(node) or isinstance(node, exp.Window) for node in own_nodes(self._root)
+        ):
+            raise InvalidQuery("Aggregates and window functions are allowed only in a subquery.")
+        has_star = any(isinstance(node, exp.Star) for node in own_nodes(self._root))
+        if not bindings.is_complete or has_star or self._root.find(exp.Columns, exp.Lambda):
+            raise InvalidQuery(
+                "The columns that the expression reads cannot be determined. Do not use *, "
+                "COLUMNS or lambda functions."
+            )
+
+    def _column_edits(self) -> Iterator[Edit]:
+        """Yield a hole for each of the table's columns.
+
+        Every name must be resolved here. Otherwise it could refer to the user's statement.
+        """
+        bindings, text = self._names.bindings, SplicedText(self._parsed, ())
+        for node_id, (column, scope) in bindings.columns.items():
+            key, last = scope.find(column), column.parts[-1]
+            if key is None and (field := scope.field_of(column)) is not None:
+                key, last = field.column, column.parts[-1 - len(field.path)]
+            start, end = text.name_span(column.parts[0]), text.name_span(last)
+            if key is None or start is None or end is None or node_id != id(column):
+                raise _unknown_column(".".join(part.name for part in column.parts), self._table)
+            if key[0].node is self._parsed.tables[0].node:
+                yield Edit(start=start[0], end=end[1], replacement=holes.hole(holes.COLUMN, key[1]))
+
+    def _claim_edits(self) -> Iterator[Edit]:
+        nodes = placeholders(self._parsed)
+        for (node, number), mark in zip(nodes, self._parsed.marks, strict=True):
+            parent, kind = node.parent, ""
+            if isinstance(parent, exp.Predicate):
+                other = parent.expression if parent.this is node else parent.this
+                kind = self._names.bindings.type_of(other) if other is not None else ""
+            if is_checked(kind):
+                self._checked_claims.append(node)
+            is_list = isinstance(parent, exp.In) and node.arg_key == "expressions"
+            use = claim_use(self._claims[number], kind, is_list=is_list)
+            yield Edit(start=mark.start, end=mark.end, replacement=holes.hole(holes.CLAIM, use))
+
+
+def _unknown_column(name: str, table: Relation) -> InvalidQuery:
+    hint = did_you_mean(name, [column.name for column in table.columns])
+    return InvalidQuery(f"The column {name!r} does not exist or is ambiguous{hint or '.'}")

@@ -1,0 +1,434 @@
+"""Decides whether a condition may be evaluated on rows that the user must not see.
+
+An optimizer may evaluate a statement's conditions before a row policy. That is harmless if they are
+*leakproof*, which means that they cannot fail on any row. Otherwise an error, or the absence of
+one, would reveal something about a hidden row. The term is PostgreSQL's.
+
+Only the constructs that this module lists are leakproof. Both sides of a comparison matter. The
+implicit cast of a column can fail on a hidden value. A constant that fails is evaluated only if
+some row reaches it, and that row could be a hidden one.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import re
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache
+from typing import Final, NamedTuple
+from zoneinfo import available_timezones
+
+from sqlglot import exp
+
+from accel_dask.model.names import folded
+from accel_dask.model.type_names import FLOATS, INTEGERS
+from accel_dask.query_planner.bind.nodes import flat, has_only
+from accel_dask.query_planner.bind.scopes import Names, SelectScope
+from accel_dask.query_planner.bind.sources import OutputColumn, Place
+from accel_dask.query_planner.distribute.aggregates import is_aggregate
+from accel_dask.sql_text.forms import DUCKDB, Form
+
+
+class Constant(NamedTuple):
+    """What is known about a value that does not depend on any row, and that cannot fail."""
+
+    kind: str
+    """`null`, `boolean`, `number`, `text`, `time`, or `iso` for a string literal that is a time."""
+    scale: int = 0
+    """For a number, the digits after the decimal point."""
+    days: float = 0
+    """For a time, how many days it may lie outside `_YEARS`."""
+
+
+NULL: Final = Constant("null")
+PARAMETERS: Final = {
+    "null": NULL,
+    "boolean": Constant("boolean"),
+    "number": Constant("number"),
+    "text": Constant("text"),
+    "time": Constant("time", days=3e6),
+}
+"""What is known about a parameter whose value is of a given kind. Decimals have no entry."""
+
+_COMPARISONS: Final = (
+    exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NullSafeEQ, exp.NullSafeNEQ,
+)  # fmt: skip
+_MATCHES: Final = (exp.Like, exp.ILike, exp.StartsWith, exp.EndsWith, exp.Contains)
+_TEXT: Final = "VARCHAR"
+_ZONED: Final = "TIMESTAMP WITH TIME ZONE"
+_NANOSECONDS: Final = "TIMESTAMP_NS"
+_TIMES: Final = frozenset(["DATE", "TIMESTAMP", "TIMESTAMP_S", "TIMESTAMP_MS", _ZONED])
+_TIME_CASTS: Final = {
+    exp.DType.DATE: "DATE",
+    exp.DType.TIMESTAMP: "TIMESTAMP",
+    exp.DType.TIMESTAMPNTZ: "TIMESTAMP",
+    exp.DType.TIMESTAMPTZ: _ZONED,
+}
+_DECIMAL: Final = re.compile(r"DECIMAL\((\d+), ?(\d+)\)")
+_NUMBER: Final = re.compile(r"([0-9]{1,19})(?:\.([0-9]{1,18}))?")
+_ISO: Final = re.compile(
+    r"\d{4}-\d\d-\d\d"
+    r"(?:[ T]\d\d:\d\d(?::\d\d(?:\.\d{1,9})?(?:Z|[+-](?:0\d|1[0-4])(?::[0-5]\d)?)?)?)?",
+    re.ASCII,
+)
+_INTERVAL: Final = re.compile(r"(-?[0-9]{1,9}) ([a-z]+?)s?")
+_YEARS: Final = range(1900, 2201)
+_NANOSECOND_MARGIN_DAYS: Final = 20_000
+"""TIMESTAMP_NS holds every time that is at most this far outside `_YEARS`."""
+_MAX_DAYS: Final = 1e7
+_SMALL_DIGITS: Final = 4
+_DAYS: Final = {
+    "year": 366, "quarter": 92, "month": 31, "week": 7, "day": 1,
+    "hour": 1 / 24, "minute": 1 / 1440, "second": 1 / 86400,
+}  # fmt: skip
+_PARTS: Final = (exp.Year, exp.Quarter, exp.Month, exp.Day, exp.DayOfMonth)
+_zones = cache(available_timezones)
+
+
+def literal_classes(form: Form) -> tuple[object, ...]:
+    """Return the properties of a statement's literals on which this module's decisions depend.
+
+    A decision for one statement holds for any other statement of the same form, if both have the
+    same classes and the same fixed literals.
+    """
+    classes: list[object] = []
+    for kind, value in zip(form.types, DUCKDB.values(form), strict=True):
+        classify = _number_class if kind.startswith("number") else _string_class
+        classes.append(
+            classify(value) if isinstance(value, str) else frozenset(map(classify, value))
+        )
+    return tuple(classes)
+
+
+def _number_class(text: str) -> tuple[bool, int] | None:
+    """Return whether the number is small and its scale, or None if it is too long."""
+    match = _NUMBER.fullmatch(text)
+    return (len(match[1]) <= _SMALL_DIGITS, len(match[2] or "")) if match else None
+
+
+def _string_class(text: str) -> Constant:
+    try:
+        year = dt.datetime.fromisoformat(text).year if _ISO.fullmatch(text) else 0
+    except ValueError:
+        year = 0
+    return Constant("iso", days=0 if year in _YEARS else 3e6) if year else Constant("text")
+
+
+class Conditions:
+    """Classifies the conditions of one statement."""
+
+    def __init__(
+        self,
+        names: Names,
+        is_safe: Callable[[Place], bool],
+        parameters: Mapping[int, Constant],
+        *,
+        trusts_constants: bool = False,
+    ) -> None:
+        """Prepare to classify conditions.
+
+        Args:
+            names: The statement's resolved names.
+            is_safe: Returns whether a table's column can be computed for any row without failing.
+            parameters: What is known about each parameter, by the ID of its syntax node.
+            trusts_constants: Whether to assume that no constant expression for a time fails. This
+                is appropriate for an operator's SQL, but not for a user's.
+        """
+        self._names = names
+        self._bindings = names.bindings
+        self._is_safe = is_safe
+        self._parameters = parameters
+        self._trusts_constants = trusts_constants
+
+    def are_all_leakproof(self) -> bool:
+        """Return whether nothing that an optimizer could evaluate before a filter can fail.
+
+        Select lists, groups and sort keys are computed after the filters of their SELECT. They move
+        only if a condition refers to them, and such a condition is not leakproof.
+        """
+        try:
+            return self._bindings.is_complete and all(map(self._allows, self._names.parsed.nodes))
+        except RecursionError:
+            return False
+
+    def _allows(self, node: exp.Expr) -> bool:
+        match node:
+            case exp.Where() | exp.Having() | exp.Qualify():
+                return isinstance(node.parent, exp.Filter) or self.is_leakproof(node.this)
+            case exp.Join():
+                on = node.args.get("on")
+                return (on is None or self.is_leakproof(on)) and self._has_safe_keys(node)
+            case exp.Pivot() | exp.Lateral():
+                return False
+            case exp.Unnest() | exp.Values() | exp.Table():
+                # A correlated table function is evaluated once for each distinct input value.
+                arguments = node.this if isinstance(node, exp.Table) else node
+                return arguments is None or arguments.find(exp.Column, exp.Dot) is None
+            case exp.Select():
+                # The same is true of a correlated subquery.
+                scope = self._bindings.scopes.get(id(node))
+                return scope is not None and (scope.outer is None or self._names.is_closed(node))
+            case _:
+                return True
+
+    def _has_safe_keys(self, join: exp.Join) -> bool:
+        keys, scope = join.args.get("using") or (), self._bindings.scopes.get(id(join.parent))
+        if join.method == "NATURAL" or (keys and (scope is None or join.kind in {"SEMI", "ANTI"})):
+            return False
+        sources = [member.source for member in scope.members] if scope else []
+        for name in (folded(key.name) for key in keys):
+            types = {self._plain_type(s.columns[name]) for s in sources if name in s.columns}
+            if len(types) != 1 or "" in types or not all(s.output.is_complete for s in sources):
+                return False
+        return True
+
+    def is_leakproof(self, node: exp.Expr) -> bool:
+        """Return whether the condition `node` cannot fail, whatever rows it is evaluated on."""
+        if isinstance(node, exp.And | exp.Or):
+            parts = flat(node, type(node))
+            return parts[0] is not node and all(map(self.is_leakproof, parts))
+        if isinstance(node, exp.Paren | exp.Not):
+            return self.is_leakproof(node.this)
+        return self._is_safe_predicate(node) or self._is_on_groups(node)
+
+    def is_plain(self, column: exp.Column) -> bool:
+        """Return whether `column` can be computed for any row without failing."""
+        return bool(self._type(column))
+
+    def _is_safe_predicate(self, node: exp.Expr) -> bool:
+        left, right = node.args.get("this"), node.args.get("expression")
+        match node:
+            case exp.Is() if isinstance(right, exp.Null):
+                return bool(self._type(node.this) or self._constant(node.this))
+            case exp.Is():
+                return isinstance(right, exp.Boolean) and self.is_leakproof(node.this)
+            case exp.Between():
+                return self._compares(node.this, [node.args["low"], node.args["high"]])
+            case exp.In() if has_only(node, "this", "expressions"):
+                return self._compares(node.this, node.expressions)
+            case exp.In():
+                query = node.args.get("query")
+                return query is not None and self._compares(node.this, [query])
+        if left is None or right is None or not has_only(node, "this", "expression", "negate"):
+            is_given = isinstance(node, exp.Boolean | exp.Null | exp.Exists)
+            return is_given or self._type(node) == "BOOLEAN"
+        if isinstance(node, _COMPARISONS):
+            return self._compares(left, [right]) or self._compares(right, [left])
+        is_match = isinstance(node, _MATCHES) and self._type(left) == _TEXT
+        return is_match and self._compares(left, [right])
+
+    def _compares(self, operand: exp.Expr, others: Sequence[exp.Expr]) -> bool:
+        kind = self._type(operand)
+        if not kind:
+            constant = self._constant(operand)
+            kind = {"number": "DOUBLE", "text": _TEXT, "boolean": "BOOLEAN"}.get(
+                constant.kind if constant else "", ""
+            )
+        return bool(kind) and all(self._is_comparable(kind, other) for other in others)
+
+    def _is_comparable(self, kind: str, node: exp.Expr) -> bool:
+        """Return whether a value of type `kind` and `node` convert to a common type safely."""
+        if other := self._type(node):
+            return other == kind or {kind, other} <= INTEGERS or {kind, other} <= _TIMES
+        constant, is_time = self._constant(node), kind in _TIMES or kind == _NANOSECONDS
+        if constant is None:
+            return is_time and self._trusts_constants and not node.find(exp.Column, exp.Query)
+        match constant.kind:
+            case "null":
+                return True
+            case "boolean":
+                return kind == "BOOLEAN"
+            case "number":
+                decimal = _DECIMAL.fullmatch(kind)
+                if decimal is None:
+                    return kind in INTEGERS or kind in FLOATS
+                digits, scale = int(decimal[1]) - int(decimal[2]), int(decimal[2])
+                return max(digits, 20) + max(scale, constant.scale) <= 38
+            case "text" | "iso" if kind == _TEXT or kind.startswith("ENUM("):
+                return kind == _TEXT or self._trusts_constants
+            case _:
+                limit = _NANOSECOND_MARGIN_DAYS if kind == _NANOSECONDS else _MAX_DAYS
+                return is_time and constant.kind != "text" and constant.days <= limit
+
+    # Values that depend on rows
+
+    def _type(self, node: exp.Expr) -> str:
+        """Return the type of a value that is computed from a column without failing, or ''."""
+        if isinstance(node, exp.Column):
+            column = self._column(node)
+            return self._plain_type(column) if column is not None else ""
+        if isinstance(node, exp.Subquery) and isinstance(node.parent, exp.In):
+            columns = self._names.columns_of(node.unnest()).columns
+            return self._plain_type(columns[0]) if len(columns) == 1 else ""
+        argument = node.expression if isinstance(node, exp.Extract) else node.args.get("this")
+        kind = self._type(argument) if isinstance(argument, exp.Expr) else ""
+        return _type_after(node, kind) if kind else ""
+
+    def _column(self, node: exp.Expr) -> OutputColumn | None:
+        key = self._bindings.find(node)
+        if key is None or _may_be_alias(node, self._names):
+            return None
+        return key[0].columns.get(key[1])
+
+    def _plain_type(self, column: OutputColumn) -> str:
+        return column.type if column.copy_of and all(map(self._is_safe, column.copy_of)) else ""
+
+    def _is_on_groups(self, node: exp.Expr) -> bool:
+        """Return whether `node` reads only aggregates and window functions, and at least one.
+
+        Such an expression cannot be evaluated before the filters have been applied.
+        """
+        pending, is_found = [node], False
+        while pending:
+            part = pending.pop()
+            if isinstance(part, exp.Window) or is_aggregate(part):
+                is_found = True
+            elif isinstance(part, exp.Column):
+                sources = self._definitions(part)
+                if not sources or not all(map(self._is_on_groups, sources)):
+                    return False
+                is_found = True
+            elif isinstance(part, exp.Query | exp.Dot | exp.Star | exp.Columns | exp.Lambda):
+                return False
+            else:
+                pending += part.iter_expressions()
+        return is_found
+
+    def _definitions(self, node: exp.Column) -> Sequence[exp.Expr]:
+        """Return the select-list expressions that a column reference stands for."""
+        if (column := self._column(node)) is not None:
+            return column.expressions
+        select = node.find_ancestor(exp.Select)
+        if select is None or self._bindings.find(node) is not None:
+            return ()
+        scope, name = SelectScope(select, self._names), folded(node.name)
+        if not scope.is_known or scope.resolve(node) is not None or not scope.is_alias(node):
+            return ()
+        return [item.this for item in select.expressions if folded(item.alias) == name]
+
+    # Constants
+
+    def _constant(self, node: exp.Expr) -> Constant | None:
+        match node:
+            case exp.Placeholder():
+                return self._parameters.get(id(node))
+            case exp.Literal() | exp.Null() | exp.Boolean():
+                return _literal(node)
+            case exp.Neg():
+                return self._constant(node.this) if node.this.is_number else None
+            case exp.Paren():
+                return self._constant(node.this)
+            case exp.Collate():
+                return self._text(node.this)
+            case exp.Lower() | exp.Upper() if has_only(node, "this"):
+                return self._text(node.this)
+            case exp.Cast() if has_only(node, "this", "to"):
+                return self._cast(node)
+            case _:
+                return self._time(node)
+
+    def _text(self, node: exp.Expr) -> Constant | None:
+        constant = self._constant(node)
+        return Constant("text") if constant and constant.kind in {"text", "iso"} else None
+
+    def _cast(self, node: exp.Cast) -> Constant | None:
+        constant, target = self._constant(node.this), node.to.this
+        if constant is None:
+            return None
+        if target in _TIME_CASTS and not node.to.expressions:
+            return constant._replace(kind="time") if constant.kind in {"iso", "time"} else None
+        if target in {exp.DType.VARCHAR, exp.DType.TEXT}:
+            return self._text(node.this)
+        if target is exp.DType.DOUBLE:
+            return Constant("number") if constant.kind == "number" else None
+        is_integer = target in {exp.DType.SMALLINT, exp.DType.INT, exp.DType.BIGINT}
+        return Constant("number") if is_integer and _is_small(node.this) else None
+
+    def _time(self, node: exp.Expr) -> Constant | None:
+        """Classify arithmetic on a constant time, a truncation or a change of time zone."""
+        argument, days = node.args.get("this"), None
+        match node:
+            case exp.Add() | exp.Sub():
+                days = _days_of(node.expression)
+            case exp.DateTrunc() | exp.TimestampTrunc() if has_only(node, "this", "unit"):
+                days = _DAYS.get(node.text("unit").lower())
+            case exp.AtTimeZone():
+                days = _zone_days(node.args["zone"])
+            case exp.Anonymous() if folded(node.name) == "timezone" and len(node.expressions) == 2:
+                argument, days = node.expressions[1], _zone_days(node.expressions[0])
+        time = self._constant(argument) if days is not None and argument is not None else None
+        if time is None or days is None or time.kind != "time" or time.days + days > _MAX_DAYS:
+            return None
+        return time._replace(days=time.days + days)
+
+
+def _literal(node: exp.Expr) -> Constant | None:
+    if not isinstance(node, exp.Literal):
+        return NULL if isinstance(node, exp.Null) else Constant("boolean")
+    if node.is_string:
+        return _string_class(node.name)
+    number = _number_class(node.name)
+    return Constant("number", number[1]) if number else None
+
+
+def _type_after(node: exp.Expr, kind: str) -> str:
+    """Return the type of the function `node` of a value of type `kind`, or '' if it can fail."""
+    is_time = kind in _TIMES or kind == _NANOSECONDS
+    match node:
+        case exp.Paren():
+            return kind
+        case exp.Collate() if kind == _TEXT:
+            return kind
+        case exp.Lower() | exp.Upper() | exp.Trim() if kind == _TEXT and has_only(node, "this"):
+            return kind
+        case exp.Extract() if is_time and node.this.name.lower() in _DAYS:
+            return "BIGINT"
+        case exp.DateTrunc() | exp.TimestampTrunc() if is_time and has_only(node, "this", "unit"):
+            return "TIMESTAMP" if node.text("unit").lower() in _DAYS else ""
+        case exp.Cast() if not node.to.expressions:
+            return _type_after_cast(kind, node.to.this, is_time=is_time)
+    return "BIGINT" if isinstance(node, _PARTS) and is_time and has_only(node, "this") else ""
+
+
+def _type_after_cast(kind: str, target: exp.DType, *, is_time: bool) -> str:
+    if is_time:
+        return _TIME_CASTS.get(target, "")
+    if target is exp.DType.DOUBLE and (kind in INTEGERS | FLOATS or _DECIMAL.fullmatch(kind)):
+        return "DOUBLE"
+    if target is exp.DType.BIGINT and kind in INTEGERS - {"UBIGINT"}:
+        return "BIGINT"
+    is_text = kind == _TEXT or kind.startswith("ENUM(")
+    return _TEXT if is_text and target in {exp.DType.VARCHAR, exp.DType.TEXT} else ""
+
+
+def _is_small(node: exp.Expr) -> bool:
+    return (
+        isinstance(node, exp.Literal) and _number_class(node.name) == (True, 0) and node.is_number
+    )
+
+
+def _days_of(node: exp.Expr) -> float | None:
+    """Return an upper bound on the days of an interval or of a number of days, or None."""
+    node = node.unnest()
+    if _is_small(node):
+        return float(10**_SMALL_DIGITS)
+    is_cast = isinstance(node, exp.Cast) and node.to.this is exp.DType.INTERVAL
+    if not (is_cast or isinstance(node, exp.Interval)) or not isinstance(node.this, exp.Literal):
+        return None
+    match = _INTERVAL.fullmatch(f"{node.this.name} {node.text('unit')}".strip().lower())
+    return abs(int(match[1])) * _DAYS[match[2]] if match and match[2] in _DAYS else None
+
+
+def _zone_days(zone: exp.Expr) -> int | None:
+    return 1 if zone.is_string and zone.name in _zones() else None
+
+
+def _may_be_alias(column: exp.Expr, names: Names) -> bool:
+    """Return whether DuckDB may read `column` as an alias, although a table has such a column."""
+    clause = column.find_ancestor(exp.Having, exp.Qualify, exp.Select)
+    if not isinstance(clause, exp.Having | exp.Qualify) or column.args.get("table"):
+        return False
+    if not isinstance(clause.parent, exp.Select):
+        return True
+    scope = SelectScope(clause.parent, names)
+    return folded(column.name) in scope.aliases and not scope.is_own_alias(column)

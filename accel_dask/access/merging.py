@@ -1,0 +1,210 @@
+"""Merges the definition of a table into the SELECT that reads it, if that changes nothing.
+
+`SELECT sum(x) FROM v`, with `v` defined as `SELECT a * b AS x FROM t WHERE c`, becomes
+`SELECT sum(a * b) FROM t WHERE c`. This brings the source's columns into the scope of the user's
+text, including hidden ones. A merge is therefore made only if every name in the SELECT is resolved,
+and none of them could refer to something else afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.access import holes
+from accel_dask.access.relations import Relation, Selection, column_value
+from accel_dask.model.names import folded, quoted
+from accel_dask.query_planner.bind.nodes import has_only, opaque_part, own_select
+from accel_dask.query_planner.bind.scopes import Names, SelectScope
+from accel_dask.query_planner.distribute.aggregates import is_aggregate
+from accel_dask.query_planner.gate.implicit_names import is_unnamed_field
+from accel_dask.query_planner.physical import SplicedText, table_edit
+from accel_dask.query_planner.plan import Edit, TableReference
+
+_CLAUSES: Final = (
+    "with_", "distinct", "expressions", "from_", "joins", "where", "group", "having", "qualify",
+    "windows", "order", "limit", "offset",
+)  # fmt: skip
+_COLUMNS_FIRST: Final = frozenset(["expressions", "joins", "where", "group"])
+"""The clauses in which a column takes precedence over an alias of the same name."""
+
+
+class Table:
+    """One table name in a statement, and what it stands for."""
+
+    def __init__(
+        self, reference: TableReference, relation: Relation, selection: Selection, names: Names
+    ) -> None:
+        self.reference: Final = reference
+        self.relation: Final = relation
+        self.selection: Final = selection
+        self.names: Final = names
+        self.select: Final = _filtering_select(reference.node, names)
+        """The SELECT whose WHERE clause can be applied to this table first, or None."""
+        unchanged = [
+            folded(column.name)
+            for column in relation.columns
+            if selection.values[folded(column.name)] == column_value(column.name)
+        ]
+        self.changed_names: Final = frozenset({*selection.names, *selection.values} - {*unchanged})
+        """The names that mean one thing in the table and another, or nothing, in its source."""
+        self.has_source_columns: Final = (
+            not self.changed_names and tuple(unchanged) == selection.names
+        )
+
+    def value_edit(self, column: exp.Expr, text: SplicedText) -> Edit | None:
+        """Return the edit that replaces `column` with its value, or None if it is not ours."""
+        key = self.names.bindings.find(column)
+        if not isinstance(column, exp.Column) or key is None:
+            return None
+        first, last = text.name_span(column.parts[0]), text.name_span(column.parts[-1])
+        if key[0].node is not self.reference.node or first is None or last is None:
+            return None
+        value = self.selection.values.get(key[1])
+        return Edit(start=first[0], end=last[1], replacement=value) if value else None
+
+
+def _filtering_select(table: exp.Table, names: Names) -> exp.Select | None:
+    select = own_select(table)
+    if select is None or not names.bindings.is_complete or not has_only(select, *_CLAUSES):
+        return None
+    is_certain = SelectScope(select, names).is_plain and names.bindings.keeps_rows(table, select)
+    return select if is_certain else None
+
+
+@dataclass(frozen=True, slots=True)
+class Merge:
+    """The changes that merge one table into its SELECT."""
+
+    edits: tuple[Edit, ...]
+    renaming: tuple[Edit, ...]
+    """Further edits, which may change the implicit names of result columns."""
+    conditions: tuple[str, ...]
+    """The conjuncts to add to the SELECT's WHERE clause."""
+
+
+def merge(table: Table, text: SplicedText) -> Merge | None:
+    """Return the changes that merge `table` into its SELECT, or None if they would be unsafe."""
+    select, selection = table.select, table.selection
+    if select is None or _where_offset(select, text) is None:
+        return None
+    alias = table.reference.node.alias_or_name
+    if selection.is_join and select.args.get("joins"):
+        return None
+    values = [] if table.has_source_columns else _values(table, select, text)
+    if values is None:
+        return None
+    if table.relation.mappings and (
+        values or any(folded(alias) in grant.aliases for grant in table.relation.grants)
+    ):
+        return None
+
+    def aliased(sql: str) -> str:
+        return holes.filled(sql, holes.ALIAS, lambda _: quoted(alias))
+
+    source = table_edit(table.reference, selection.source)
+    if selection.is_join:
+        span = text.span(select.args["from_"])
+        assert span is not None
+        source = Edit(start=table.reference.start, end=span[1], replacement=selection.source)
+    edits, renaming = [source], list[Edit]()
+    for column, edit in values:
+        sql, is_item = aliased(edit.replacement), column.parent is select
+        if is_item:
+            sql += f" AS {quoted(SelectScope(select, table.names).spelling_of(column))}"
+        (edits if is_item else renaming).append(
+            Edit(start=edit.start, end=edit.end, replacement=sql)
+        )
+    return Merge(tuple(edits), tuple(renaming), tuple(map(aliased, selection.conditions)))
+
+
+def _values(
+    table: Table, select: exp.Select, text: SplicedText
+) -> list[tuple[exp.Column, Edit]] | None:
+    """Return the edit for each column that is not the source's own, or None to prevent a merge."""
+    bindings = table.names.bindings
+    if id(table.reference.node) in bindings.whole or opaque_part(select):
+        return None
+    values, pending = [], [part for part in select.iter_expressions() if part.arg_key != "with_"]
+    while pending:
+        node = pending.pop()
+        if id(node) in bindings.item_names or node is table.reference.node:
+            continue
+        if isinstance(node, exp.Column):
+            edit = (
+                table.value_edit(node, text) if folded(node.name) in table.changed_names else None
+            )
+            if edit is not None and _can_replace(node, select, table.names):
+                values.append((node, edit))
+                continue
+        if not _keeps_meaning(node, table):
+            return None
+        pending += [node.this] if isinstance(node, exp.Alias) else node.iter_expressions()
+    return values
+
+
+def _can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
+    if column.find_ancestor(exp.Query) is not select or is_unnamed_field(column):
+        return False
+    scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
+    if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
+        return True
+    return clause[-1].arg_key in _COLUMNS_FIRST or any(map(is_aggregate, clause))
+
+
+def _ancestors(node: exp.Expr, select: exp.Select) -> Iterator[exp.Expr]:
+    while node.parent is not None and node.parent is not select:
+        node = node.parent
+        yield node
+
+
+def _keeps_meaning(node: exp.Expr, table: Table) -> bool:
+    """Return whether `node`, apart from its children, means the same after a merge."""
+    if isinstance(node, exp.Identifier):
+        return folded(node.name) not in table.changed_names or (
+            node.arg_key == "table" and folded(node.name) not in table.selection.names
+        )
+    if isinstance(node, exp.Star):
+        return isinstance(node.parent, exp.Count)
+    if isinstance(node, exp.Dot):
+        return False
+    if not isinstance(node, exp.Column) or table.names.bindings.find(node) is not None:
+        return True
+    # For an unknown name, DuckDB's error would suggest hidden columns. The table's own name would
+    # refer to the whole row.
+    select = node.find_ancestor(exp.Select)
+    if select is None or folded(node.name) == folded(table.reference.node.alias_or_name):
+        return False
+    scope = SelectScope(select, table.names)
+    return scope.resolve(node) is not None or (scope.is_known and scope.is_alias(node))
+
+
+def _where_offset(select: exp.Select, text: SplicedText) -> tuple[int, int] | None:
+    """Return the span of the condition in WHERE, or an empty span at which WHERE can be added."""
+    source = text.span(select.args["from_"])
+    if source is None:
+        return None
+    if (where := select.args.get("where")) is not None:
+        span = text.span(where)
+        return (span[0] + len("WHERE"), span[1]) if span else None
+    last = text.span(select.args["joins"][-1]) if select.args.get("joins") else source
+    is_from_first = text.start_of(select) in {None, source[0]}
+    return None if last is None or is_from_first else (last[1], last[1])
+
+
+def where_edits(select: exp.Select, conditions: Sequence[str], text: SplicedText) -> list[Edit]:
+    """Return the edits that add `conditions` to the WHERE clause of `select`."""
+    if not conditions:
+        return []
+    span, added = _where_offset(select, text), " AND ".join(conditions)
+    assert span is not None
+    start, end = span
+    if start == end:
+        return [Edit(start=end, end=end, replacement=f" WHERE {added} ")]
+    return [
+        Edit(start=start, end=start, replacement=f" {added} AND ("),
+        Edit(start=end, end=end, replacement=")"),
+    ]

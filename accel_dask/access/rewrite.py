@@ -1,0 +1,183 @@
+"""Rewrites a statement so that it reads only what the user may see.
+
+Each table name is replaced in one of three ways. The first that applies is used:
+
+1. The table's definition is *merged* into the SELECT that reads it; see `merging`. The result is
+   the statement that one would write by hand, so it is pruned, rolled up and distributed alike.
+2. The name is replaced with a subquery.
+3. If the table has hidden rows and the statement is not leakproof, the subquery ends in `OFFSET 0`.
+   DuckDB moves nothing across this *barrier*, so the user's expressions see only visible rows.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence, Set
+from dataclasses import dataclass
+from typing import Final
+
+from sqlglot import exp
+
+from accel_dask.access import holes
+from accel_dask.access.leakproof import Conditions, Constant
+from accel_dask.access.merging import Table, merge, where_edits
+from accel_dask.access.relations import Relation, column_value, names_of
+from accel_dask.model.names import folded, quoted
+from accel_dask.query_planner.bind.nodes import conjuncts_of
+from accel_dask.query_planner.bind.sources import Place
+from accel_dask.query_planner.distribute.aggregates import is_aggregate
+from accel_dask.query_planner.gate.implicit_names import name_preserving_edits
+from accel_dask.query_planner.physical import (
+    SplicedText,
+    numbered_marks,
+    placeholders,
+    table_edit,
+)
+from accel_dask.query_planner.plan import Edit, ParsedQuery
+
+_SOURCE: Final = "accel_source"
+"""The alias of the table inside a generated subquery."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rewritten:
+    """A rewritten statement. It fits every statement of the same form and literal classes."""
+
+    sql: str
+    """The statement, with holes for claims and for the literals in `ParsedQuery.places`."""
+    has_barrier: bool
+
+    def filled(self, literals: Sequence[str], claims: Mapping[str, str]) -> str:
+        """Return the SQL for a statement's literals, and the SQL of each use of a claim."""
+        pieces = self.sql.split("\0")
+        pieces[1::2] = [
+            literals[int(piece[1:])] if piece[0] == holes.LITERAL else claims[piece[1:]]
+            for piece in pieces[1::2]
+        ]
+        return "".join(pieces)
+
+
+def rewrite(
+    parsed: ParsedQuery,
+    relations: Sequence[Relation],
+    missing_claims: Set[str] = frozenset(),
+    parameters: Sequence[Constant | None] = (),
+) -> Rewritten:
+    """Return the statement `parsed` with its views expanded and its grants applied.
+
+    Args:
+        parsed: A statement that has passed the gate.
+        relations: The relation for each of `parsed.tables`.
+        missing_claims: The uses of claims for which the user has no value.
+        parameters: What is known about the value of each parameter.
+
+    Raises:
+        UnsupportedQuery: If a result column needs an alias to keep its name.
+    """
+    return _Rewriter(parsed, relations, missing_claims, parameters).rewritten()
+
+
+class _Rewriter:
+    def __init__(
+        self,
+        parsed: ParsedQuery,
+        relations: Sequence[Relation],
+        missing_claims: Set[str],
+        parameters: Sequence[Constant | None],
+    ) -> None:
+        self._parsed = parsed
+        self._names = names_of(parsed, relations)
+        self._tables = [
+            Table(reference, relation, relation.selection(missing_claims), self._names)
+            for reference, relation in zip(parsed.tables, relations, strict=True)
+        ]
+        self._relations = {id(table.reference.node): table.relation for table in self._tables}
+        known = {
+            id(node): constant
+            for node, number in placeholders(parsed)
+            if number < len(parameters) and (constant := parameters[number]) is not None
+        }
+        self._conditions = Conditions(self._names, self._is_safe, known)
+        literals = (
+            Edit(start=at.start, end=at.end, replacement=holes.hole(holes.LITERAL, at.number))
+            for at in parsed.places
+        )
+        self._text = SplicedText(parsed, [*parsed.edits, *numbered_marks(parsed), *literals])
+
+    def rewritten(self) -> Rewritten:
+        hides_rows = any(table.relation.hides_rows for table in self._tables)
+        is_leakproof = not hides_rows or self._conditions.are_all_leakproof()
+        edits: list[Edit] = []
+        renaming: list[Edit] = []
+        conditions: dict[int, list[str]] = defaultdict(list)
+        has_barrier = False
+        for table in self._tables:
+            needs_barrier = table.relation.hides_rows and not (
+                is_leakproof and self._has_safe_aggregates(table.relation)
+            )
+            has_barrier |= needs_barrier
+            merged = None if needs_barrier else merge(table, self._text)
+            if merged is None:
+                edits.append(table_edit(table.reference, self._subquery(table, needs_barrier)))
+                continue
+            edits += merged.edits
+            renaming += merged.renaming
+            conditions[id(table.select)] += merged.conditions
+        if self._tables:
+            renaming += self._names.own_prefixes(self._text, self._tables[0].relation.id.tenant)
+        edits += (*renaming, *name_preserving_edits(self._parsed, renaming))
+        for select in self._parsed.find_all(exp.Select):
+            edits += where_edits(select, conditions.get(id(select), ()), self._text)
+        return Rewritten(SplicedText(self._parsed, [*self._text.edits, *edits]).all(), has_barrier)
+
+    def _is_safe(self, place: Place) -> bool:
+        relation = self._relations[id(self._names.bindings.nodes[place.table])]
+        return folded(relation.columns[place.column].name) in relation.safe
+
+    def _has_safe_aggregates(self, relation: Relation) -> bool:
+        """Return whether no aggregate could be computed on a hidden row of `relation` and fail.
+
+        A policy with a subquery becomes a join, and an optimizer may aggregate before it joins.
+        """
+        if not relation.mappings:
+            return True
+        columns = (
+            column
+            for call in filter(is_aggregate, self._parsed.nodes)
+            for column in call.find_all(exp.Column)
+        )
+        return all(
+            isinstance(column.parent, exp.AggFunc | exp.Distinct)
+            and self._conditions.is_plain(column)
+            for column in columns
+        )
+
+    def _subquery(self, table: Table, has_barrier: bool) -> str:
+        selection = table.selection
+        conditions = [*selection.conditions, *(self._own_filters(table) if has_barrier else ())]
+        if table.has_source_columns and not conditions and not has_barrier:
+            return selection.source
+        items = "*" if table.has_source_columns else ", ".join(self._items(table))
+        source = selection.source if selection.is_join else f"{selection.source} AS {_SOURCE}"
+        where = f" WHERE {' AND '.join(conditions)}" if conditions else ""
+        sql = f"(SELECT {items} FROM {source}{where}{' OFFSET 0' if has_barrier else ''})"  # noqa: S608 - quoted names and checked SQL
+        return holes.filled(sql, holes.ALIAS, lambda _: _SOURCE)
+
+    @staticmethod
+    def _items(table: Table) -> Iterator[str]:
+        for column in table.relation.columns:
+            value = table.selection.values[folded(column.name)]
+            yield (
+                value if value == column_value(column.name) else f"{value} AS {quoted(column.name)}"
+            )
+
+    def _own_filters(self, table: Table) -> Iterator[str]:
+        """Yield copies of the leakproof conditions on `table`, to prune it below the barrier."""
+        where = table.select.args.get("where") if table.select is not None else None
+        for condition in conjuncts_of(where.this) if where is not None else ():
+            span = self._text.span(condition)
+            if span is None or condition.find(exp.Query, exp.Dot):
+                continue
+            edits = [table.value_edit(node, self._text) for node in condition.find_all(exp.Column)]
+            if edits and all(edits) and self._conditions.is_leakproof(condition):
+                yield f"({self._text.cut(*span, filter(None, edits))})"

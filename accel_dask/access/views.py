@@ -1,0 +1,197 @@
+"""Compiles a view: expands the views that it reads, and determines its columns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from sqlglot import exp
+
+from accel_dask.access.grants import Lookup
+from accel_dask.access.relations import (
+    Relation,
+    Selection,
+    column_value,
+    dataset_relation,
+    names_of,
+    parse_definition,
+)
+from accel_dask.access.result_types import result_types
+from accel_dask.access.rewrite import rewrite
+from accel_dask.errors import InvalidQuery
+from accel_dask.model.access.roles import SqlView
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId
+from accel_dask.model.names import folded, quoted
+from accel_dask.query_planner.bind.nodes import bare, has_only, opaque_part
+from accel_dask.query_planner.bind.scopes import Names, SelectScope
+from accel_dask.query_planner.bind.sources import Source
+from accel_dask.query_planner.distribute.aggregates import is_aggregate
+from accel_dask.query_planner.gate.functions import RANDOM_FUNCTIONS
+from accel_dask.query_planner.gate.implicit_names import is_unnamed_field
+from accel_dask.query_planner.gate.lexemes import tokenize
+from accel_dask.query_planner.physical import SplicedText
+from accel_dask.query_planner.plan import Edit, ParsedQuery
+
+_NOT_ROW_WISE = (exp.Window, exp.Unnest, exp.Explode, exp.Query, exp.Dot, exp.Lambda)
+
+
+def parse_view(view: SqlView) -> ParsedQuery:
+    """Parse the statement of `view`.
+
+    Raises:
+        QueryError: If the gate rejects the statement, or it has parameters.
+    """
+    parsed = parse_definition(view.sql, view.tenant)
+    if parsed.marks:
+        raise InvalidQuery("A view cannot have parameters.")
+    return parsed
+
+
+def compile_view(
+    view: SqlView, lookup: Lookup, datasets: Mapping[str, tuple[Column, ...] | None]
+) -> Relation:
+    """Return `view` as a user with full access sees it.
+
+    `datasets` has the columns of each of the tenant's datasets.
+
+    Raises:
+        QueryError: If the view's statement is invalid.
+        NotResident: If it reads a dataset that has never been published.
+    """
+    parsed = parse_view(view)
+    tables = [lookup(reference) for reference in parsed.tables]
+    sql = rewrite(parsed, tables).sql
+    read = {name: datasets[name] or () for table in tables for name in table.datasets}
+    described = result_types(sql, view.tenant, tuple(sorted(read.items())))
+    if len({folded(name) for name, _ in described}) < len(described):
+        raise InvalidQuery("Two columns of the view have the same name. Rename one with AS.")
+    expanded = parse_definition(sql, view.tenant)
+    sources = [
+        dataset_relation(DatasetId(view.tenant, table.table), read[table.table])
+        for table in expanded.tables
+    ]
+    names = names_of(expanded, sources)
+    copied = dict(_copied_columns(names))
+    columns = tuple(
+        replace(copied[at], name=name, nullable=True)
+        if at in copied and copied[at].type == kind
+        else Column(name=name, type=kind)
+        for at, (name, kind) in enumerate(described)
+    )
+    unmerged = Selection.of_all(f"({sql})", columns)
+    return Relation(
+        id=DatasetId(view.tenant, view.name),
+        columns=columns,
+        base=_selection(names, columns) or unmerged,
+        unmerged=unmerged,
+        safe=frozenset(folded(column.name) for at, column in enumerate(columns) if at in copied),
+        datasets=frozenset(read),
+        is_view=True,
+    )
+
+
+def _copied_columns(names: Names) -> Iterator[tuple[int, Column]]:
+    """Yield the position of each result column that copies a dataset's column, and that column."""
+    if not names.bindings.is_complete:
+        return
+    for at, column in enumerate(names.columns_of(names.parsed.tree.unnest()).columns):
+        for place in column.copy_of[:1] if column.type else ():
+            scan = names.scans[id(names.bindings.nodes[place.table])]
+            yield at, scan.route.columns[place.column]
+
+
+def _selection(names: Names, columns: Sequence[Column]) -> Selection | None:
+    """Return the clauses of a view that only joins, filters and projects, or else None."""
+    select, text = names.parsed.tree, SplicedText(names.parsed, ())
+    if not isinstance(select, exp.Select) or not _is_row_wise(select, names):
+        return None
+    scope, joins = SelectScope(select, names), select.args.get("joins") or ()
+
+    def value_of(source: Source, name: str) -> str:
+        spelling = source.columns[name].spelling
+        return f"{quoted(source.name)}.{quoted(spelling)}" if joins else column_value(spelling)
+
+    edits = []
+    for column in names.parsed.find_all(exp.Column):
+        key, span = names.bindings.find(column), text.span(column)
+        if key is None and column.is_star:
+            continue
+        if key is None or span is None:
+            return None
+        edits.append(Edit(start=span[0], end=span[1], replacement=value_of(*key)))
+    qualified, values = SplicedText(names.parsed, edits), list[str | None]()
+    for item in select.expressions:
+        if item.is_star:
+            keys = _starred(item, select, names)
+            values += [value_of(*key) if key else None for key in keys]
+        else:
+            values.append(_item_sql(item, qualified))
+    where = select.args.get("where")
+    condition = text.span(where.this) if where is not None else (0, 0)
+    start, end = names.parsed.tables[0].start, text.span(joins[-1]) if joins else (0, 0)
+    if len(values) != len(columns) or None in values or condition is None or end is None:
+        return None
+    table = names.parsed.tables[0]
+    return Selection(
+        source=qualified.cut(start, end[1]) if joins else text.cut(table.start, table.end),
+        values={
+            # A bare constant would be a position in GROUP BY, and a bare string has no type yet.
+            folded(column.name): value if is_computed else f"CAST({value} AS {column.type})"
+            for column, value, is_computed in zip(
+                columns, map(str, values), _read_columns(select, names), strict=True
+            )
+        },
+        conditions=(f"({qualified.cut(*condition)})",) if where is not None else (),
+        names=(
+            *(name for source in scope.sources for name in source.columns),
+            *(source.name for source in scope.sources if joins),
+        ),
+        is_join=bool(joins),
+    )
+
+
+def _is_row_wise(select: exp.Select, names: Names) -> bool:
+    if not has_only(select, "expressions", "from_", "joins", "where") or opaque_part(select):
+        return False
+    scope = SelectScope(select, names)
+    return (
+        bool(scope.sources)
+        and names.bindings.is_complete
+        and scope.is_plain
+        and scope.is_known
+        and len(scope.scans) == len(scope.sources)
+        and not any(
+            isinstance(node, _NOT_ROW_WISE) or is_aggregate(node) or is_unnamed_field(node)
+            for node in names.parsed.nodes[1:]
+        )
+        and not any(lexeme.word in RANDOM_FUNCTIONS for lexeme in tokenize(names.parsed.text)[1])
+    )
+
+
+def _starred(item: exp.Expr, select: exp.Select, names: Names) -> list[tuple[Source, str] | None]:
+    """Return the source column of each column that `*` or `t.*` stands for. None is unknown."""
+    star = item if isinstance(item, exp.Star) else item.this
+    joined = names.bindings.scopes[id(select)]
+    if not isinstance(star, exp.Star) or not has_only(star) or joined.star is None:
+        return [None]
+    if item is star:
+        return [key for _, key in joined.starred()]
+    sources = joined.named(folded(item.text("table")))
+    return [(sources[0], name) for name in sources[0].columns] if sources else [None]
+
+
+def _item_sql(item: exp.Expr, text: SplicedText) -> str | None:
+    span = text.span(bare(item))
+    if span is None:
+        return None
+    return text.cut(*span) if isinstance(bare(item), exp.Column) else f"({text.cut(*span)})"
+
+
+def _read_columns(select: exp.Select, names: Names) -> Iterator[bool]:
+    """Yield, for each result column of `select`, whether it depends on a column."""
+    for item in select.expressions:
+        if item.is_star:
+            yield from (True for _ in _starred(item, select, names))
+        else:
+            yield item.find(exp.Column) is not None

@@ -1,0 +1,370 @@
+"""The authorization stage: expands views, and applies the user's grants, policies and masks.
+
+The stage rewrites a query's SQL. Every later stage, including the result cache and the fallback,
+sees only the rewritten statement. See `accel_dask/access/rewrite.py`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final
+
+import pyarrow as pa
+
+from accel_dask.access.claims import claim_sql
+from accel_dask.access.leakproof import NULL, PARAMETERS, Constant, literal_classes
+from accel_dask.access.relations import Relation
+from accel_dask.access.rewrite import Rewritten, rewrite
+from accel_dask.access.schema import DatasetColumns, FullSchema, Schema
+from accel_dask.errors import EpochRetired, PermissionDenied, QueryError, StaleEpoch
+from accel_dask.model.access.roles import TenantAccess
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.names import folded
+from accel_dask.model.principal import Principal
+from accel_dask.model.routing import DatasetRoute, RoutingTable
+from accel_dask.model.type_names import without_enums
+from accel_dask.query_planner.gate.parse import parse
+from accel_dask.query_planner.gate.places import parse_with_places
+from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, QueryPlan
+from accel_dask.sql_text.cache import BoundedCache, CacheBudget
+from accel_dask.sql_text.forms import DUCKDB, Form
+from flightsql_gateway.pipeline.catalog.recognize import flavor_of
+from flightsql_gateway.pipeline.catalog.tables import visible_routes
+from flightsql_gateway.pipeline.constant_statements import constants
+from flightsql_gateway.pipeline.local import explained
+from flightsql_gateway.pipeline.requests.query import Authorization, Query
+from flightsql_gateway.pipeline.requests.turns import Turn, Turns
+from flightsql_gateway.routing.pins import Pins, seen_by
+from flightsql_gateway.routing.transactions import Transaction
+from flightsql_gateway.tenant_state import TenantLocal, TenantStates
+
+_PROBING_LIMITS: Final = ("max_scan_", "max_gather_")
+"""Limits that a client could lower step by step to measure the size of hidden data."""
+_MAX_SCHEMAS: Final = 4
+"""The number of versions of a tenant's columns that are cached, for queries on older epochs."""
+_COLUMN_BYTES: Final = 512
+
+
+@dataclass(frozen=True, slots=True)
+class _KnownForm:
+    """What the stage knows about the statements of one form on one schema."""
+
+    fixed: tuple[int, ...]
+    """The positions of the literals that cannot be substituted; see `ParsedQuery.fixed`."""
+    relations: tuple[Relation, ...]
+    parameter_count: int
+    tables: tuple[str, ...]
+    claims: frozenset[str]
+    mappings: frozenset[str]
+    is_plain: bool
+    """Whether the statement reads only datasets to which the user has full access."""
+
+    @classmethod
+    def of(cls, parsed: ParsedQuery, schema: Schema) -> _KnownForm:
+        relations = tuple(map(schema.lookup, parsed.tables))
+        return cls(
+            fixed=tuple(number for number, _ in parsed.fixed),
+            relations=relations,
+            parameter_count=parsed.parameters,
+            tables=tuple(sorted({relation.id.name for relation in relations})),
+            claims=frozenset[str]().union(*(relation.claims for relation in relations)),
+            mappings=frozenset[str]().union(*(relation.mappings for relation in relations)),
+            is_plain=all(relation.is_plain for relation in relations),
+        )
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Snapshot:
+    """A tenant's schema on all routing tables that agree on the tenant."""
+
+    table: RoutingTable
+    schema: FullSchema
+    visible: BoundedCache[Hashable, RoutingTable]
+    """The result of `AuthorizationStage.visible` for each set of roles."""
+
+
+@dataclass(slots=True)
+class _TenantCaches:
+    """One tenant's caches. No key contains a claim, so they do not grow with the user count."""
+
+    schemas: BoundedCache[Hashable, Schema]
+    forms: BoundedCache[Hashable, _KnownForm]
+    statements: BoundedCache[Hashable, Rewritten]
+    full_schemas: list[FullSchema] = field(default_factory=list)
+    latest: _Snapshot | None = None
+    view_names: tuple[TenantAccess, re.Pattern[str]] | None = None
+
+
+class AuthorizationStage:
+    """Decides what each user sees, and rewrites queries accordingly. Thread-safe."""
+
+    def __init__(self, turns: Turns, tenants: TenantStates, budget: CacheBudget) -> None:
+        self._turns = turns
+        self._budget = budget.split(4)
+        self._caches = TenantLocal(
+            tenants,
+            lambda _: _TenantCaches(
+                BoundedCache(self._budget), BoundedCache(self._budget), BoundedCache(self._budget)
+            ),
+        )
+
+    def authorize(
+        self, query: Query, table: RoutingTable, is_cancelled: Callable[[], bool]
+    ) -> Query:
+        """Return the query that reads only what the user of `query` may see.
+
+        Raises:
+            UnknownTable: If a table does not exist or is not granted to the user.
+            PermissionDenied: If a grant cannot be applied, or the query reads single shards of a
+                table that is not granted in full.
+            AccelError: If the gate rejects the statement, or a dataset is not loaded.
+        """
+        principal = query.principal
+        is_needed = principal.is_restricted or self._may_name_view(query, table)
+        if not is_needed or query.authorization or query.constants is not None or flavor_of(query):
+            return query
+        tenant, statement = principal.tenant, explained(query.sql) or query.sql
+        pins = self.own_pins(principal, table, query.options.pins)
+        pinned, wanted = seen_by(table, tenant, pins, query.transaction)
+        full = self._snapshot(tenant, pinned).schema
+        schema, form = self._schema(principal, full), DUCKDB.form(statement)
+        parser = _Parser(statement, form, tenant, table)
+        turn = self._turns.of(tenant, is_cancelled, len(statement))
+        try:
+            known = self._known_form(schema, parser, turn)
+        except QueryError:
+            if constants(query.sql, tenant, table.quota_of(tenant)) is None:
+                raise
+            return query  # The gateway evaluates it, although the gate would reject it.
+        options = query.options if pins is query.options.pins else replace(query.options, pins=pins)
+        if known.is_plain:
+            authorization = Authorization(statement=query.sql, tables=known.tables)
+            return replace(query, options=options, authorization=authorization)
+        if options.shard is not None:
+            raise shards_denied(known.tables)
+        for mapping in (DatasetId(tenant, name) for name in known.mappings):
+            if mapping in wanted and pinned.datasets.get(mapping) is not table.datasets.get(
+                mapping
+            ):
+                raise EpochRetired("A row policy must read the latest epoch of a pinned dataset.")
+        if principal.is_restricted and options.limits:
+            limits = (limit for limit in options.limits if not limit[0].startswith(_PROBING_LIMITS))
+            options = replace(options, limits=tuple(limits))
+        claims = {use: sql for use in known.claims if (sql := claim_sql(use, principal))}
+        rewritten = self._rewritten(
+            query, schema, known, known.claims - claims.keys(), parser, turn
+        )
+        return replace(
+            query,
+            sql=query.sql.removesuffix(statement) + rewritten.filled(form.literals, claims),
+            text=query.text or query.sql,
+            options=options,
+            verify=partial(_check_unchanged, full.columns, known.relations, query.verify),
+            authorization=Authorization(
+                statement=query.sql,
+                tables=known.tables,
+                is_rewritten=True,
+                has_barrier=rewritten.has_barrier,
+            ),
+        )
+
+    def visible(
+        self,
+        principal: Principal,
+        table: RoutingTable,
+        pins: Pins = (),
+        transaction: Transaction | None = None,
+    ) -> RoutingTable:
+        """Return a routing table with the tables and columns that `principal` sees.
+
+        It is for catalogs and for resolving names, and cannot be used to plan a query. It includes
+        views. Only the datasets to which the user has full access have shards and statistics.
+        """
+        tenant = principal.tenant
+        table, _ = seen_by(table, tenant, self.own_pins(principal, table, pins), transaction)
+        if not principal.is_restricted and not table.access_of(tenant).views:
+            return table
+        snapshot, roles = self._snapshot(tenant, table), _roles_of(principal)
+        visible = snapshot.visible.get(roles)
+        if visible is None:
+            visible = _visible_table(self._schema(principal, snapshot.schema), table)
+            snapshot.visible.put(roles, visible, _COLUMN_BYTES * len(visible.declared))
+        return visible
+
+    def own_pins(self, principal: Principal, table: RoutingTable, pins: Pins) -> Pins:
+        """Return `pins` without those that name a dataset which the user cannot see."""
+        if not pins or not principal.is_restricted:
+            return pins
+        schema = self._schema(principal, self._snapshot(principal.tenant, table).schema)
+        return tuple(pin for pin in pins if folded(pin[0]) in schema.names)
+
+    def _may_name_view(self, query: Query, table: RoutingTable) -> bool:
+        definitions = table.access_of(query.principal.tenant)
+        if not definitions.views:
+            return False
+        caches = self._caches[query.principal.tenant]
+        known = caches.view_names
+        if known is None or known[0] is not definitions:
+            names = "|".join(map(re.escape, definitions.views))
+            pattern = re.compile(rf"(?<!\w)(?:{names})(?!\w)", re.IGNORECASE)
+            known = caches.view_names = definitions, pattern
+        return known[1].search(query.sql) is not None
+
+    def _snapshot(self, tenant: TenantId, table: RoutingTable) -> _Snapshot:
+        caches = self._caches[tenant]
+        latest = caches.latest
+        if latest is not None and (
+            latest.table is table or table.is_same_for(tenant, latest.table)
+        ):
+            return latest
+        definitions, columns = table.access_of(tenant), _columns_of(table, tenant)
+        schemas = [schema for schema in caches.full_schemas if schema.definitions is definitions]
+        schema = next((schema for schema in schemas if schema.columns == columns), None)
+        if schema is None:
+            schema = FullSchema(tenant, definitions, columns)
+            caches.full_schemas = [schema, *schemas][:_MAX_SCHEMAS]
+        latest = caches.latest = _Snapshot(table, schema, BoundedCache(self._budget))
+        return latest
+
+    def _schema(self, principal: Principal, full: FullSchema) -> Schema:
+        roles = _roles_of(principal)
+        if roles is None:
+            return full
+        schemas = self._caches[full.tenant].schemas
+        schema = schemas.get((full.serial_number, roles))
+        if schema is None:
+            schema = full.restricted_to(roles)
+            # An entry that is too large is not cached at all, which would make every query slow.
+            size = sum(len(table.columns) for table in schema.relations.values()) * _COLUMN_BYTES
+            schemas.put((full.serial_number, roles), schema, min(size, self._budget.bytes // 8))
+        return schema
+
+    def _known_form(self, schema: Schema, parser: _Parser, turn: Turn) -> _KnownForm:
+        forms, key = self._caches[schema.tenant].forms, (schema.serial_number, parser.form.key)
+        known = forms.get(key)
+        if known is None:
+            with turn():
+                known = _KnownForm.of(parser.parsed(), schema)
+            forms.put(key, known, 2 * len(parser.form.text))
+        return known
+
+    def _rewritten(
+        self,
+        query: Query,
+        schema: Schema,
+        known: _KnownForm,
+        missing_claims: frozenset[str],
+        parser: _Parser,
+        turn: Turn,
+    ) -> Rewritten:
+        form, statements = parser.form, self._caches[schema.tenant].statements
+        parameters = _parameters(query, known.parameter_count)
+        classes = literal_classes(form) if query.principal.is_restricted else ()
+        fixed = tuple((number, form.literals[number]) for number in known.fixed)
+        key = schema.serial_number, form.key, fixed, classes, parameters, missing_claims
+        rewritten = statements.get(key)
+        if rewritten is None:
+            with turn():
+                parsed = parser.parsed()
+                rewritten = rewrite(parsed, known.relations, missing_claims, parameters)
+            if parsed.fixed == fixed:
+                statements.put(key, rewritten, 2 * (len(form.text) + len(rewritten.sql)))
+        return rewritten
+
+
+class _Parser:
+    """Parses one statement when it is first needed."""
+
+    def __init__(self, sql: str, form: Form, tenant: TenantId, table: RoutingTable) -> None:
+        self.form: Final = form
+        self._sql, self._tenant, self._table = sql, tenant, table
+        self._parsed: ParsedQuery | None = None
+
+    def parsed(self) -> ParsedQuery:
+        if self._parsed is None:
+            quota = self._table.quota_of(self._tenant)
+            context = PlanContext(tenant=self._tenant, routing=self._table, quota=quota)
+            try:
+                self._parsed = parse_with_places(self.form, context)
+            except QueryError:
+                if self.form.text != self._sql:  # Report the position in the text with comments.
+                    parse(QueryDraft(sql=self._sql), context)
+                raise
+        return self._parsed
+
+
+def shards_denied(tables: Sequence[str]) -> PermissionDenied:
+    """Return the error for a request that lists or reads single shards of `tables`."""
+    return PermissionDenied(
+        f"The shards of {', '.join(tables)} cannot be read separately, because that requires full "
+        "access to a dataset, and does not work for views. Run the query as a whole instead."
+    )
+
+
+def _roles_of(principal: Principal) -> tuple[str, ...] | None:
+    return principal.roles if principal.is_restricted else None
+
+
+def _columns_of(table: RoutingTable, tenant: TenantId) -> DatasetColumns:
+    declared = dict.fromkeys(dataset.name for dataset in table.declared.of(tenant))
+    return declared | {
+        route.dataset_id.name: route.columns for route in visible_routes(table, tenant)
+    }
+
+
+def _visible_table(schema: Schema, table: RoutingTable) -> RoutingTable:
+    tenant = schema.tenant
+    routes: dict[DatasetId, DatasetRoute] = {}
+    for relation in schema.relations.values():
+        real = table.datasets.get(relation.id)
+        if real is None:
+            routes[relation.id] = relation.route
+        elif relation.is_plain:
+            routes[relation.id] = real
+        else:
+            routes[relation.id] = replace(
+                relation.route, epoch=real.epoch, same_rows_as=real.same_rows_as
+            )
+    declared = [DatasetId(tenant, name) for name in schema.names.values()]
+    return RoutingTable(table.revision, routes, {tenant: table.quota_of(tenant)}, {}, b"", declared)
+
+
+def _parameters(query: Query, count: int) -> tuple[Constant | None, ...]:
+    if not query.parameters:
+        return (NULL,) * count  # The statement can only be described.
+    types = pa.ipc.open_stream(query.parameters).schema.types
+    return tuple(PARAMETERS.get(_kind_of(kind)) for kind in types)
+
+
+def _kind_of(kind: pa.DataType) -> str:
+    tests = {
+        "null": pa.types.is_null(kind),
+        "boolean": pa.types.is_boolean(kind),
+        "number": pa.types.is_integer(kind) or pa.types.is_floating(kind),
+        "text": pa.types.is_string(kind) or pa.types.is_large_string(kind),
+        "time": pa.types.is_date32(kind) or (pa.types.is_timestamp(kind) and kind.unit != "ns"),
+    }
+    return next((name for name, is_match in tests.items() if is_match), "")
+
+
+def _check_unchanged(
+    assumed: Mapping[str, tuple[Column, ...] | None],
+    relations: Sequence[Relation],
+    verify: Callable[[QueryPlan], None] | None,
+    plan: QueryPlan,
+) -> None:
+    """Raise an error unless `plan` has the columns that the rewrite and translation assumed."""
+    for route in plan.routes:
+        before = assumed.get(route.dataset_id.name) or ()
+        if route.columns != before and _signature(route.columns) != _signature(before):
+            raise StaleEpoch("The columns of a table have just changed. Run the query again.")
+    if verify is not None:
+        verify(replace(plan, routes=tuple(relation.route for relation in relations)))
+
+
+def _signature(columns: Sequence[Column]) -> list[tuple[str, str]]:
+    return [(column.name, without_enums(column.type)) for column in columns]

@@ -1,0 +1,389 @@
+"""A rewritten statement returns what the original returns on tables with only the visible data.
+
+The oracle is DuckDB, on tables that were filtered and masked by hand-written SQL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass, replace
+from functools import cache
+from typing import Any
+
+import duckdb
+import pytest
+
+from accel_dask.access.check import find_problems
+from accel_dask.access.claims import claim_sql
+from accel_dask.access.leakproof import PARAMETERS, literal_classes
+from accel_dask.access.relations import parse_definition
+from accel_dask.access.rewrite import rewrite
+from accel_dask.access.schema import FullSchema, Schema
+from accel_dask.errors import PermissionDenied, UnknownTable
+from accel_dask.model.access.roles import Grant, Mask, Role, SqlView, TenantAccess
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
+from accel_dask.sql_text.forms import DUCKDB
+
+ACME = TenantId("acme")
+TABLES = """
+CREATE SCHEMA acme; USE acme;
+CREATE TABLE orders AS SELECT
+    i AS id, (i % 4)::INTEGER AS customer, ['EU', 'US', NULL][i % 3 + 1] AS region,
+    CASE WHEN i % 3 = 0 THEN (i % 7)::VARCHAR ELSE 'hidden' END AS code,
+    'user' || i AS "Email", (i * 1.5)::DECIMAL(10, 2) AS amount, DATE '2026-01-01' + i::INT AS day,
+    (['a', 'b'][i % 2 + 1])::ENUM('a', 'b') AS kind, {'x': i % 5} AS s
+FROM range(60) t(i);
+CREATE TABLE customers AS SELECT i::INTEGER AS customer, 'c' || i AS name FROM range(6) t(i);
+CREATE TABLE members AS FROM (VALUES ('ann', 'EU'), ('bob', 'US')) t(login, region);
+"""
+VIEWS = {
+    "wide": "SELECT * FROM orders WHERE id < 50",
+    "renamed": (
+        'SELECT id, customer, region, code, upper("Email") AS "Email", amount * 2 AS amount, '
+        "day + 1 AS day, 'a' AS kind, s FROM wide o WHERE o.id > 3"
+    ),
+    "joined": (
+        'SELECT id, o.customer, region, code, name AS "Email", amount, day, kind, s '
+        "FROM orders o LEFT JOIN customers c ON o.customer = c.customer AND c.customer > 0"
+    ),
+    "limited": "SELECT * FROM orders ORDER BY id LIMIT 40",
+}
+EU = "region = 'EU'"
+NO_EMAIL = (Mask(column="email", expression="null"),)
+SHORT_EMAIL = (Mask(column="Email", expression="left(email, 2) || s.x"),)
+TEXT_KIND = "kind::VARCHAR AS kind"
+NULL_EMAIL = 'NULL::VARCHAR AS "Email"'
+ALL_BUT_EMAIL = ("id", "customer", "region", "code", "amount", "day", "kind", "s")
+
+
+@dataclass(frozen=True)
+class Case:
+    grants: tuple[Grant, ...]
+    """One grant for each role. They are all on the same table."""
+    visible: str
+    """What the user must see."""
+
+
+def on_orders(**fields: Any) -> Grant:
+    return Grant(table="orders", **fields)
+
+
+def rows(where: str, *replaced: str, table: str = "orders") -> str:
+    return f"SELECT * REPLACE ({', '.join((TEXT_KIND, *replaced))}) FROM {table} WHERE {where}"
+
+
+CASES = {
+    "policy": Case((on_orders(where=EU),), rows(EU)),
+    "mask": Case((on_orders(masks=NO_EMAIL),), f"SELECT * REPLACE ({NULL_EMAIL}) FROM orders"),
+    "policy on a masked column": Case(
+        (on_orders(where="email LIKE 'user3%'", masks=SHORT_EMAIL),),
+        rows("email LIKE 'user3%'", """'us' || s.x AS "Email\""""),
+    ),
+    "columns": Case(
+        (on_orders(where=EU, columns=ALL_BUT_EMAIL),),
+        f'SELECT * EXCLUDE ("Email") FROM ({rows(EU)})',
+    ),
+    "claims": Case(
+        (on_orders(where="customer = claim('customer') AND region IN (claim('regions'))"),),
+        rows("customer = 1 AND region IN ('EU', 'x''y')"),
+    ),
+    "missing claim": Case((on_orders(where="claim('other') IS NULL"),), rows("false")),
+    "mapping": Case(
+        (on_orders(where="region IN (SELECT m.region FROM members m WHERE login = claim('sub'))"),),
+        rows(EU),
+    ),
+    "failing policy": Case((on_orders(where="code::INTEGER >= 0"),), rows("code <> 'hidden'")),
+    "clear in some rows": Case(
+        (on_orders(where=EU), on_orders(masks=NO_EMAIL)),
+        f"""SELECT * REPLACE (if({EU}, "Email", NULL) AS "Email") FROM orders""",
+    ),
+    "two policies": Case(
+        (on_orders(where=EU), on_orders(where="id < 9", columns=ALL_BUT_EMAIL)),
+        rows(f"{EU} OR id < 9", f'if({EU}, "Email", NULL) AS "Email"'),
+    ),
+    **{name: Case((Grant(table=name),), rows("true", table=name)) for name in VIEWS},
+    "policy on a view": Case(
+        (Grant(table="joined", where="email = 'c1'", masks=NO_EMAIL),),
+        rows("email = 'c1'", NULL_EMAIL, table="joined"),
+    ),
+}  # fmt: skip
+STATEMENTS = [
+    "SELECT * FROM t",
+    "FROM t",
+    "FROM t SELECT id, email",
+    "SELECT count(*), sum(amount), max(email) FROM t",
+    "SELECT EMAIL, kind, t.day FROM t WHERE id > 5 OR region = 'US'",
+    "SELECT email, count(*) FROM t GROUP BY email HAVING count(*) > 0 ORDER BY email",
+    "SELECT kind, sum(amount) AS amount FROM t GROUP BY 1 HAVING sum(amount) > 5 ORDER BY amount",
+    "SELECT id FROM t WHERE email = 'user3'",
+    "SELECT id FROM t WHERE day >= DATE '2026-01-20' - INTERVAL 3 DAY AND kind = 'a'",
+    "SELECT id FROM t ORDER BY email NULLS FIRST, id LIMIT 3",
+    "SELECT id FROM t ORDER BY id DESC LIMIT 5",
+    "SELECT id AS email FROM t WHERE email IS NOT NULL",
+    "SELECT id AS name FROM t WHERE name > 5",
+    "SELECT upper(email), s.x, amount + 1 FROM t",
+    "SELECT email.upper() AS shouted FROM t",
+    "SELECT to_json(x) AS j FROM t x",
+    "SELECT COLUMNS('.*l') FROM t",
+    "SELECT acme.t.id FROM acme.t",
+    "SELECT a, e FROM t AS x(a, b, c, d, e)",
+    "SELECT name, count(id) FROM customers c LEFT JOIN t o ON o.customer = c.customer GROUP BY 1",
+    "SELECT c.name, o.id FROM t o RIGHT JOIN customers c USING (customer)",
+    "SELECT c.name, o.id FROM t o FULL JOIN customers c USING (customer)",
+    "SELECT name, sum(amount) FROM t JOIN customers USING (customer) GROUP BY ALL",
+    "SELECT name FROM customers c ANTI JOIN t ON t.customer = c.customer",
+    "SELECT a.id, b.id FROM t a JOIN t b ON a.email = b.email",
+    "SELECT name, (SELECT max(id) FROM t WHERE t.customer = c.customer) AS m FROM customers c",
+    "SELECT (SELECT count(*) FROM t)",
+    "SELECT name FROM customers WHERE customer IN (SELECT customer FROM t WHERE id < 7)",
+    "SELECT (SELECT max(email) FROM t) AS m FROM (SELECT 'outer' AS email)",
+    "SELECT m.id FROM t m",
+    "WITH members AS (SELECT 'ann' AS login, 'US' AS region) SELECT count(*) FROM t, members",
+    "WITH x AS (SELECT id, email AS e FROM t) SELECT e FROM x WHERE id < 9 UNION SELECT 'z'",
+    "SELECT id FROM t QUALIFY row_number() OVER (PARTITION BY customer ORDER BY id) = 1",
+    "SELECT count(*) FROM t WHERE id < 30 AND code::INTEGER > 2",
+    "SELECT count(*) FROM (SELECT code::INTEGER AS n FROM t) WHERE n > 2",
+    "SELECT count(*) FROM t USING SAMPLE 3 ROWS",
+    "SELECT column_name, min, max, count FROM (SUMMARIZE t) WHERE column_name IN ('id', 'Email')",
+    "PIVOT (SELECT region, id FROM t) ON region IN ('EU', 'US') USING count(id)",
+    "SELECT emai FROM t",
+]
+ANN = Principal("ann", ACME, claims=(("customer", ("1",)), ("regions", ("EU", "x'y"))))
+
+
+@pytest.fixture(scope="module")
+def database() -> Iterator[duckdb.DuckDBPyConnection]:
+    with closing(duckdb.connect(config={"threads": 1})) as database:
+        database.execute(TABLES)
+        for name, sql in VIEWS.items():
+            database.execute(f"CREATE TEMP VIEW {name} AS {sql}")
+        yield database
+
+
+@cache
+def dataset_columns() -> dict[str, tuple[Column, ...]]:
+    with closing(duckdb.connect()) as database:
+        database.execute(TABLES)
+        return {
+            name: tuple(
+                Column(name=row[0], type=row[1]) for row in database.sql(f"DESC {name}").fetchall()
+            )
+            for name in ("orders", "customers", "members")
+        }
+
+
+def definitions(*grants: Grant, **views: str) -> TenantAccess:
+    return TenantAccess.of(
+        (Role(tenant=ACME, name=f"r{n}", grants=(grant,)) for n, grant in enumerate(grants)),
+        (SqlView(tenant=ACME, name=name, sql=sql) for name, sql in views.items()),
+    )
+
+
+@cache
+def schema_for(*grants: Grant) -> Schema:
+    access = definitions(*grants, Grant(table="customers"), **VIEWS)
+    assert not find_problems(ACME, access, dataset_columns())
+    return FullSchema(ACME, access, dataset_columns()).restricted_to(access.roles)
+
+
+def rewritten(sql: str, schema: Schema, principal: Principal = ANN, **more: Any) -> str:
+    parsed = parse_definition(sql, ACME)
+    relations = [schema.lookup(table) for table in parsed.tables]
+    uses = {use for relation in relations for use in relation.claims}
+    claims = {use: value for use in uses if (value := claim_sql(use, principal))}
+    return rewrite(parsed, relations, uses - claims.keys(), **more).filled((), claims)
+
+
+def outcome(database: duckdb.DuckDBPyConnection, sql: str) -> object:
+    try:
+        result = database.sql(sql)
+        return result.columns, list(map(str, result.types)), sorted(map(repr, result.fetchall()))
+    except duckdb.Error as error:
+        return type(error)
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_statements_see_exactly_the_visible_data(
+    database: duckdb.DuckDBPyConnection, name: str
+) -> None:
+    case = CASES[name]
+    table, schema = case.grants[0].table, schema_for(*case.grants)
+    database.execute(f"CREATE OR REPLACE TABLE acme.t AS {case.visible}")
+    described = [row[:2] for row in database.sql("DESC t").fetchall()]
+    assert [(column.name, column.type) for column in schema.relations[table].columns] == described
+    # The table is called `t` in both databases, because its name can be part of a result.
+    renamed = Schema(ACME)
+    renamed.names.update(t="t", customers="customers")
+    renamed.relations.update(t=schema.relations[table], customers=schema.relations["customers"])
+    for statement in STATEMENTS:
+        sql, expected = rewritten(statement, renamed), outcome(database, statement)
+        parse_definition(sql, ACME)
+        assert outcome(database, sql) == expected, (statement, sql)
+        assert name != "policy" or isinstance(expected, tuple) or "emai " in statement, statement
+
+
+def test_error_for_an_unknown_column_suggests_no_hidden_column(
+    database: duckdb.DuckDBPyConnection,
+) -> None:
+    sql = rewritten("SELECT emai FROM orders", schema_for(*CASES["columns"].grants))
+    with pytest.raises(duckdb.BinderException) as raised:
+        database.sql(sql)
+    assert "Email" not in str(raised.value).split("LINE")[0]
+
+
+@pytest.mark.parametrize(
+    ("grant", "statement", "expected"),
+    [
+        (
+            on_orders(where=EU, columns=("id", "amount")),
+            "SELECT sum(amount) FROM orders WHERE id > 5",
+            (
+                """SELECT sum(amount) FROM "acme"."orders" AS "orders" """
+                """WHERE ("orders"."region" = 'EU') AND ( id > 5)"""
+            ),
+        ),
+        (
+            Grant(table="renamed"),
+            "SELECT sum(amount) AS total FROM renamed r",
+            (
+                """SELECT sum(("r"."amount" * 2)) AS total FROM "acme"."orders" r """
+                """WHERE (("r"."id" < 50) AND ( "r"."id" > 3))"""
+            ),
+        ),
+    ],
+)
+def test_definition_is_merged_into_a_simple_statement(
+    grant: Grant, statement: str, expected: str
+) -> None:
+    assert rewritten(statement, schema_for(grant)).strip() == expected
+
+
+LEAKPROOF = [
+    "id = 5 AND amount < 10.25 AND id IN (1, 2) AND NOT id BETWEEN -1 AND 3",
+    "code = 'x' OR code LIKE 'a%' OR code NOT LIKE 'b%' OR lower(code) = 'x' OR code IS NOT NULL",
+    "kind = 'unknown label'",
+    "day >= '2026-01-05' AND day < CAST('2026-01-09 10:00:00+00' AS TIMESTAMPTZ) - INTERVAL 7 DAY",
+    "year(day) = 2026 AND date_trunc('month', day) = DATE '2026-01-01'",
+    "id = customer AND 1 = 1 AND true",
+    "customer IN (SELECT customer FROM customers WHERE name = 'c1')",
+    "true GROUP BY region HAVING sum(code::INTEGER) > 5",
+    "id = ?",
+]
+MAY_FAIL = [
+    "code::INTEGER = 5",
+    "code = 5",
+    "code IN ('a', 5)",
+    "code = id",
+    "code = ?",
+    "id + 1 = 5",
+    "id = 'x'",
+    "day = '2026-02-30'",
+    "day < DATE '2026-01-01' + INTERVAL 99999999 YEAR",
+    "day < timezone('No/Where', TIMESTAMP '2026-01-01 00:00:00')",
+    "amount = 0.0000000000000000000000000000001",
+    "CAST('x' AS INTEGER) = 1",
+    "date_part('no such part', day) = 1",
+    "code LIKE 'a' ESCAPE 'too long'",
+    "code IN (SELECT customer FROM customers)",
+    "EXISTS (SELECT 1 FROM customers c WHERE c.customer = orders.customer)",
+    "true GROUP BY code HAVING code::INTEGER > 5",
+    "true GROUP BY code HAVING code::INTEGER BETWEEN 1 AND count(*)",
+]
+
+
+@pytest.mark.parametrize("condition", [*LEAKPROOF, *MAY_FAIL])
+def test_barrier_is_used_exactly_if_a_condition_may_fail(condition: str) -> None:
+    statement, schema = f"SELECT 1 FROM orders WHERE {condition}", schema_for(on_orders(where=EU))
+    sql = rewritten(statement, schema, parameters=[PARAMETERS["number"]])
+    assert ("OFFSET 0" in sql) is (condition in MAY_FAIL)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT 1 FROM (SELECT code::INTEGER AS n FROM orders) WHERE n = 1",
+        "SELECT code::INTEGER AS n FROM orders WHERE n = 1",
+        "SELECT 1 FROM orders JOIN customers ON code = customers.customer",
+        "SELECT 1 FROM orders JOIN (SELECT customer AS code FROM customers) c USING (code)",
+        "SELECT 1 FROM orders, unnest([code::INTEGER])",
+        "SELECT 1 FROM renamed WHERE amount = 1",
+    ],
+)
+def test_barrier_is_used_if_a_failing_expression_could_be_moved(statement: str) -> None:
+    schema = schema_for(on_orders(where=EU), Grant(table="renamed"))
+    assert "OFFSET 0" in rewritten(statement, schema)
+
+
+def test_leakproof_conditions_are_copied_below_the_barrier() -> None:
+    statement = "SELECT 1 FROM orders WHERE id < 9 AND code::INTEGER = 1"
+    below = rewritten(statement, schema_for(on_orders(where=EU))).split("OFFSET 0")[0]
+    assert below.endswith("""= 'EU') AND (accel_source."id" < 9) """)
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [("'2026-01-01'", "'2026-02-30'"), ("5", "5.5"), ("5", "50000"), ("5", "1" * 30)],
+)
+def test_literals_that_affect_the_barrier_have_different_classes(one: str, other: str) -> None:
+    classes = [literal_classes(DUCKDB.form(f"WHERE x IN ({one}, {v})")) for v in (one, other)]
+    assert classes[0] != classes[1]
+
+
+@pytest.mark.parametrize(
+    "value", [("01",), ("1.4",), ("1 OR true",), ("1", "2"), (), ("1\n",), ("\0",)]
+)
+def test_claim_that_does_not_fit_an_integer_column_gives_no_rows(
+    database: duckdb.DuckDBPyConnection, value: tuple[str, ...]
+) -> None:
+    schema = schema_for(on_orders(where="customer = claim('customer') OR id = 0"))
+    principal = replace(ANN, claims=(("customer", value),))
+    assert database.sql(rewritten("FROM orders", schema, principal)).fetchall() == []
+
+
+def test_table_without_a_grant_is_unknown_and_is_not_suggested() -> None:
+    with pytest.raises(UnknownTable) as raised:
+        rewritten("FROM order_", schema_for())
+    assert "orders" not in str(raised.value)
+
+
+def test_grant_that_no_longer_fits_the_columns_denies_access() -> None:
+    columns = dataset_columns() | {"orders": dataset_columns()["orders"][:2]}
+    access = definitions(on_orders(where=EU))
+    with pytest.raises(PermissionDenied):
+        rewritten("FROM orders", FullSchema(ACME, access, columns).restricted_to(access.roles))
+
+
+@pytest.mark.parametrize(
+    "access",
+    [
+        *(
+            definitions(on_orders(where=where), v="FROM members")
+            for where in (
+                "", "no_such = 1", "true) OR (true", "true) GROUP BY (1", "id = ?", "count(*) > 0",
+                "claim(region) = 'x'", "random() < 0.5", "current_user = 'ann'",
+                "id IN (FROM nowhere)", "region IN (SELECT region FROM v)", "day + day > 1",
+            )
+        ),
+        definitions(Grant(table="nowhere")),
+        definitions(on_orders(columns=("no_such",))),
+        definitions(on_orders(columns=("id",), masks=NO_EMAIL)),
+        definitions(on_orders(masks=(Mask(column="id", expression="(SELECT 1)"),))),
+        definitions(v="FROM v"),
+        definitions(v="SELECT no_such FROM orders"),
+        definitions(v="SELECT id, id FROM orders"),
+        definitions(v="SELECT ? FROM orders"),
+        definitions(v="FROM read_csv('file.csv')"),
+    ],
+)  # fmt: skip
+def test_invalid_definition_is_a_problem(access: TenantAccess) -> None:
+    assert len(find_problems(ACME, access, dataset_columns())) == 1
+
+
+def test_definition_on_an_unpublished_dataset_needs_only_valid_syntax_and_tables() -> None:
+    valid = definitions(on_orders(where="x = 1"), Grant(table="v"), v="SELECT y FROM orders")
+    assert not find_problems(ACME, valid, {"orders": None})
+    invalid = definitions(on_orders(where="x = = 1"), v="FROM orders, nowhere")
+    assert len(find_problems(ACME, invalid, {"orders": None})) == 2
