@@ -472,9 +472,9 @@ def _access(
 ) -> dict[TenantId, TenantAccess]:
     """Return each tenant's roles and views, reusing the objects in `before` that are unchanged."""
     access = {}
-    for tenant in {*view.names(Role), *view.names(SqlView)}:
+    for tenant in map(TenantId, {*view.names(Role), *view.names(SqlView)}):
         latest = TenantAccess.of(view.records(Role, tenant), view.records(SqlView, tenant))
-        access[TenantId(tenant)] = before[tenant] if before.get(tenant) == latest else latest
+        access[tenant] = before[tenant] if before.get(tenant) == latest else latest
     return access
 
 
