@@ -11,6 +11,7 @@ from accel_dask.model.ids import Path, TenantId
 from accel_dask.model.principal import Claims
 from accel_dask.model.verifiers import Verifiers, verifiers_of
 
+_SEAL = "sealed:"
 MIB = 1024 * 1024
 MAX_CPU_WEIGHT = 10_000
 
@@ -157,6 +158,10 @@ class User:
     """A user who can query one tenant's datasets.
 
     The user's token is stored as an unsalted hash, which is safe because tokens are random.
+
+    A gateway from before roles existed would give every user full access. Unless the user is an
+    administrator, the hashes and verifiers are therefore stored in a *sealed* form, which such a
+    gateway can never match. Read them through the methods, which remove the seal.
     """
 
     KIND: ClassVar[str] = "user"
@@ -173,6 +178,23 @@ class User:
     """The names of the user's roles, sorted. Users from before roles existed are administrators."""
     claims: Claims = ()
 
+    def __post_init__(self) -> None:
+        # Sealing here covers every way to create a user or to change the roles.
+        is_sealed = ADMIN not in self.roles
+        sha256, verifiers = _with_seal(self.token_sha256, self.verifiers, is_sealed)
+        old_tokens = []
+        for old in self.old_tokens:
+            old_sha256, old_verifiers = _with_seal(old.sha256, old.verifiers, is_sealed)
+            old_tokens.append(replace(old, sha256=old_sha256, verifiers=old_verifiers))
+        object.__setattr__(self, "token_sha256", sha256)
+        object.__setattr__(self, "verifiers", verifiers)
+        object.__setattr__(self, "old_tokens", tuple(old_tokens))
+
+    @property
+    def token_hash(self) -> str:
+        """The hash of the current token."""
+        return self.token_sha256.removeprefix(_SEAL)
+
     @classmethod
     def with_token(cls, name: str, tenant: TenantId, token: str) -> User:
         """Return a user who can log in with `token` over every protocol."""
@@ -181,8 +203,9 @@ class User:
 
     def token_verifiers(self, now_ms: int) -> dict[str, Verifiers]:
         """Return the login verifiers of each token that is valid at `now_ms`, by token hash."""
-        old = {token.sha256: token.verifiers for token in self.old_tokens}
-        accepted = {**old, self.token_sha256: self.verifiers}
+        old = ((token.sha256, token.verifiers) for token in self.old_tokens)
+        stored = (*old, (self.token_sha256, self.verifiers))
+        accepted = dict(_with_seal(*token, is_sealed=False) for token in stored)
         return {
             sha256: found for sha256 in self.token_hashes(now_ms) if (found := accepted[sha256])
         }
@@ -190,9 +213,9 @@ class User:
     def token_hashes(self, now_ms: int) -> tuple[str, ...]:
         """Return the hashes of the tokens that are valid at `now_ms`, current token first."""
         if not self.old_tokens:
-            return (self.token_sha256,)
+            return (self.token_hash,)
         old = (token.sha256 for token in self.old_tokens if token.until_ms > now_ms)
-        return (self.token_sha256, *old)
+        return (self.token_hash, *(sha256.removeprefix(_SEAL) for sha256 in old))
 
     def rotated(self, token: str, now_ms: int, keep_old_ms: int) -> User:
         """Return a copy of the user with a new token.
@@ -215,6 +238,16 @@ class User:
     @property
     def path(self) -> Path:
         return user_path(self.name)
+
+
+def _with_seal(
+    sha256: str, verifiers: Verifiers | None, is_sealed: bool
+) -> tuple[str, Verifiers | None]:
+    """Convert a token's hash and verifiers, in either form, to the sealed or the plain form."""
+    if sha256.startswith(_SEAL) == is_sealed:
+        return sha256, verifiers
+    converted = _SEAL + sha256 if is_sealed else sha256.removeprefix(_SEAL)
+    return converted, verifiers.reversed() if verifiers else None
 
 
 def tenant_path(tenant: TenantId) -> Path:
