@@ -8,7 +8,7 @@ AccelError
 ├─ IllegalTransition · InvariantViolated
 ├─ LoadError                SourceUnavailable · SnapshotGone · NotAcceleratable ·
 │                           SchemaUnsupported · ValidationFailed · ShardDamaged ·
-│                           LoaderCrashed
+│                           SchemaIncompatible · LoaderCrashed
 ├─ AdmissionError           QuotaExceeded · ResourceExhausted
 ├─ AuthError                Unauthenticated · PermissionDenied
 ├─ QueryError               InvalidQuery · UnknownTable · UnsupportedQuery ·
@@ -258,6 +258,15 @@ class SchemaUnsupported(LoadError):
     """A column has an unsupported type, or a declared column does not exist."""
 
     advice = "Exclude the column with `columns`, or convert it to a type named in the message."
+
+
+class SchemaIncompatible(LoadError):
+    """A snapshot's columns would make a view, a row policy, a mask or a grant invalid."""
+
+    advice = (
+        "Change the views and grants named in the message, or restore the columns at the source. "
+        "Then publish again."
+    )
 
 
 class ValidationFailed(LoadError):

@@ -115,6 +115,8 @@ class PlannedPublish(ActiveRequest):
     """Whether the connector extracted the rows from a database."""
     source_version: str = ""
     """See `Epoch.source_version`."""
+    refusal: AccelError | None = None
+    """The reason why the snapshot must not be served, if planning has found one."""
 
     @property
     def shards(self) -> tuple[ShardSummary, ...]:

@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from accel_dask.access.changes import column_error
 from accel_dask.config import MasterSettings
 from accel_dask.connectors.base import PlanMonitor, SnapshotSource
 from accel_dask.connectors.registry import capabilities_of
@@ -37,7 +38,7 @@ from accel_dask.model.datasets.dataset import (
     snapshot_to_publish,
 )
 from accel_dask.model.datasets.polls import Reading
-from accel_dask.model.datasets.snapshot import SourceSnapshot
+from accel_dask.model.datasets.snapshot import Column, SourceSnapshot
 from accel_dask.model.ids import DatasetId, EpochNumber
 from accel_dask.model.member import FencingToken
 from accel_dask.scheduler_plugin.epochs.cleanup import (
@@ -64,7 +65,7 @@ from accel_dask.scheduler_plugin.epochs.opening import (
 )
 from accel_dask.scheduler_plugin.epochs.poller import Poller
 from accel_dask.scheduler_plugin.epochs.served_shards import cut_reusing_served, is_blocked_by_merge
-from accel_dask.scheduler_plugin.epochs.sets import placed_before
+from accel_dask.scheduler_plugin.epochs.sets import columns_after_switch, placed_before
 from accel_dask.scheduler_plugin.jobs import Job, Jobs
 from accel_dask.scheduler_plugin.placement.tenant_budget import is_memory_being_freed
 from accel_dask.scheduler_plugin.round import Round, is_declared
@@ -116,6 +117,7 @@ class Publishing:
         self._stored: dict[str, tuple[DatasetId, EpochNumber]] = {}
         self._view: ClusterView | None = None
         self._rows_read: dict[DatasetId, int] = {}
+        self._planned_columns: dict[DatasetId, tuple[ActiveRequest, tuple[Column, ...]]] = {}
         self._taken_at: dict[DatasetId, float] = {}
         """The monotonic time at which each dataset's publish request started. Only requests that
         started within the last `tick_seconds` are included.
@@ -276,7 +278,23 @@ class Publishing:
             snapshot=snapshot,
             plan=plan,
             plan_digest=retry_during_outage(partial(put_blob, self._store, data, token), is_wanted),
+            refusal=self._column_error(taken, plan.columns),
         )
+
+    def _column_error(self, taken: ActiveRequest, columns: tuple[Column, ...]) -> AccelError | None:
+        """Check new columns against the tenant's views and grants, on a background thread.
+
+        A view may be valid only if several members of an epoch set change together. Their jobs run
+        concurrently, so each job records its columns before it reads those of the others. The last
+        job then checks the whole set.
+        """
+        key = taken.dataset.dataset_id
+        self._planned_columns[key] = (taken, columns)
+        jobs = self._planned_columns.copy().items()
+        planned = {other: found for other, (request, found) in jobs if self._is_wanted(request)}
+        view = self._view
+        assert view is not None
+        return column_error(view, key.tenant, columns_after_switch(view, key, planned))
 
     def _is_wanted(self, taken: ActiveRequest) -> bool:
         """Return whether the request's planning job is still needed. Any thread may call this."""
@@ -306,9 +324,17 @@ class Publishing:
             error = outcome if isinstance(outcome, AccelError) else LoadError(str(outcome))
             return refuse(round_, request, error)
         outcome = replace(outcome, source_version=self._poller.seen_version(taken.dataset))
+        if outcome.refusal is not None:
+            return refuse(round_, request, outcome.refusal, outcome)
+        return self._open(round_, request, outcome, job)
+
+    def _open(
+        self, round_: Round, request: PublishRequest, outcome: PlannedPublish, job: Job
+    ) -> Commit | None:
+        """Return the commit that opens or refuses the epoch, or None to wait for memory."""
         try:
             if (
-                placed_before(round_.view, taken.dataset)
+                placed_before(round_.view, outcome.dataset)
                 or self._makes_room(round_, outcome)
                 or (
                     self._may_wait(round_, outcome, job)
@@ -328,6 +354,7 @@ class Publishing:
 
     def _forget(self, key: DatasetId) -> None:
         self._rows_read.pop(key, None)
+        self._planned_columns.pop(key, None)
         self._jobs.forget(key)
 
     def _may_wait(self, round_: Round, planned: PlannedPublish, job: Job) -> bool:

@@ -9,7 +9,7 @@ The functions in this module have no side effects.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from accel_dask.model.cluster import ClusterView
@@ -17,6 +17,7 @@ from accel_dask.model.commit import Commit, Delete, Put, unchanged
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, PublishRequest
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch
 from accel_dask.model.datasets.set_switch import SetSwitch
+from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.sets import members_of, switch_of
 from accel_dask.scheduler_plugin.epochs.watermarks import why_watermarks_differ
@@ -97,6 +98,21 @@ def placed_before(view: ClusterView, dataset: Dataset) -> list[str]:
     }
     members = members_of(view, dataset.dataset_id)
     return [m.name for m in members if m.cold is ColdPolicy.REFUSE and m.name in late]
+
+
+def columns_after_switch(
+    view: ClusterView, dataset: DatasetId, planned: Mapping[DatasetId, tuple[Column, ...]]
+) -> dict[str, tuple[Column, ...] | None]:
+    """Return the new columns of `dataset` and of the datasets that will switch together with it.
+
+    `planned` contains the columns of the publishes that have been planned but have no epoch yet.
+    A member whose snapshot has not been planned has None.
+    """
+    columns = {dataset.name: planned.get(dataset)}
+    if (switch := switch_of(view, dataset)) is not None:
+        columns |= {e.dataset: e.columns for e in _epochs(view, switch) if e.state in OPEN_STATES}
+        columns |= {name: planned.get(DatasetId(switch.tenant, name)) for name in switch.unanswered}
+    return columns
 
 
 def record_in_set(
