@@ -26,6 +26,22 @@ tenants:
       dashboard:
         token_env: DASHBOARD_TOKEN
       ann:                # Issue her token with `accel-dask user rotate-token ann`.
+        roles: [shop]     # A new user without roles is an administrator.
+        claims:
+          shop: 7
+
+    roles:
+      shop:
+        grants:
+          orders:
+            where: shop_id = claim('shop')
+            masks:
+              amount: round(amount)
+          revenue:
+
+    views:
+      revenue:
+        sql: SELECT day, city, sum(amount) AS revenue FROM orders GROUP BY day, city
 
     datasets:
       orders:

@@ -1,4 +1,4 @@
-"""Administrative operations on tenants, users, datasets, publishes and worker hosts.
+"""Administrative operations on tenants, users, roles, views, datasets, publishes and hosts.
 
 Each operation only writes records to the metastore, and the master then acts on those records. The
 command line and `LocalAccelCluster` are built on this package.
@@ -6,6 +6,7 @@ command line and `LocalAccelCluster` are built on this package.
 
 from __future__ import annotations
 
+from accel_dask.admin.access import create_role, create_view, drop_role, drop_view, grant, revoke
 from accel_dask.admin.datasets import (
     change_dataset,
     change_fallback,
@@ -31,6 +32,7 @@ from accel_dask.admin.rollback import roll_back
 from accel_dask.admin.tenants import (
     Holdings,
     change_quota,
+    change_user,
     create_tenant,
     create_user,
     delete_tenant,
@@ -49,22 +51,29 @@ __all__ = [
     "change_fallback",
     "change_quota",
     "change_rollups",
+    "change_user",
     "check_dataset",
     "create_dataset",
+    "create_role",
     "create_tenant",
     "create_user",
+    "create_view",
     "declare_dataset",
     "delete_dataset",
     "delete_tenant",
     "delete_user",
     "drain_workers",
+    "drop_role",
+    "drop_view",
     "find_dataset",
+    "grant",
     "hold_dataset",
     "holdings",
     "publish",
     "publish_result",
     "release_dataset",
     "resume_workers",
+    "revoke",
     "roll_back",
     "rotate_key",
     "rotate_token",

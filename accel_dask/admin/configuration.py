@@ -1,4 +1,4 @@
-"""Make a cluster's tenants, users and datasets equal to a declared configuration.
+"""Make a cluster's tenants, users, roles, views and datasets equal to a declared configuration.
 
 `plan_changes` compares the configuration with a view, `plan_errors` validates the state that would
 result, and `apply_plan` writes the changes. Only `apply_plan` performs I/O.
@@ -12,12 +12,21 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
+from accel_dask.admin.access import access_errors, deletion_markers
 from accel_dask.admin.changes import Check, FieldError, failures, retry_on_conflict
 from accel_dask.admin.datasets import dataset_errors, with_automatic_rollups
-from accel_dask.admin.tenants import check_tenant_name, check_user, quota_errors
+from accel_dask.admin.tenants import (
+    check_roles,
+    check_tenant_name,
+    check_user,
+    quota_errors,
+    require_tenant,
+    with_access,
+)
 from accel_dask.errors import ConcurrentChange, ConfigError
 from accel_dask.metastore.base import MAX_REQUEST_BYTES, StateStore
 from accel_dask.metastore.records import commit_records
+from accel_dask.model.access.roles import Role, SqlView
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import digest, encode
 from accel_dask.model.commit import (
@@ -32,15 +41,17 @@ from accel_dask.model.commit import (
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.guarantees import promises_unchanged, quota_commit
 from accel_dask.model.ids import Path
+from accel_dask.model.principal import Claims
 from accel_dask.model.tenant import Quota, Tenant, User, tenant_path
 
-Declared = Tenant | User | Dataset
+Declared = Tenant | User | Dataset | SqlView | Role
 
 DATASET_STATE: Final = ("hold", "automatic_rollups")
 """The fields of `Dataset` that change during operation. A configuration does not contain them."""
 MAX_BATCH: Final = 240
 """The maximum number of changes in one transaction. Each change needs up to two comparisons."""
-_KINDS: Final = (Tenant, Dataset, User)
+_KINDS: Final[tuple[type[Declared], ...]] = (Tenant, Dataset, SqlView, Role, User)
+"""The kinds of records, in an order in which each refers only to earlier ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,15 +64,23 @@ class DeclaredUser:
     """The token of `record`, or an empty string if only its hashes are known."""
     is_token_managed: bool = False
     """Whether `token` also replaces the token of an existing user."""
+    roles: tuple[str, ...] | None = None
+    """The user's roles. With None, an existing user keeps the current roles, so that an omission
+    never gives a restricted user full access.
+    """
+    claims: Claims | None = None
+    """The user's claims. With None, an existing user keeps the current claims."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Configuration:
-    """The tenants, users and datasets that a cluster should have."""
+    """The tenants, users, roles, views and datasets that a cluster should have."""
 
     tenants: tuple[Tenant, ...] = ()
     users: tuple[DeclaredUser, ...] = ()
     datasets: tuple[Dataset, ...] = ()
+    views: tuple[SqlView, ...] = ()
+    roles: tuple[Role, ...] = ()
     without_quota: frozenset[str] = frozenset()
     """The tenants whose quota is not declared. Only pruning resets their existing quota."""
 
@@ -71,7 +90,7 @@ class Policy:
     """The options that determine which changes a configuration causes."""
 
     prune: bool = False
-    """Whether to delete the tenants, users and datasets that are not declared."""
+    """Whether to delete the records that are not declared."""
     tenants: frozenset[str] = frozenset()
     """If not empty, all other tenants are ignored, in the cluster and in the configuration."""
     now_ms: int = 0
@@ -96,6 +115,14 @@ class Difference:
         return record
 
     @property
+    def changes_token(self) -> bool:
+        """Whether a user is created, deleted or given another token."""
+        before, after = self.before, self.after
+        if isinstance(before, User) and isinstance(after, User):
+            return before.token_hash != after.token_hash
+        return isinstance(self.record, User)
+
+    @property
     def change(self) -> Put | Delete:
         return Put(self.after) if self.after else Delete(self.record.path)
 
@@ -117,9 +144,8 @@ class Plan:
 
 
 def declared_records(view: ClusterView, policy: Policy) -> list[Declared]:
-    """Return the tenants, then the datasets, and then the users that `policy` covers."""
-    records: list[Declared] = [*view.records(Tenant), *view.records(Dataset), *view.records(User)]
-    return [record for record in records if policy.covers(record)]
+    """Return the tenants, datasets, views, roles and users that `policy` covers, in that order."""
+    return [record for kind in _KINDS for record in view.records(kind) if policy.covers(record)]
 
 
 def plan_changes(view: ClusterView, configuration: Configuration, policy: Policy) -> Plan:
@@ -134,7 +160,12 @@ def plan_changes(view: ClusterView, configuration: Configuration, policy: Policy
     wanted: list[Declared] = [
         *(kept.get(tenant.tenant, tenant) for tenant in configuration.tenants),
         *(_dataset_after(view, dataset) for dataset in configuration.datasets),
-        *(_user_after(view, user, policy) for user in configuration.users),
+        *configuration.views,
+        *configuration.roles,
+        *(
+            with_access(_user_after(view, user, policy), user.roles, user.claims)
+            for user in configuration.users
+        ),
     ]
     wanted = [record for record in wanted if policy.covers(record)]
     paths = {record.path for record in wanted}
@@ -176,8 +207,8 @@ def _user_after(view: ClusterView, user: DeclaredUser, policy: Policy) -> User:
         return wanted
     if not user.is_token_managed:
         return previous
-    if previous.token_sha256 == wanted.token_sha256:
-        return replace(previous, verifiers=wanted.verifiers)
+    if previous.token_hash == wanted.token_hash:
+        return replace(previous, token_sha256=wanted.token_sha256, verifiers=wanted.verifiers)
     return previous.rotated(user.token, policy.now_ms, policy.keep_old_ms)
 
 
@@ -194,6 +225,9 @@ def plan_errors(view: ClusterView, plan: Plan) -> Iterator[tuple[Declared, Field
             others = final.changed(final.revision, {record.path: view.get(record.path)})
             for error in _errors(others, record):
                 yield record, error
+    changed = (difference.record for difference in plan.differences)
+    for tenant in sorted({one.tenant for one in changed if not isinstance(one, Tenant | User)}):
+        yield from access_errors(view, final, tenant)
 
 
 def _shared_tokens(final: ClusterView, plan: Plan) -> Iterator[tuple[Declared, FieldError]]:
@@ -216,7 +250,10 @@ def _errors(view: ClusterView, record: Declared) -> Iterator[FieldError]:
     if isinstance(record, Dataset):
         yield from dataset_errors(view, record)
     elif isinstance(record, User):
-        yield from failures([((), partial(check_user, view, record))])
+        roles: Check = (("roles",), partial(check_roles, view, record))
+        yield from failures([((), partial(check_user, view, record)), roles])
+    elif isinstance(record, Role | SqlView):
+        yield from failures([((), partial(require_tenant, view, record.tenant))])
     else:
         yield from failures([((), partial(check_tenant_name, record.tenant))])
         fits: Check = (("quota",), partial(quota_commit, view, record))
@@ -255,6 +292,7 @@ def _apply_batch(store: StateStore, expected: Plan, total: int, view: ClusterVie
     if not batch:
         return plan
     commit = _commit(batch, _requirements(view, batch))
+    commit = replace(commit, changes=(*commit.changes, *deletion_markers(view, commit.changes)))
     commit_records(store, commit, idempotent=True)
     return plan_changes(apply_commit(view, commit), plan.configuration, plan.policy)
 

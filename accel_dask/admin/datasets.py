@@ -8,13 +8,14 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 
+from accel_dask.admin.access import change_access, check_table_name, table_deletion
 from accel_dask.admin.changes import Check, Decided, FieldError, change, check_name, failures
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.connectors.declaration import check_source
 from accel_dask.connectors.registry import capabilities_of
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
-from accel_dask.metastore.records import delete_record, read_view
+from accel_dask.model.access.roles import SqlView
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import UnchangedUnder, unchanged
 from accel_dask.model.datasets import row_filter
@@ -69,9 +70,9 @@ def declare_dataset(
         previous = view.dataset(name)
         result[:] = [with_automatic_rollups(decide(previous), previous)]
         check_dataset(view, result[0])
-        others = UnchangedUnder((Dataset.KIND, name.tenant), view.revision)
+        others = (UnchangedUnder((k.KIND, name.tenant), view.revision) for k in (Dataset, SqlView))
         paths = (tenant_path(name.tenant), dataset_path(name))
-        return result[0], (*(unchanged(view, path) for path in paths), others)
+        return result[0], (*(unchanged(view, path) for path in paths), *others)
 
     change(store, f"declare dataset {name}", checked)
     return result[0]
@@ -144,7 +145,7 @@ def _checks(view: ClusterView, dataset: Dataset) -> Iterator[Check]:
     yield ("rollups",), partial(check_rollup_names, dataset.dataset_id, dataset.rollups)
     for rollup in dataset.rollups:
         yield ("rollups", rollup.name), partial(check_rollup, dataset.dataset_id, rollup)
-    yield (), partial(_check_collision, view, dataset)
+    yield (), partial(check_table_name, view, dataset)
 
 
 def _check_positive(dataset: Dataset, field: str) -> None:
@@ -166,15 +167,6 @@ def _check_row_filter(dataset: Dataset) -> None:
     problem = row_filter.refusal(str(dataset.dataset_id), dataset.row_filter)
     if problem is not None:
         raise ConfigError(f"Dataset {problem}")
-
-
-def _check_collision(view: ClusterView, dataset: Dataset) -> None:
-    for name in view.names(Dataset, dataset.tenant):
-        if name != dataset.name and folded(name) == folded(dataset.name):
-            raise ConfigError(
-                f"Dataset {dataset.dataset_id} conflicts with {dataset.tenant}.{name} because "
-                "names in SQL are case-insensitive. Choose another name."
-            )
 
 
 def _check_poll(dataset: Dataset) -> None:
@@ -370,13 +362,19 @@ def release_dataset(store: StateStore, dataset: DatasetId) -> Hold | None:
 
 
 def delete_dataset(store: StateStore, dataset: DatasetId) -> None:
-    """Stop serving `dataset` and free its memory. The data at the source is not affected.
+    """Stop serving `dataset`, free its memory and remove the grants on it.
+
+    The data at the source is not affected.
 
     Raises:
-        ConfigError: If the dataset does not exist.
+        ConfigError: If the dataset does not exist, or a view, a policy or a mask reads it.
     """
-    find_dataset(read_view(store), dataset)
-    delete_record(store, dataset_path(dataset))
+    change_access(
+        store,
+        dataset.tenant,
+        f"delete dataset {dataset}",
+        lambda view: table_deletion(view, find_dataset(view, dataset)),
+    )
 
 
 def find_dataset(view: ClusterView, dataset: DatasetId) -> Dataset:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from dataclasses import replace
 
+from accel_dask.access.changes import column_error
 from accel_dask.admin.changes import retry_on_conflict
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import commit_records
@@ -39,15 +40,19 @@ def roll_back(
 
     Raises:
         OutcomeUnknown: If the metastore's response was lost. A retry might roll back twice.
+        SchemaIncompatible: If the earlier columns would make a view or a grant invalid.
     """
 
     def attempt(view: ClusterView) -> tuple[Epoch, ...]:
         commit = rollback_commit(view, dataset, snapshot, because, time.time_ns())
         if commit is None:
             return ()
-        commit_records(store, commit)
         written = (change.record for change in commit.changes if isinstance(change, Put))
-        return tuple(e for e in written if isinstance(e, Epoch) and e.state is EpochState.READY)
+        restored = tuple(e for e in written if isinstance(e, Epoch) and e.state is EpochState.READY)
+        if error := column_error(view, dataset.tenant, {e.dataset: e.columns for e in restored}):
+            raise error
+        commit_records(store, commit)
+        return restored
 
     return retry_on_conflict(store, attempt)
 

@@ -1,10 +1,10 @@
-"""Manage tenants and their quotas, and users and their tokens."""
+"""Manage tenants and their quotas, and users with their tokens, roles and claims."""
 
 from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from dataclasses import fields as dataclass_fields
 from functools import partial
@@ -21,11 +21,13 @@ from accel_dask.admin.changes import (
 from accel_dask.errors import CommitConflict, ConfigError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import commit_records, delete_record, read_view
+from accel_dask.model.access.roles import BUILT_IN_ROLES, Role, SqlView, role_path, view_path
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import unchanged
 from accel_dask.model.datasets.dataset import Dataset, dataset_path
 from accel_dask.model.guarantees import check_possible, quota_commit
 from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.principal import Claims
 from accel_dask.model.tenant import (
     MAX_CPU_WEIGHT,
     MIB,
@@ -35,6 +37,9 @@ from accel_dask.model.tenant import (
     tenant_path,
     user_path,
 )
+
+ClaimValues = Mapping[str, str | Iterable[str]]
+"""The value of each claim, or its list of values, by name."""
 
 _MAY_BE_ZERO = frozenset({"cpu_guarantee_percent", "cpu_limit_percent", "result_cache_bytes"})
 
@@ -194,21 +199,52 @@ def check_user(view: ClusterView, user: User) -> None:
         raise ConfigError(f"User {user.name} belongs to another tenant. Choose another name.")
 
 
+def check_roles(view: ClusterView, user: User) -> None:
+    """Raise `ConfigError` if the user is given a role that the tenant does not have."""
+    existing = view.find(User, user.path)
+    known = (*BUILT_IN_ROLES, *view.names(Role, user.tenant))
+    for role in user.roles:
+        if role not in known and not (existing and role in existing.roles):
+            raise ConfigError(
+                f"User {user.name} cannot have role {role!r}, because tenant {user.tenant} has no "
+                f"such role. Create the role first, or use one of: {', '.join(known)}."
+            )
+
+
+def sorted_roles(roles: Iterable[str]) -> tuple[str, ...]:
+    return tuple(sorted(set(roles)))
+
+
+def sorted_claims(claims: ClaimValues) -> Claims:
+    """Return `claims` in the form in which they are stored."""
+    return tuple(
+        (name, (values,) if isinstance(values, str) else tuple(values))
+        for name, values in sorted(claims.items())
+    )
+
+
 def create_user(
     store: StateStore,
     name: str,
     tenant: str,
     *,
+    roles: Iterable[str] | None = None,
+    claims: ClaimValues | None = None,
     may_replace: bool = True,
 ) -> str:
     """Create a user with access to `tenant`'s data, and return the user's token.
 
+    If `roles` is None, a new user gets the built-in role `admin`. A replaced user keeps the roles
+    and the claims unless they are given.
+
     Raises:
-        ConfigError: If the tenant does not exist, the name belongs to a user of another tenant, or
-            the user exists and `may_replace` is False.
+        ConfigError: If the tenant or a role does not exist, the name belongs to a user of another
+            tenant, or the user exists and `may_replace` is False.
     """
     token = new_token()
     new_user = User.with_token(name, TenantId(tenant), token)
+    new_roles = None if roles is None else sorted_roles(roles)
+    new_claims = None if claims is None else sorted_claims(claims)
 
     def decide(view: ClusterView) -> Decided:
         check_user(view, new_user)
@@ -217,13 +253,66 @@ def create_user(
                 f"User {name} already exists. To issue a new token, run `accel-dask user "
                 f"rotate-token {name}`."
             )
-        return new_user, (
-            unchanged(view, tenant_path(new_user.tenant)),
-            unchanged(view, new_user.path),
-        )
+        previous = view.find(User, new_user.path) or new_user
+        user = replace(new_user, roles=previous.roles, claims=previous.claims)
+        return _checked_user(view, with_access(user, new_roles, new_claims))
 
     change(store, f"create user {name} of tenant {tenant}", decide)
     return token
+
+
+def change_user(
+    store: StateStore,
+    name: str,
+    *,
+    roles: Iterable[str] | None = None,
+    claims: ClaimValues | None = None,
+    removed_claims: Iterable[str] = (),
+) -> User:
+    """Change a user's roles and claims, and return the user. The token stays valid.
+
+    Unless it is None, `roles` replaces all of the user's roles. `claims` replaces only the claims
+    that it names.
+
+    Raises:
+        ConfigError: If the user, a role or a removed claim does not exist.
+    """
+    new_roles = None if roles is None else sorted_roles(roles)
+    added, removed = dict(sorted_claims(claims or {})), set(removed_claims)
+    result: list[User] = []
+
+    def decide(view: ClusterView) -> Decided:
+        user = view.find(User, user_path(name))
+        if user is None:
+            raise ConfigError(
+                f"User {name} does not exist. Run `accel-dask user list` to see all users."
+            )
+        if missing := sorted(removed - dict(user.claims).keys()):
+            raise ConfigError(
+                f"User {name} has no claim {missing[0]!r}. Run `accel-dask user list` to see the "
+                "claims."
+            )
+        kept = {claim: values for claim, values in user.claims if claim not in removed}
+        result[:] = [with_access(user, new_roles, sorted_claims(kept | added))]
+        return _checked_user(view, result[0])
+
+    change(store, f"change the roles and claims of user {name}", decide)
+    return result[0]
+
+
+def with_access(user: User, roles: tuple[str, ...] | None, claims: Claims | None) -> User:
+    """Return `user` with other roles and claims. None leaves them unchanged."""
+    return replace(
+        user,
+        roles=user.roles if roles is None else roles,
+        claims=user.claims if claims is None else claims,
+    )
+
+
+def _checked_user(view: ClusterView, user: User) -> Decided:
+    check_roles(view, user)
+    # Dropping a role rewrites the tenant's record, so this also detects a concurrent drop.
+    return user, (unchanged(view, tenant_path(user.tenant)), unchanged(view, user.path))
 
 
 def rotate_token(store: StateStore, name: str, *, keep_old_seconds: float = 0) -> str:
@@ -270,14 +359,16 @@ def delete_user(store: StateStore, name: str) -> TenantId:
 
 @dataclass(frozen=True, slots=True)
 class Holdings:
-    """The users and datasets that belong to a tenant and are deleted with it."""
+    """The records that belong to a tenant and are deleted with it."""
 
     users: tuple[str, ...]
     datasets: tuple[DatasetId, ...]
+    roles: tuple[str, ...]
+    views: tuple[str, ...]
 
 
 def holdings(store: StateStore, tenant: str) -> Holdings:
-    """Return the users and datasets of `tenant`.
+    """Return the users, datasets, roles and views of `tenant`.
 
     Raises:
         ConfigError: If the tenant does not exist.
@@ -292,11 +383,13 @@ def _holdings(view: ClusterView, tenant: str) -> Holdings:
     return Holdings(
         users=tuple(sorted(user.name for user in view.records(User) if user.tenant == tenant)),
         datasets=tuple(sorted(d.dataset_id for d in view.records(Dataset) if d.tenant == tenant)),
+        roles=view.names(Role, tenant),
+        views=view.names(SqlView, tenant),
     )
 
 
 def delete_tenant(store: StateStore, tenant: str) -> Holdings:
-    """Delete `tenant` with its users and datasets, and return what was deleted.
+    """Delete `tenant` with its users, roles, views and datasets, and return what was deleted.
 
     The deletion is not atomic. Users are deleted first, so access ends first. After a failure, call
     this function again to finish.
@@ -305,16 +398,20 @@ def delete_tenant(store: StateStore, tenant: str) -> Holdings:
         ConfigError: If the tenant does not exist.
     """
     resources = holdings(store, tenant)
-    _delete_all(store, resources)
+    _delete_all(store, TenantId(tenant), resources)
     delete_record(store, tenant_path(TenantId(tenant)))
     # Delete anything that was added concurrently, so that a later tenant with the same name does
     # not inherit it. Nothing more can be added now that the tenant's record is gone.
-    _delete_all(store, _holdings(read_view(store), tenant))
+    _delete_all(store, TenantId(tenant), _holdings(read_view(store), tenant))
     return resources
 
 
-def _delete_all(store: StateStore, resources: Holdings) -> None:
+def _delete_all(store: StateStore, tenant: TenantId, resources: Holdings) -> None:
     for user in resources.users:
         delete_record(store, user_path(user))
+    for role in resources.roles:
+        delete_record(store, role_path(tenant, role))
+    for view in resources.views:
+        delete_record(store, view_path(tenant, view))
     for dataset in resources.datasets:
         delete_record(store, dataset_path(dataset))

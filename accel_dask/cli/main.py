@@ -16,6 +16,7 @@ from rich.text import Text
 
 from accel_dask import __version__
 from accel_dask.cli import terminal
+from accel_dask.cli.access import roles, views
 from accel_dask.cli.apply.commands import (
     APPLY_EXAMPLES,
     DIFF_EXAMPLES,
@@ -100,7 +101,9 @@ for command, epilog in (
 app.add_typer(clusters, name="cluster")
 app.add_typer(tenants, name="tenant")
 app.add_typer(users, name="user")
+app.add_typer(roles, name="role")
 app.add_typer(datasets, name="dataset")
+app.add_typer(views, name="view")
 app.add_typer(sources, name="source")
 app.add_typer(workers, name="worker")
 app.add_typer(drills, name="drill")

@@ -74,10 +74,17 @@ TokenFileOption = Annotated[
 
 def parse_dataset_id(text: str) -> DatasetId:
     """Parse TENANT.DATASET, or raise ConfigError."""
+    return DatasetId(*parse_qualified_name("dataset", text))
+
+
+def parse_qualified_name(kind: str, text: str) -> tuple[TenantId, str]:
+    """Parse TENANT.NAME, which names a dataset, role or view, or raise ConfigError."""
     tenant, dot, name = text.partition(".")
     if not (tenant and dot and name):
-        raise ConfigError(f"{text!r} is not a valid dataset name. Use the form TENANT.DATASET.")
-    return DatasetId(TenantId(tenant), name)
+        raise ConfigError(
+            f"{text!r} is not a valid {kind} name. Use the form TENANT.{kind.upper()}."
+        )
+    return TenantId(tenant), name
 
 
 def parse_key_value(text: str) -> tuple[str, str]:

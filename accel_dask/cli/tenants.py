@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Annotated
@@ -29,6 +30,7 @@ from accel_dask.cli.terminal import confirm, console, examples, listed, print_js
 from accel_dask.client.connection_file import find_current
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.records import read_view
+from accel_dask.model.access.roles import ADMIN
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
@@ -41,7 +43,17 @@ tenants = typer.Typer(
     help="Manage tenants: teams with their own data, users and quota.",
     no_args_is_help=True,
 )
-users = typer.Typer(help="Manage users and their tokens.", no_args_is_help=True)
+users = typer.Typer(help="Manage users and their tokens, roles and claims.", no_args_is_help=True)
+
+ClaimsOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--claim",
+        metavar="NAME=VALUE",
+        help="A value that row policies can read with claim('NAME'). Can be repeated, and "
+        "repeating a name makes a list.",
+    ),
+]
 
 
 @tenants.command("create", epilog=examples("accel-dask tenant create acme --memory 4GiB"))
@@ -211,15 +223,20 @@ def tenant_delete(
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Delete a tenant with its users and datasets.
+    """Delete a tenant with its users, roles, views and datasets.
 
     The data at the sources is not affected.
     """
     with connection.cluster_store(config) as store:
         resources = admin.holdings(store, name)
+        definitions = "".join(
+            f", {counted(len(names), kind)} ({listed(names)})"
+            for kind, names in (("role", resources.roles), ("view", resources.views))
+            if names
+        )
         confirm(
             f"Delete tenant {name} with {counted(len(resources.users), 'user')} "
-            f"({listed(resources.users)}) "
+            f"({listed(resources.users)}){definitions} "
             f"and {counted(len(resources.datasets), 'dataset')} ({listed(resources.datasets)})?",
             yes,
         )
@@ -229,7 +246,13 @@ def tenant_delete(
         forget_tokens(deleted.users)
 
 
-@users.command("create", epilog=examples("accel-dask user create ann --tenant acme"))
+@users.command(
+    "create",
+    epilog=examples(
+        "accel-dask user create ann --tenant acme",
+        "accel-dask user create shop_7 --tenant acme --role customer --claim customer=7",
+    ),
+)
 def user_create(
     name: Annotated[str, typer.Argument(help="User name.")],
     tenant: Annotated[
@@ -238,6 +261,15 @@ def user_create(
             help="Tenant whose datasets the user can query. Optional if only one tenant exists."
         ),
     ] = None,
+    roles: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--role",
+            help="A role of the tenant, or the built-in role admin or reader. Can be repeated. "
+            "Default: admin, which reads all of the tenant's data and queries.",
+        ),
+    ] = None,
+    claims: ClaimsOption = None,
     config: ConfigOption = None,
 ) -> None:
     """Create a user and print the user's token."""
@@ -249,10 +281,77 @@ def user_create(
                     f"Specify the tenant with --tenant. Existing tenants: {listed(known)}."
                 )
             tenant = known[0]
-        token = admin.create_user(store, name, tenant, may_replace=False)
-    console.print(f"Created user {name} in tenant {tenant}, token {token}")
+        roles = sorted(set(roles or [ADMIN]))
+        token = admin.create_user(
+            store, name, tenant, roles=roles, claims=_parse_claims(claims), may_replace=False
+        )
+    console.print(f"Created user {name} in tenant {tenant} with {_roles(roles)}, token {token}")
     if connection.is_local(config):
         save_token(name, token, tenant)
+
+
+@users.command(
+    "set",
+    epilog=examples(
+        "accel-dask user set ann --role eu --role finance",
+        "accel-dask user set ann --claim regions=EU --claim regions=UK --remove-claim customer",
+    ),
+)
+def user_set(
+    name: Annotated[str, typer.Argument(help="User name.")],
+    roles: Annotated[
+        list[str] | None,
+        typer.Option("--role", help="Replace all of the user's roles. Can be repeated."),
+    ] = None,
+    has_no_roles: Annotated[
+        bool,
+        typer.Option("--no-roles", help="Remove all roles, so that the user can read nothing."),
+    ] = False,
+    claims: ClaimsOption = None,
+    removed_claims: Annotated[
+        list[str] | None,
+        typer.Option("--remove-claim", metavar="NAME", help="Remove a claim. Can be repeated."),
+    ] = None,
+    config: ConfigOption = None,
+) -> None:
+    """Change a user's roles and claims.
+
+    Claims that are not named keep their values, and the token stays valid. The change takes effect
+    immediately, also if the user is already connected.
+    """
+    if roles and has_no_roles:
+        raise ConfigError("Specify either --role or --no-roles, but not both.")
+    if not (roles or has_no_roles or claims or removed_claims):
+        raise ConfigError("Specify a change with --role, --no-roles, --claim or --remove-claim.")
+    with connection.cluster_store(config) as store:
+        user = admin.change_user(
+            store,
+            name,
+            roles=() if has_no_roles else roles or None,
+            claims=_parse_claims(claims),
+            removed_claims=removed_claims or (),
+        )
+    console.print(f"User {name} has {_roles(user.roles)}. Claims: {_claims(user) or 'none'}")
+
+
+def _parse_claims(options: list[str] | None) -> dict[str, list[str]]:
+    claims: dict[str, list[str]] = {}
+    for name, value in map(parse_key_value, options or ()):
+        if not name:
+            raise ConfigError(f"The claim with the value {value!r} has no name. Use NAME=VALUE.")
+        claims.setdefault(name, []).append(value)
+    return claims
+
+
+def _roles(roles: Sequence[str]) -> str:
+    if not roles:
+        return "no roles"
+    note = " (full access)" if ADMIN in roles else ""
+    return f"{'role' if len(roles) == 1 else 'roles'} {', '.join(roles)}{note}"
+
+
+def _claims(user: User) -> str:
+    return "; ".join(f"{name}={', '.join(values)}" for name, values in user.claims)
 
 
 @users.command("list")
@@ -269,6 +368,8 @@ def user_list(as_json: JsonOption = False, config: ConfigOption = None) -> None:
         {
             "user": user.name,
             "tenant": user.tenant,
+            "roles": user.roles,
+            "claims": dict(user.claims),
             "has_token_here": user.name in saved,
             "old_token_until": _old_token_until(user),
         }
@@ -277,11 +378,13 @@ def user_list(as_json: JsonOption = False, config: ConfigOption = None) -> None:
     if as_json:
         print_json(rows)
         return
-    table = Table("user", "tenant", "token saved locally", "old token valid until")
-    for row in rows:
+    table = Table(
+        "user", "tenant", "roles", "claims", "token saved locally", "old token valid until"
+    )
+    for user, row in zip(view.records(User), rows, strict=True):
         is_saved = "yes" if row["has_token_here"] else ""
         until = str(row["old_token_until"] or "")
-        table.add_row(str(row["user"]), str(row["tenant"]), is_saved, until)
+        table.add_row(user.name, user.tenant, ", ".join(user.roles), _claims(user), is_saved, until)
     console.print(table if rows else "No users exist.")
 
 

@@ -8,7 +8,7 @@ import shutil
 import sys
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from accel_dask import admin
 from accel_dask.admin.restore import mark_restored
+from accel_dask.admin.tenants import ClaimValues
 from accel_dask.config import (
     GatewaySettings,
     HostSettings,
@@ -41,6 +42,7 @@ from accel_dask.metastore.connect import open_store
 from accel_dask.metastore.etcd.server import EmbeddedEtcd
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.records import ensure_meta
+from accel_dask.model.access.roles import Grant
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
@@ -284,6 +286,39 @@ class LocalAccelCluster:
         """Create a tenant and a user with the same name, and return the user's token."""
         admin.create_tenant(self.store, tenant, quota)
         return admin.create_user(self.store, tenant, tenant)
+
+    def create_user(
+        self,
+        tenant: str,
+        user: str,
+        roles: Iterable[str] | None = None,
+        claims: ClaimValues | None = None,
+    ) -> str:
+        """Create a user and return the token. If `roles` is None, a new user has full access.
+
+        Like the methods for roles and views, this waits until all gateways have the change.
+        """
+        token = admin.create_user(self.store, user, tenant, roles=roles, claims=claims)
+        self.wait_routed()
+        return token
+
+    def create_role(self, tenant: str, role: str, *grants: Grant) -> None:
+        admin.create_role(self.store, tenant, role, grants)
+        self.wait_routed()
+
+    def grant(self, tenant: str, role: str, grant: Grant) -> None:
+        """Give a role a grant, which replaces the role's previous grant on the same table."""
+        admin.grant(self.store, tenant, role, grant)
+        self.wait_routed()
+
+    def revoke(self, tenant: str, role: str, table: str) -> None:
+        admin.revoke(self.store, tenant, role, table)
+        self.wait_routed()
+
+    def create_view(self, tenant: str, view: str, sql: str) -> None:
+        """Create or replace a view."""
+        admin.create_view(self.store, tenant, view, sql)
+        self.wait_routed()
 
     def create_dataset(self, dataset: Dataset) -> None:
         admin.create_dataset(self.store, dataset)

@@ -33,9 +33,10 @@ from accel_dask.cli import connection, local_cluster
 from accel_dask.cli.apply import commands
 from accel_dask.cli.apply import settings as file_settings
 from accel_dask.cli.apply.schema import json_schema
-from accel_dask.errors import ConcurrentChange, InvalidFiles
+from accel_dask.errors import ConcurrentChange, ConfigError, InvalidFiles
 from accel_dask.metastore.base import Transaction
 from accel_dask.metastore.records import delete_record, put_record, read_view
+from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.datasets.dataset import (
     ColdPolicy,
     Dataset,
@@ -270,7 +271,12 @@ def test_every_field_is_in_the_format_and_in_the_property_test() -> None:
     assert names(FallbackSpec) == {"options", *file_settings.FALLBACK}
     assert names(SourceSpec) == {"connector", "options"}
     assert names(Tenant) == {"tenant", "quota"}
-    assert names(User) == {"name", "tenant", "token_sha256", "old_tokens", "verifiers"}
+    assert names(User) == {
+        "name", "tenant", "token_sha256", "old_tokens", "verifiers", *file_settings.USER_ACCESS,
+    }  # fmt: skip
+    assert names(Role) == {"tenant", "name", "grants"}
+    assert names(Grant) == {"table", *file_settings.GRANT_KEYS}
+    assert names(SqlView) == {"tenant", "name", "sql"}
 
 
 def test_export_uses_units_and_omits_defaults(site: Site) -> None:
@@ -278,7 +284,7 @@ def test_export_uses_units_and_omits_defaults(site: Site) -> None:
     source = {"connector": "parquet", "hive": "no", "path": f"{site.directory}/data/orders"}
     assert yaml.safe_load(site.run("export").stdout)["tenants"]["acme"] == {
         "quota": {"memory_bytes_per_host": "2GiB", "deadline_ms": "30s"},
-        "users": {"ann": {}, "bob": {}},
+        "users": {"ann": {"roles": ["admin"]}, "bob": {"roles": ["admin"]}},
         "datasets": {"orders": {"source": source, "sort_by": ["day", "city"], "poll": "5m"}},
     }
 
@@ -513,6 +519,150 @@ def test_up_rejects_a_bad_file_before_it_starts(
     monkeypatch.setattr(local_cluster, "_detach", lambda: pytest.fail("started"))
     done = site.run("up", "--detach", "-f", site.write(FILE.replace("5m", "-5")))
     assert reported(done) == [(11, "poll")]
+
+
+# Roles and views
+
+ACCESS = """\
+tenants:
+  acme:
+    users:
+      ann: {roles: [eu, eu], claims: {customer: 007, cities: [Lyon, "a, b"], none: []}}
+    roles:
+      eu:
+        grants:
+          orders:
+            where: city IN (claim('cities'))
+            columns: [city, email, phone]
+            masks: {phone: "'x'", email: null}
+          big:
+      empty:
+    views:
+      big:
+        sql: |
+          SELECT *  -- é
+          FROM orders;
+    datasets:
+      orders: {source: {connector: parquet, path: /data/orders}}
+"""
+
+
+def test_roles_views_and_claims_survive_an_export(site: Site) -> None:
+    VALIDATOR.validate(yaml.safe_load(ACCESS))
+    assert "grants.orders: rows where city IN (claim('cities')); " in site.apply(ACCESS)
+    *_, view, _, eu, ann = site.records
+    assert view.sql == "SELECT *  -- é\nFROM orders"
+    assert eu.grants == (
+        Grant(table="big"),
+        Grant(
+            table="orders",
+            where="city IN (claim('cities'))",
+            columns=("city", "email", "phone"),
+            masks=(Mask(column="email", expression="null"), Mask(column="phone", expression="'x'")),
+        ),
+    )
+    assert ann.roles == ("eu",)
+    assert ann.claims == (("cities", ("Lyon", "a, b")), ("customer", ("007",)), ("none", ()))
+    assert site.diff(ACCESS, "--prune").exit_code == 0
+    hashes = ("--token-hashes", site.directory / "hashes.json")
+    text = site.run("export", *hashes).stdout
+    VALIDATOR.validate(yaml.safe_load(text))
+    with MemoryStore() as store:
+        copy = Site(store, site.directory)
+        copy.apply(text, *hashes)
+        assert copy.records == site.records
+
+
+def test_an_omitted_grant_is_revoked_but_only_prune_deletes_roles_and_views(site: Site) -> None:
+    site.apply(ACCESS)
+    fewer = yaml.safe_load(ACCESS)
+    acme = fewer["tenants"]["acme"]
+    del acme["roles"]["eu"]["grants"]["big"], acme["roles"]["empty"], acme["views"]
+    output = site.apply(yaml.safe_dump(fewer))
+    assert "~ role acme.eu\n    grants.big: all rows; all columns -> none\n" in output
+    assert "only with --prune: view acme.big, role acme.empty" in output
+    assert [grant.table for grant in site.records[-2].grants] == ["orders"]
+    site.apply(yaml.safe_dump(fewer), "--prune", "--yes")
+    assert [one.path[-1] for one in site.records] == ["acme", "orders", "eu", "ann"]
+    site.apply("tenants:", "--prune", "--yes")
+    assert site.records == []
+
+
+def test_prune_keeps_what_a_user_or_view_needs(site: Site) -> None:
+    site.apply(ACCESS)
+    before = site.records
+    text = "tenants:\n acme:\n  users: {ann: }\n  views:\n   big: {sql: FROM orders}"
+    assert reported(site.try_apply(text, "--prune", "--yes")) == [(3, "ann"), (5, "sql")]
+    assert site.records == before
+
+
+def test_an_omission_never_makes_a_restricted_user_an_administrator(site: Site) -> None:
+    site.apply(ACCESS)
+    ann, bare = site.user("ann"), ACCESS.replace(ACCESS.splitlines()[3], "      ann:")
+    assert "No changes." in site.apply(bare, "--prune", "--yes")
+    hashes = ("--token-hashes", site.directory / "hashes.json")
+    site.run("export", *hashes)
+    admin.delete_user(site.store, "ann")
+    site.apply(bare, *hashes)
+    assert site.user("ann") == ann
+    output = site.apply("tenants: {acme: {users: {ann: {roles: [eu]}, bob: {roles: }, cid: }}}")
+    assert [site.user(name).roles for name in ("bob", "cid")] == [(), ("admin",)]
+    assert site.user("ann").claims == ()
+    assert "+ user cid of tenant acme\n    roles: [admin]\n" in output
+
+
+def test_changing_roles_keeps_the_token(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.apply(FILE)
+    tokens = [site.user(name).token_verifiers(0) for name in ("ann", "bob")]
+    readers = FILE.replace("bob:", "bob: {roles: reader}").replace("N}", "N, roles: [reader]}")
+    monkeypatch.setattr(connection, "is_local", lambda _: True)
+    monkeypatch.setattr(commands, "forget_tokens", pytest.fail)
+    monkeypatch.setattr(commands, "save_token", pytest.fail)
+    output = site.apply(readers)
+    assert output.count("    roles: [admin] -> [reader]\n") == 2
+    assert "token" not in output
+    assert [site.user(name).token_verifiers(0) for name in ("ann", "bob")] == tokens
+    assert "No changes." in site.apply(readers)
+
+
+def test_errors_in_roles_and_views_have_their_lines(site: Site) -> None:
+    done = site.try_apply("""\
+tenants:
+  acme:
+    users:
+      ann:
+        roles: [nobody]
+        claims: {customer: }
+    roles:
+      Reader:
+      a:
+        grants:
+          ordrs:
+          orders: {where: }
+      b: {grants: {orders: {columns: }}}
+      c: {grants: {orders: {where: "city ="}}}
+      d: {grants: {orders: {mask: {email: null}}}}
+    views:
+      ORDERS: {sql: SELECT 1}
+      lost: {sql: FROM nowhere}
+      blank:
+    datasets:
+      orders: {source: {connector: parquet, path: /a}}
+""")
+    assert reported(done) == [
+        (5, "roles"), (6, "customer"), (8, "Reader"), (11, "ordrs"), (12, "orders"),
+        (13, "orders"), (14, "orders"), (15, "mask"), (17, "ORDERS"), (18, "sql"), (19, "blank"),
+        (21, "orders"),
+    ]  # fmt: skip
+    assert site.records == []
+
+
+def test_a_view_cannot_be_created_on_a_dataset_that_is_being_pruned(site: Site) -> None:
+    site.apply(FILE)
+    without = FILE.partition("    datasets:")[0]
+    before_first_commit(site, lambda: site.apply(without, "--prune", "--yes"))
+    with pytest.raises(ConfigError, match="orders"):
+        admin.create_view(site.store, "acme", "big", "FROM orders")
 
 
 # Secrets

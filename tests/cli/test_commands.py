@@ -461,7 +461,7 @@ def test_sizes_accept_units(run: Run, store: MemoryStore) -> None:
 
 def test_user_create_never_replaces_token(run: Run, store: MemoryStore) -> None:
     done = run("user", "create", "ann")
-    assert done.output.startswith("Created user ann in tenant acme, token "), done.output
+    assert done.output.startswith("Created user ann in tenant acme with role admin "), done.output
     before = list(read_view(store).records(User))
     assert "accel-dask user rotate-token ann" in error_message(run("user", "create", "ann"))
     assert list(read_view(store).records(User)) == before

@@ -32,11 +32,12 @@ from accel_dask.metastore.keys import BLOBS, key_of
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.notices import notify
 from accel_dask.metastore.records import create_record, delete_record, ensure_meta, put_record
+from accel_dask.model.access.roles import Grant
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Hold, PublishRequest
 from accel_dask.model.datasets.epoch import Epoch, EpochState
 from accel_dask.model.datasets.set_switch import SetSwitch
-from accel_dask.model.datasets.snapshot import DataFile, SnapshotId, SourceSnapshot
+from accel_dask.model.datasets.snapshot import Column, DataFile, SnapshotId, SourceSnapshot
 from accel_dask.model.ids import GatewayId, Revision, TenantId, WorkerId
 from accel_dask.model.member import LEADER_PATH, Gateway, Leader, Master, Worker
 from accel_dask.model.serving.executor import Executor, ExecutorPlan, ExecutorState
@@ -64,6 +65,7 @@ class FakeSource(SnapshotSource):
     planned: list[str | None] = field(default_factory=list)
     pins: dict[str, int] = field(default_factory=dict)
     file_bytes: int = 64 * MIB
+    columns: tuple[Column, ...] = COLUMNS
     watch: PlanMonitor = field(default_factory=PlanMonitor)
 
     def set_monitor(self, watch: PlanMonitor) -> None:
@@ -88,7 +90,7 @@ class FakeSource(SnapshotSource):
         return SourceSnapshot(
             snapshot_id=SnapshotId(table_uuid="t", snapshot=str(number), schema_id="0"),
             sequence=number,
-            columns=COLUMNS,
+            columns=self.columns,
             files=files,
         )
 
@@ -315,6 +317,51 @@ def test_a_publish_of_the_snapshot_that_is_served_makes_no_new_epoch(
     bench.publish(FLIGHTS, "again")
     view = bench.wait(lambda v: v.publish_request(FLIGHTS.dataset_id) is None)
     assert [(e.number, e.publish_nonce) for e in view.epochs_of(FLIGHTS.dataset_id)] == [(1, "n1")]
+
+
+def publish_and_wait(bench: Bench, dataset: Dataset) -> str:
+    """Publish the dataset, wait until its epoch set is idle, and return why it failed, if so."""
+    requested = admin.publish(bench.store, dataset.dataset_id)
+    view = bench.wait(
+        lambda v: admin.publish_result(v, requested) is not None and not v.of(SetSwitch),
+        LONG_SECONDS,
+    )
+    failed = view.last_failure(dataset.dataset_id)
+    return failed.reason if failed else ""
+
+
+def test_publish_that_would_break_a_policy_fails_until_the_policy_is_changed(
+    bench: Bench, master: Controller
+) -> None:
+    assert publish_and_wait(bench, FLIGHTS) == ""
+    admin.create_role(bench.store, "acme", "late", [Grant(table="flights", where="delay > 0")])
+    bench.sources["flights"] = FakeSource(newest=2, columns=COLUMNS[:1])
+    reason = publish_and_wait(bench, FLIGHTS)
+    assert reason.startswith("SCHEMA_INCOMPATIBLE: ")
+    assert "role acme.late on flights" in reason
+    assert serves(1)(bench.mirror.view)
+    admin.grant(bench.store, "acme", "late", Grant(table="flights", where="year(day) > 2000"))
+    assert publish_and_wait(bench, FLIGHTS) == ""
+    assert serves(3)(bench.mirror.view)
+
+
+def test_views_are_checked_against_the_new_columns_of_a_whole_epoch_set(
+    bench: Bench, master: Controller
+) -> None:
+    members = [make_dataset(name=name, epoch_set="all") for name in ("flights", "trains")]
+    bench.sources["trains"] = FakeSource()
+    for member in members:
+        put_record(bench.store, member)
+    assert publish_and_wait(bench, members[0]) == ""
+    admin.create_view(bench.store, "acme", "trips", "FROM flights UNION ALL FROM trains")
+    wider = (*COLUMNS, Column(name="seats", type="BIGINT"))
+    bench.sources["flights"] = FakeSource(newest=2, columns=wider)
+    bench.sources["trains"] = FakeSource(newest=2)
+    assert "View acme.trips" in publish_and_wait(bench, members[0])
+    assert all(serves(1, member)(bench.mirror.view) for member in members)
+    bench.sources["trains"].columns = wider
+    assert publish_and_wait(bench, members[0]) == ""
+    assert all(serves(3, member)(bench.mirror.view) for member in members)
 
 
 def test_source_failure_fails_epoch_and_old_epoch_keeps_serving(

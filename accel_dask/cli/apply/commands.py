@@ -76,7 +76,8 @@ FilesOption = Annotated[
 PruneOption = Annotated[
     bool,
     typer.Option(
-        "--prune", help="Delete the tenants, quotas, users and datasets that are in no file."
+        "--prune",
+        help="Delete the tenants, quotas, users, roles, datasets and views that are in no file.",
     ),
 ]
 TenantsOption = Annotated[
@@ -107,10 +108,11 @@ def apply(
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Create and change tenants, users and datasets to match YAML files.
+    """Create and change tenants, users, roles, datasets and views to match YAML files.
 
     All files are validated before anything is changed. A setting that a file omits is reset to its
-    default. Tenants, quotas, users and datasets that are in no file are deleted only with --prune.
+    default, and a grant that it omits is revoked. Tenants, quotas, users, roles, datasets and views
+    that are in no file are deleted only with --prune.
     """
     policy = Policy(
         prune=prune,
@@ -182,7 +184,7 @@ def export(
     ] = None,
     config: ConfigOption = None,
 ) -> None:
-    """Print the tenants, users and datasets as a YAML file for `accel-dask apply`.
+    """Print the tenants, users, roles, datasets and views as a YAML file for `accel-dask apply`.
 
     Secrets and settings that have their default values are omitted.
     """
@@ -284,7 +286,8 @@ def _count_by_kind(differences: Sequence[Difference]) -> str:
 
 def _deliver_tokens(plan: Plan, *, is_local: bool) -> None:
     """Save new tokens if the cluster is local. They are never printed, because CI logs output."""
-    changes = {one.record.name: one for one in plan.differences if isinstance(one.record, User)}
+    records = (one.record for one in plan.differences if one.changes_token)
+    changes = {record.name for record in records if isinstance(record, User)}
     changed = [user for user in plan.configuration.users if user.record.name in changes]
     if is_local:
         if changes:

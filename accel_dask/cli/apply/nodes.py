@@ -158,11 +158,16 @@ class Walker:
         return entries
 
     def fields(
-        self, mapping: Value | None, known: Collection[str] | None, ignored_prefix: str = ""
+        self,
+        mapping: Value | None,
+        known: Collection[str] | None,
+        ignored_prefix: str = "",
+        *,
+        with_nulls: bool = False,
     ) -> dict[str, Value]:
         """Return the entries of a mapping that are not null, and report keys that are not `known`.
 
-        If `known` is None, the caller validates the keys.
+        If `known` is None, the caller validates the keys. `with_nulls` includes the null entries.
         """
         fields = {}
         for name, value in self.entries(mapping).items():
@@ -177,6 +182,6 @@ class Walker:
             elif known is not None and name not in known:
                 hint = did_you_mean(name, known) or f". Valid fields: {', '.join(known)}."
                 self.report(place, f"Unknown field{hint}")
-            elif not value.is_null:
+            elif with_nulls or not value.is_null:
                 fields[name] = value
         return fields

@@ -12,11 +12,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from accel_dask.admin.access import sorted_grants, trimmed_sql
 from accel_dask.admin.configuration import Configuration, Declared, DeclaredUser
-from accel_dask.admin.tenants import new_token
+from accel_dask.admin.tenants import new_token, sorted_claims, sorted_roles
 from accel_dask.cli.apply import settings
 from accel_dask.cli.apply.nodes import Keys, Place, Value, Walker
 from accel_dask.cli.apply.settings import Setting, ValueType
+from accel_dask.cli.options import parse_names
 from accel_dask.config import read_file_text
 from accel_dask.connectors.connector import Connector
 from accel_dask.connectors.declaration import check_required
@@ -24,6 +26,7 @@ from accel_dask.connectors.olap.settings import OPTIONS as FALLBACK_OPTIONS
 from accel_dask.connectors.registry import connector_names, load_connector
 from accel_dask.connectors.secret_options import base_name
 from accel_dask.errors import ConfigError
+from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.datasets.dataset import Dataset, Rollup, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.ids import TenantId
@@ -54,6 +57,8 @@ class Reader(Walker):
         self._quotas: dict[TenantId, Quota | None] = {}
         self._users: list[DeclaredUser] = []
         self._datasets: list[Dataset] = []
+        self._roles: list[Role] = []
+        self._views: list[SqlView] = []
 
     def read(self, paths: Iterable[Path]) -> Configuration:
         """Read files, and the YAML files below directories. Errors are added to `errors`."""
@@ -70,13 +75,15 @@ class Reader(Walker):
             without_quota=frozenset(name for name, quota in quotas if quota is None),
             users=tuple(self._users),
             datasets=tuple(self._datasets),
+            roles=tuple(self._roles),
+            views=tuple(self._views),
         )
 
     def report_field(self, record: Declared, field: tuple[str, ...], message: object) -> None:
         """Record an error at the line that declares a field of `record`."""
         keys: Keys = ("tenants", record.tenant)
-        if isinstance(record, User):
-            keys += ("users", record.name)
+        if isinstance(record, User | Role | SqlView):
+            keys += (f"{record.KIND}s", record.name)
         elif isinstance(record, Dataset):
             names = {setting.field: name for name, setting in settings.DATASET.items()}
             keys += ("datasets", record.name)
@@ -132,6 +139,40 @@ class Reader(Walker):
         for name, dataset in self.entries(sections.get("datasets")).items():
             if self._is_first(dataset, "dataset", f"{tenant}.{name}"):
                 self._dataset(tenant, name, dataset)
+        for name, role in self.entries(sections.get("roles")).items():
+            if self._is_first(role, "role", f"{tenant}.{name}"):
+                grants = self.entries(self.fields(role, ("grants",)).get("grants"))
+                ordered = sorted_grants(self._grant(*entry) for entry in grants.items())
+                self._roles.append(Role(tenant=tenant, name=name, grants=ordered))
+        for name, view in self.entries(sections.get("views")).items():
+            if self._is_first(view, "view", f"{tenant}.{name}"):
+                self._view(tenant, name, view)
+
+    def _grant(self, table: str, value: Value) -> Grant:
+        # A key without a value is not treated as omitted, because that would grant everything.
+        fields = self.fields(value, settings.GRANT_KEYS, with_nulls=True)
+        grant = Grant(table=table)
+        if (where := fields.get("where")) is not None:
+            with self.reporting(where.place):
+                grant = replace(grant, where="" if where.is_null else where.text())
+        if (columns := fields.get("columns")) is not None:
+            with self.reporting(columns.place):
+                grant = replace(grant, columns=_names(columns))
+        masks = []
+        for column, mask in self.entries(fields.get("masks")).items():
+            with self.reporting(mask.place):
+                masks.append(
+                    Mask(column=column, expression="null" if mask.is_null else mask.text())
+                )
+        return replace(grant, masks=tuple(masks))
+
+    def _view(self, tenant: TenantId, name: str, value: Value) -> None:
+        sql = self.fields(value, ("sql",)).get("sql")
+        if sql is None:
+            self.report(value.place, "The field 'sql' is required.")
+            return
+        with self.reporting(sql.place):
+            self._views.append(SqlView(tenant=tenant, name=name, sql=trimmed_sql(sql.text())))
 
     def _values(self, fields: Mapping[str, Value], known: Mapping[str, Setting]) -> dict[str, Any]:
         """Parse the `fields` that are `known`, and return their values by the record's names."""
@@ -145,7 +186,26 @@ class Reader(Walker):
         return values
 
     def _user(self, tenant: TenantId, name: str, value: Value) -> DeclaredUser:
-        references = self.fields(value, settings.USER_KEYS)
+        # `roles:` without a value means no roles. If it were omitted, a new user would be an admin.
+        fields = self.fields(value, (*settings.USER_KEYS, *settings.USER_ACCESS), with_nulls=True)
+        references = {k: v for k, v in fields.items() if k in settings.USER_KEYS and not v.is_null}
+        user = self._user_with_token(tenant, name, value, references)
+        if (roles := fields.get("roles")) is not None:
+            with self.reporting(roles.place):
+                user = replace(user, roles=sorted_roles(_names(roles)))
+        if not fields.keys() & settings.USER_ACCESS:
+            return user
+        claims = {}
+        for claim, values in self.entries(fields.get("claims")).items():
+            with self.reporting(values.place):
+                if values.is_null:
+                    raise ConfigError("The claim has no value. Give it a value, or remove it.")
+                claims[claim] = values.texts() if values.is_list else (values.text(),)
+        return replace(user, claims=sorted_claims(claims))
+
+    def _user_with_token(
+        self, tenant: TenantId, name: str, value: Value, references: Mapping[str, Value]
+    ) -> DeclaredUser:
         if len(references) > 1:
             self.report(value.place, "Set either token_env or token_file, but not both.")
         for kind, reference in references.items():
@@ -222,6 +282,13 @@ class Reader(Walker):
         with self.reporting(place):
             check_required(connector, options)
         return SourceSpec(connector=connector.name, options=tuple(sorted(options.items())))
+
+
+def _names(value: Value) -> tuple[str, ...]:
+    """Return the names in a list or in a comma-separated string. Null has no names."""
+    if value.is_null:
+        return ()
+    return value.texts() if value.is_list else parse_names(value.text())
 
 
 def _beside(file: Path, path: str) -> Path:

@@ -47,20 +47,50 @@ def json_schema() -> Schema:
     dataset = _object(sections | _properties(Dataset, settings.DATASET), "source")
     user = _object(
         {name: {"type": "string", "description": text} for name, text in settings.USER_KEYS.items()}
+        | _user_access()
     )
+    sql = {"description": "A SELECT statement in DuckDB's dialect.", "type": "string"}
+    view = _object({"sql": sql}, "sql")
     tenant = _object(
         {
             "quota": _object(_properties(Quota, settings.QUOTA)),
             "users": _by_name(user, "The tenant's users, by name."),
+            "roles": _by_name(_role(), "The tenant's roles, by name."),
             "datasets": _by_name(dataset, "The tenant's datasets, by name."),
+            "views": _by_name(view, "The tenant's views, by name."),
         }
     )
     return {
         "$schema": "http://json-schema.org/draft-07/schema#",
-        "title": "Tenants, users and datasets of an accel-dask cluster",
+        "title": "Tenants, users, roles, datasets and views of an accel-dask cluster",
         **_object({"tenants": _by_name(tenant, "The tenants, by name.")}),
         "patternProperties": {f"^{settings.ANCHOR_PREFIX}": {}},
     }
+
+
+def _user_access() -> dict[str, Schema]:
+    value: Schema = {"type": ["string", "number", "boolean"]}
+    claim = {"type": [*value["type"], "array"], "items": value}
+    return {
+        "roles": {
+            "description": "The user's roles. If the key is omitted, a new user gets the built-in "
+            "role admin, and an existing user keeps the current roles.",
+            "type": ["array", "string", "null"],
+            "items": _SCALAR,
+        },
+        "claims": _by_name(claim, "The values that row policies read with claim(), by name."),
+    }
+
+
+def _role() -> Schema:
+    where: Schema = {"description": "The row policy, an SQL condition. Default: all rows."}
+    columns: Schema = {"description": "The readable columns. Default: all columns.", "minItems": 1}
+    grant: dict[str, Schema] = {
+        "where": where | {"type": ["string", "boolean"]},
+        "columns": columns | _TYPES[ValueType.LIST],
+        "masks": _by_name(_SCALAR, "The SQL expression that replaces each masked column."),
+    }
+    return _object({"grants": _by_name(_object(grant), "The grants, by dataset or view.")})
 
 
 def _object(properties: Mapping[str, Schema], *required: str) -> Schema:

@@ -114,12 +114,15 @@ FALLBACK: Final = _settings(
 )
 DATASET_SECTIONS: Final = ("source", "rollups", "fallback")
 """The keys of a dataset whose values are mappings."""
-TENANT_SECTIONS: Final = ("quota", "users", "datasets")
+TENANT_SECTIONS: Final = ("quota", "users", "roles", "datasets", "views")
 USER_KEYS: Final = MappingProxyType(
     {
         "token_env": "The name of an environment variable that contains the user's token.",
         "token_file": "A file that contains the user's token, relative to this file.",
     }
 )
+USER_ACCESS: Final = ("roles", "claims")
+"""The keys of a user that determine what the user can read."""
+GRANT_KEYS: Final = ("where", "columns", "masks")
 ANCHOR_PREFIX: Final = "x-"
 """Top-level keys with this prefix are ignored, so that they can define YAML anchors."""

@@ -1,4 +1,4 @@
-"""Formats tenants, users and datasets as YAML, and plans as lists of differences.
+"""Formats a configuration as YAML, and plans as lists of differences.
 
 Nothing that this module returns contains a secret.
 """
@@ -15,13 +15,30 @@ from typing import Any
 import yaml
 
 from accel_dask.admin.configuration import Declared, Difference
+from accel_dask.cli.access import describe_grant
 from accel_dask.cli.apply import settings
 from accel_dask.cli.apply.settings import Setting
 from accel_dask.cli.dataset.settings import masked
 from accel_dask.connectors.declaration import plain_secrets
 from accel_dask.connectors.secret_options import ENV_SUFFIX, VARIABLE_PREFIX
+from accel_dask.model.access.roles import Grant, Role, SqlView
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.tenant import Tenant, User
+
+
+class _Lines(str):
+    """A string that is written as a block if it has several lines, so that it stays readable."""
+
+    __slots__ = ()
+
+
+class _Dumper(yaml.SafeDumper):  # type: ignore[misc]
+    def represent_lines(self, text: _Lines) -> yaml.Node:
+        style = "|" if "\n" in text else None
+        return self.represent_scalar("tag:yaml.org,2002:str", str(text), style)
+
+
+_Dumper.add_representer(_Lines, _Dumper.represent_lines)
 
 
 def export_yaml(records: Iterable[Declared], warn: Callable[[str], None]) -> str:
@@ -35,15 +52,35 @@ def export_yaml(records: Iterable[Declared], warn: Callable[[str], None]) -> str
         if isinstance(record, Tenant):
             tenant["quota"] = _values(record.quota, settings.QUOTA)
         elif isinstance(record, User):
-            tenant.setdefault("users", {})[record.name] = {}
+            tenant.setdefault("users", {})[record.name] = _user(record)
+        elif isinstance(record, Role):
+            grants = {grant.table: _grant(grant) for grant in record.grants}
+            tenant.setdefault("roles", {})[record.name] = {"grants": grants}
+        elif isinstance(record, SqlView):
+            tenant.setdefault("views", {})[record.name] = {"sql": _Lines(record.sql)}
         else:
             tenant.setdefault("datasets", {})[record.name] = _dataset(_exportable(record, warn))
     ordered = {
         name: {key: tenant[key] for key in settings.TENANT_SECTIONS if tenant.get(key)}
         for name, tenant in tenants.items()
     }
-    text: str = yaml.safe_dump({"tenants": ordered}, sort_keys=False, width=math.inf)
+    text: str = yaml.dump({"tenants": ordered}, Dumper=_Dumper, sort_keys=False, width=math.inf)
     return text
+
+
+def _user(user: User) -> dict[str, Any]:
+    # The roles are always written, because omitting them would mean "unchanged".
+    claims = {name: values[0] if len(values) == 1 else list(values) for name, values in user.claims}
+    return {"roles": list(user.roles)} | ({"claims": claims} if claims else {})
+
+
+def _grant(grant: Grant) -> dict[str, Any]:
+    written = {
+        "where": None if grant.where is None else _Lines(grant.where),
+        "columns": None if grant.columns is None else list(grant.columns),
+        "masks": {mask.column: mask.expression for mask in grant.masks} or None,
+    }
+    return {key: value for key, value in written.items() if value is not None}
 
 
 def _values(
@@ -100,8 +137,8 @@ def _exportable(dataset: Dataset, warn: Callable[[str], None]) -> Dataset:
 
 def label(record: Declared) -> str:
     """Return the kind and name of a record, such as `dataset acme.orders`."""
-    if isinstance(record, Dataset):
-        return f"dataset {record.dataset_id}"
+    if isinstance(record, Dataset | Role | SqlView):
+        return f"{record.KIND} {record.tenant}.{record.name}"
     if isinstance(record, User):
         return f"user {record.name} of tenant {record.tenant}"
     return f"tenant {record.tenant}"
@@ -121,14 +158,13 @@ def describe(difference: Difference) -> Iterator[str]:
     yield f"{'+' if before is None else '-' if after is None else '~'} {label(difference.record)}"
     if after is None:
         return
-    if isinstance(after, User):
-        yield from ["    token: changed"] if before else []
-        return
+    if before is not None and difference.changes_token:
+        yield "    token: changed"
     keys = changed_keys(difference)
     for key in keys:
         old = f"{_shown(before, key)} -> " if before else ""
         yield f"    {key}: {old}{_shown(after, key)}"
-    if before is not None and not keys:
+    if isinstance(before, Dataset) and not keys:
         yield "    rollups: reordered"
 
 
@@ -138,7 +174,11 @@ def _flat(record: Declared | None, *, with_defaults: bool) -> dict[str, object]:
         return dict(_leaves({"quota": quota}))
     if isinstance(record, Dataset):
         return dict(_leaves(_dataset(record, with_defaults=with_defaults)))
-    return {}
+    if isinstance(record, User):
+        return dict(_leaves(_user(record)))
+    if isinstance(record, Role):
+        return {f"grants.{grant.table}": describe_grant(grant) for grant in record.grants}
+    return {"sql": record.sql} if record else {}
 
 
 def _leaves(mapping: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:
@@ -157,4 +197,6 @@ def _shown(record: Declared, key: str) -> str:
         return "***"
     if isinstance(value, list):
         return f"[{', '.join(value)}]"
+    if isinstance(record, Role | SqlView):  # Reviewers need to see the SQL as it is.
+        return str(value).replace("\n", "\n        ")
     return masked(key, value) if isinstance(value, str) else json.dumps(value)

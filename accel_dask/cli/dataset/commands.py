@@ -375,9 +375,10 @@ def dataset_delete(
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Delete a dataset and free its memory.
+    """Delete a dataset and the grants on it, and free its memory.
 
-    The data at the source is not affected.
+    The data at the source is not affected. A dataset that a view or a row policy reads cannot be
+    deleted.
     """
     dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:

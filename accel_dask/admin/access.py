@@ -1,0 +1,361 @@
+"""Manage roles, their grants, and views.
+
+Every operation computes its changes, validates the state that would result (`access_errors`), and
+writes the changes in one transaction. The transaction fails and is repeated if another command has
+changed the tenant's tables, roles or users in the meantime.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+
+from accel_dask.access.changes import (
+    MAX_REPORTED,
+    added_problems,
+    definition_with,
+    definitions_of,
+    explain,
+)
+from accel_dask.admin.changes import FieldError, check_name, failures, retry_on_conflict
+from accel_dask.admin.tenants import require_tenant
+from accel_dask.errors import ConfigError
+from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.records import commit_records
+from accel_dask.model.access.roles import BUILT_IN_ROLES, Grant, Role, SqlView, role_path, view_path
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import (
+    Change,
+    Commit,
+    Delete,
+    Put,
+    UnchangedUnder,
+    apply_commit,
+    path_of,
+    unchanged,
+)
+from accel_dask.model.datasets.dataset import Dataset
+from accel_dask.model.ids import Path, TenantId
+from accel_dask.model.names import did_you_mean, folded
+from accel_dask.model.tenant import User, tenant_path
+
+AccessError = tuple[Role | SqlView | User, FieldError]
+"""A record that would be invalid after a change, with the field and the error."""
+
+
+def create_role(store: StateStore, tenant: str, name: str, grants: Iterable[Grant] = ()) -> None:
+    """Create a role.
+
+    Raises:
+        ConfigError: If the tenant does not exist, the role exists, or the role is invalid.
+    """
+    role = Role(tenant=TenantId(tenant), name=name, grants=sorted_grants(grants))
+
+    def decide(view: ClusterView) -> Sequence[Change]:
+        require_tenant(view, tenant)
+        if view.get(role.path) is not None:
+            raise ConfigError(
+                f"Role {tenant}.{name} already exists. To change it, use `accel-dask role grant` "
+                "and `accel-dask role revoke`."
+            )
+        return [Put(role)]
+
+    change_access(store, role.tenant, f"create role {tenant}.{name}", decide)
+
+
+def drop_role(store: StateStore, tenant: str, name: str) -> None:
+    """Delete a role with its grants.
+
+    Raises:
+        ConfigError: If the role does not exist or a user has it.
+    """
+
+    def decide(view: ClusterView) -> Sequence[Change]:
+        return [Delete(find_role(view, tenant, name).path)]
+
+    change_access(store, TenantId(tenant), f"drop role {tenant}.{name}", decide)
+
+
+def grant(store: StateStore, tenant: str, role: str, granted: Grant) -> Grant | None:
+    """Give a role a grant, and return the role's previous grant on that table, which it replaces.
+
+    Raises:
+        ConfigError: If the role or the table does not exist, or the grant is invalid.
+    """
+    replaced: list[Grant | None] = []
+
+    def decide(view: ClusterView) -> Sequence[Change]:
+        before = find_role(view, tenant, role)
+        table = _find_table(view, tenant, granted.table)
+        replaced[:] = [_grant_on(before, table)]
+        grants = (*_without(before, table).grants, replace(granted, table=table))
+        return [Put(replace(before, grants=sorted_grants(grants)))]
+
+    because = f"grant {granted.table} to role {tenant}.{role}"
+    change_access(store, TenantId(tenant), because, decide)
+    return replaced[0]
+
+
+def revoke(store: StateStore, tenant: str, role: str, table: str) -> None:
+    """Remove a role's grant on a table.
+
+    Raises:
+        ConfigError: If the role does not exist or has no grant on the table.
+    """
+
+    def decide(view: ClusterView) -> Sequence[Change]:
+        before = find_role(view, tenant, role)
+        if _grant_on(before, table) is None:
+            raise ConfigError(
+                f"Role {tenant}.{role} has no grant on {table}. Run `accel-dask role show "
+                f"{tenant}.{role}` to see its grants."
+            )
+        return [Put(_without(before, table))]
+
+    change_access(store, TenantId(tenant), f"revoke {table} from role {tenant}.{role}", decide)
+
+
+def create_view(
+    store: StateStore, tenant: str, name: str, sql: str, *, may_replace: bool = True
+) -> bool:
+    """Create or replace a view, and return whether it is new. A replaced view keeps its grants.
+
+    Raises:
+        ConfigError: If the view is invalid, would make another view or a grant invalid, or exists
+            and `may_replace` is False.
+    """
+    record = SqlView(tenant=TenantId(tenant), name=name, sql=trimmed_sql(sql))
+    is_new: list[bool] = []
+
+    def decide(view: ClusterView) -> Sequence[Change]:
+        require_tenant(view, tenant)
+        is_new[:] = [view.get(record.path) is None]
+        if not is_new[0] and not may_replace:
+            raise ConfigError(f"View {tenant}.{name} already exists. To change it, add --replace.")
+        return [Put(record)]
+
+    change_access(store, record.tenant, f"define view {tenant}.{name}", decide)
+    return is_new[0]
+
+
+def drop_view(store: StateStore, tenant: str, name: str) -> None:
+    """Delete a view and the grants on it.
+
+    Raises:
+        ConfigError: If the view does not exist, or another view, a policy or a mask reads it.
+    """
+
+    def decide(view: ClusterView) -> Sequence[Change]:
+        return table_deletion(view, find_view(view, tenant, name))
+
+    change_access(store, TenantId(tenant), f"drop view {tenant}.{name}", decide)
+
+
+def table_deletion(view: ClusterView, table: Dataset | SqlView) -> Sequence[Change]:
+    """Return the changes that delete a dataset or view, and all grants on it."""
+    roles = roles_with_grant(view, table.tenant, table.name)
+    return [Delete(table.path), *(Put(_without(role, table.name)) for role in roles)]
+
+
+def roles_with_grant(view: ClusterView, tenant: str, table: str) -> list[Role]:
+    """Return the roles that have a grant on `table`."""
+    return [role for role in view.records(Role, tenant) if _grant_on(role, table)]
+
+
+def find_role(view: ClusterView, tenant: str, name: str) -> Role:
+    """Return a role, or raise `ConfigError` if it does not exist or is built in."""
+    if name in BUILT_IN_ROLES:
+        raise ConfigError(
+            f"Role {name} is built in. It reads all of a tenant's tables, has no grants and "
+            "cannot be changed. To restrict users, give them a role from `accel-dask role create`."
+        )
+    role = view.find(Role, role_path(TenantId(tenant), name))
+    if role is None:
+        raise ConfigError(
+            f"Role {tenant}.{name} does not exist. Run `accel-dask role list` to see all roles."
+        )
+    return role
+
+
+def find_view(view: ClusterView, tenant: str, name: str) -> SqlView:
+    """Return a view, or raise `ConfigError` if it does not exist."""
+    found = view.find(SqlView, view_path(TenantId(tenant), name))
+    if found is None:
+        raise ConfigError(
+            f"View {tenant}.{name} does not exist. Run `accel-dask view list` to see all views."
+        )
+    return found
+
+
+def sorted_grants(grants: Iterable[Grant]) -> tuple[Grant, ...]:
+    """Return `grants` and their masks in the order in which they are stored."""
+    ordered = (
+        replace(one, masks=tuple(sorted(one.masks, key=lambda mask: mask.column))) for one in grants
+    )
+    return tuple(sorted(ordered, key=lambda one: one.table))
+
+
+def trimmed_sql(sql: str) -> str:
+    """Return a view's statement without surrounding white space and a final semicolon."""
+    return sql.lstrip().rstrip("; \t\r\n")
+
+
+def _find_table(view: ClusterView, tenant: str, name: str) -> str:
+    """Return the name of a dataset or view as it was declared."""
+    tables = _table_names(view, tenant)
+    found = next((table for table in tables if folded(table) == folded(name)), None)
+    if found is None:
+        hint = did_you_mean(name, tables) or ". Run `accel-dask dataset list` to see all datasets."
+        raise ConfigError(f"Tenant {tenant} has no dataset or view {name!r}{hint}")
+    return found
+
+
+def _table_names(view: ClusterView, tenant: str) -> tuple[str, ...]:
+    return (*view.names(Dataset, tenant), *view.names(SqlView, tenant))
+
+
+def _grant_on(role: Role, table: str) -> Grant | None:
+    return next((one for one in role.grants if folded(one.table) == folded(table)), None)
+
+
+def _without(role: Role, table: str) -> Role:
+    others = tuple(one for one in role.grants if folded(one.table) != folded(table))
+    return replace(role, grants=others)
+
+
+def change_access(
+    store: StateStore,
+    tenant: TenantId,
+    because: str,
+    decide: Callable[[ClusterView], Sequence[Change]],
+) -> None:
+    """Validate and write the changes that `decide` computes, and repeat after a concurrent change.
+
+    `because` describes the change in the imperative, such as `drop role acme.eu`.
+
+    Raises:
+        ConfigError: If a role, view or user would be invalid afterwards.
+    """
+
+    def attempt(view: ClusterView) -> None:
+        changes = decide(view)
+        commit = Commit(
+            requirements=(
+                unchanged(view, tenant_path(tenant)),
+                *(
+                    UnchangedUnder((k.KIND, tenant), view.revision)
+                    for k in (Dataset, SqlView, Role)
+                ),
+                UnchangedUnder((User.KIND,), view.revision),
+            ),
+            changes=(*changes, *deletion_markers(view, changes)),
+            because=because,
+        )
+        errors = islice(access_errors(view, apply_commit(view, commit), tenant), MAX_REPORTED)
+        if reasons := " ".join(str(error) for _, (_, error) in errors):
+            raise ConfigError(f"Cannot {because}. {reasons}")
+        commit_records(store, commit, idempotent=True)
+
+    retry_on_conflict(store, attempt)
+
+
+def deletion_markers(view: ClusterView, changes: Sequence[Change]) -> list[Put]:
+    """Return a rewrite of each tenant from which `changes` delete a dataset, view or role.
+
+    etcd can compare a range of keys for writes, but not for deletions. A command that adds a
+    reference to a table or role therefore requires that the tenant's record is unchanged, and
+    a deletion rewrites that record. The caller must require the same.
+    """
+    kinds = {Dataset.KIND, SqlView.KIND, Role.KIND}
+    deleted = (change.path for change in changes if isinstance(change, Delete))
+    paths: set[Path] = {tenant_path(TenantId(path[1])) for path in deleted if path[0] in kinds}
+    entries = map(view.get, sorted(paths - set(map(path_of, changes))))
+    return [Put(entry.record) for entry in entries if entry is not None]
+
+
+def access_errors(
+    before: ClusterView, after: ClusterView, tenant: TenantId
+) -> Iterator[AccessError]:
+    """Yield the errors that a change adds to the tenant's roles and views, and to their users."""
+    old, new = definitions_of(before, tenant), definitions_of(after, tenant)
+    malformed = list(_malformed(before, after, tenant))
+    yield from malformed
+    reported = {(record.path, field) for record, (field, _) in malformed}
+    for problem in added_problems(before, after, tenant):
+        record: Role | SqlView
+        field: tuple[str, ...]
+        if problem.kind == Role.KIND:
+            record, field = new.roles[problem.name], ("grants", problem.table)
+            remedy = " Change or revoke that grant first."
+        else:
+            record, field = new.views[problem.name], ("sql",)
+            remedy = " Change or drop that view first."
+        is_unchanged = definition_with(old, problem) == definition_with(new, problem)
+        if reported.isdisjoint({(record.path, field), (record.path, ())}):
+            message = explain(tenant, problem) + (remedy if is_unchanged else "")
+            yield record, (field, ConfigError(message))
+    if dropped := old.roles.keys() - new.roles.keys():
+        for user in (user for user in after.records(User) if user.tenant == tenant):
+            for role in sorted(dropped.intersection(user.roles)):
+                message = (
+                    f"User {user.name} still has role {tenant}.{role}. Give the user other roles "
+                    f"first, for example with `accel-dask user set {user.name} --no-roles`."
+                )
+                yield user, (("roles",), ConfigError(message))
+
+
+def _malformed(before: ClusterView, after: ClusterView, tenant: TenantId) -> Iterator[AccessError]:
+    """Yield the errors in new and changed definitions that are found without parsing SQL."""
+    for view in after.records(SqlView, tenant):
+        if before.get(view.path) is None:
+            for error in failures([((), partial(_check_view_name, after, view))]):
+                yield view, error
+    for role in after.records(Role, tenant):
+        if before.find(Role, role.path) != role:
+            grants = ((("grants", g.table), partial(_check_grant, role, g)) for g in role.grants)
+            for error in failures([((), partial(_check_role_name, role.name)), *grants]):
+                yield role, error
+
+
+def _check_role_name(name: str) -> None:
+    check_name("role", name)
+    if folded(name) in BUILT_IN_ROLES:
+        raise ConfigError(f"{name!r} is reserved for a built-in role. Choose another name.")
+
+
+def _check_view_name(view: ClusterView, record: SqlView) -> None:
+    check_name("view", record.name)
+    check_table_name(view, record)
+
+
+def check_table_name(view: ClusterView, table: Dataset | SqlView) -> None:
+    """Raise `ConfigError` if another dataset or view of the tenant has the name of `table`."""
+    for kind in (Dataset, SqlView):
+        for name in view.names(kind, table.tenant):
+            if folded(name) == folded(table.name) and (kind.KIND, name) != (table.KIND, table.name):
+                why = "" if name == table.name else " because names in SQL are case-insensitive"
+                raise ConfigError(
+                    f"{table.KIND.capitalize()} {table.tenant}.{table.name} conflicts with "
+                    f"{kind.KIND} {table.tenant}.{name}{why}. Choose another name."
+                )
+
+
+def _check_grant(role: Role, checked: Grant) -> None:
+    subject = f"The grant of role {role.tenant}.{role.name} on {checked.table}"
+    if sum(folded(one.table) == folded(checked.table) for one in role.grants) > 1:
+        raise ConfigError(f"{subject} is declared twice. A role has one grant for each table.")
+    # An empty value is probably an unset variable, and must not be taken to mean everything.
+    if checked.where is not None and not checked.where.strip():
+        raise ConfigError(f"{subject} has an empty condition. To grant all rows, omit it.")
+    if checked.columns == ():
+        raise ConfigError(f"{subject} has an empty column list. To grant all columns, omit it.")
+    masks = Counter(folded(mask.column) for mask in checked.masks)
+    for mask in checked.masks:
+        if masks[folded(mask.column)] > 1 or not mask.expression.strip():
+            raise ConfigError(
+                f"{subject} must have exactly one expression to mask column {mask.column}. To "
+                "hide the values entirely, use the expression `null`."
+            )

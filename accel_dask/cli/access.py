@@ -1,0 +1,278 @@
+"""The `role` and `view` commands."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+from rich.table import Table
+
+from accel_dask import admin
+from accel_dask.admin.access import find_role, find_view, roles_with_grant
+from accel_dask.admin.tenants import require_tenant
+from accel_dask.cli import connection
+from accel_dask.cli.options import (
+    ConfigOption,
+    JsonOption,
+    YesOption,
+    parse_key_value,
+    parse_names,
+    parse_qualified_name,
+)
+from accel_dask.cli.terminal import confirm, console, examples, listed, print_json
+from accel_dask.config import read_file_text
+from accel_dask.errors import ConfigError
+from accel_dask.metastore.records import read_view
+from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.tenant import User
+
+roles = typer.Typer(
+    help="Manage roles, which limit users to certain tables, rows and columns.",
+    no_args_is_help=True,
+)
+views = typer.Typer(help="Manage views: named queries that can be granted.", no_args_is_help=True)
+
+RoleArgument = Annotated[str, typer.Argument(help="Role name, as TENANT.ROLE.")]
+ViewArgument = Annotated[str, typer.Argument(help="View name, as TENANT.VIEW.")]
+TableArgument = Annotated[str, typer.Argument(help="A dataset or view of the role's tenant.")]
+TenantOption = Annotated[str | None, typer.Option(help="List only this tenant.")]
+
+
+def describe_grant(grant: Grant) -> str:
+    """Return a line that states which rows, columns and values a grant includes."""
+    parts = ["all rows" if grant.where is None else f"rows where {grant.where}"]
+    parts.append("all columns" if grant.columns is None else f"columns {', '.join(grant.columns)}")
+    parts += [f"{mask.column} masked as {mask.expression}" for mask in grant.masks]
+    return "; ".join(parts)
+
+
+@roles.command("create", epilog=examples("accel-dask role create acme.eu"))
+def role_create(role: RoleArgument, config: ConfigOption = None) -> None:
+    """Create a role. It can read nothing until it is given a grant."""
+    with connection.cluster_store(config) as store:
+        admin.create_role(store, *parse_qualified_name("role", role))
+    console.print(
+        f"Created role {role}. To let it read a table: accel-dask role grant {role} TABLE"
+    )
+
+
+@roles.command("drop", epilog=examples("accel-dask role drop acme.eu --yes"))
+def role_drop(role: RoleArgument, yes: YesOption = False, config: ConfigOption = None) -> None:
+    """Delete a role with its grants. A role that users have cannot be dropped."""
+    tenant, name = parse_qualified_name("role", role)
+    with connection.cluster_store(config) as store:
+        tables = [grant.table for grant in find_role(read_view(store), tenant, name).grants]
+        confirm(f"Drop role {role} and its grants ({listed(tables)})?", yes)
+        admin.drop_role(store, tenant, name)
+    console.print(f"Dropped role {role}.")
+
+
+@roles.command(
+    "grant",
+    epilog=examples(
+        "accel-dask role grant acme.eu products",
+        "accel-dask role grant acme.eu orders --where \"region = 'EU'\" --mask email=null",
+        "accel-dask role grant acme.customer orders --columns day,amount \\",
+        "    --where \"customer_id = claim('customer')\"",
+    ),
+)
+def role_grant(
+    role: RoleArgument,
+    table: TableArgument,
+    where: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="The row policy: an SQL condition, which can call claim('NAME') and read other "
+            "datasets in subqueries. Default: all rows."
+        ),
+    ] = None,
+    columns: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Comma-separated columns that the role can read. Default: all columns, "
+            "including any that are added later."
+        ),
+    ] = None,
+    masks: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--mask",
+            metavar="COLUMN=EXPRESSION",
+            help="Show the value of an SQL expression in place of a column. Can be repeated.",
+        ),
+    ] = None,
+    config: ConfigOption = None,
+) -> None:
+    """Let a role read a dataset or view, or some of its rows and columns.
+
+    The grant replaces the role's previous grant on the same table, including its row policy and
+    masks. It takes effect immediately, also for users who are already connected.
+    """
+    tenant, name = parse_qualified_name("role", role)
+    if where and len(where) > 1:  # An ordinary option would silently ignore all but the last.
+        raise ConfigError("A grant has only one --where. Combine the conditions with AND or OR.")
+    grant = Grant(
+        table=table.removeprefix(f"{tenant}."),
+        columns=parse_names(",".join(columns)) if columns else None,
+        where=where[0] if where else None,
+        masks=tuple(
+            Mask(column=column.strip(), expression=expression.strip())
+            for column, expression in map(parse_key_value, masks or ())
+        ),
+    )
+    with connection.cluster_store(config) as store:
+        replaced = admin.grant(store, tenant, name, grant)
+    console.print(f"Granted {grant.table} to role {role}: {describe_grant(grant)}")
+    if replaced is not None:
+        console.print(f"This replaces the previous grant: {describe_grant(replaced)}")
+
+
+@roles.command("revoke", epilog=examples("accel-dask role revoke acme.eu orders"))
+def role_revoke(role: RoleArgument, table: TableArgument, config: ConfigOption = None) -> None:
+    """Remove a role's grant on a dataset or view.
+
+    The change takes effect immediately, also for users who are already connected.
+    """
+    tenant, name = parse_qualified_name("role", role)
+    table = table.removeprefix(f"{tenant}.")
+    with connection.cluster_store(config) as store:
+        admin.revoke(store, tenant, name, table)
+    console.print(f"Revoked {table} from role {role}.")
+
+
+@roles.command("list", epilog=examples("accel-dask role list --tenant acme"))
+def role_list(
+    tenant: TenantOption = None, as_json: JsonOption = False, config: ConfigOption = None
+) -> None:
+    """List the roles. The built-in roles admin and reader are not listed."""
+    view, under = _read(config, tenant)
+    found = list(view.records(Role, *under))
+    if as_json:
+        print_json([_role_json(view, role) for role in found])
+        return
+    table = Table("role", "tables", "users")
+    for role in found:
+        tables = [grant.table for grant in role.grants]
+        table.add_row(f"{role.tenant}.{role.name}", listed(tables), listed(_users(view, role)))
+    missing = "No roles exist. Create one with `accel-dask role create TENANT.ROLE`."
+    console.print(table if found else missing)
+
+
+@roles.command("show", epilog=examples("accel-dask role show acme.eu"))
+def role_show(role: RoleArgument, as_json: JsonOption = False, config: ConfigOption = None) -> None:
+    """Show a role's grants and users."""
+    view, _ = _read(config)
+    found = find_role(view, *parse_qualified_name("role", role))
+    if as_json:
+        print_json(_role_json(view, found))
+        return
+    table = Table("table", "rows", "columns", "masks")
+    for grant in found.grants:
+        masks = "\n".join(f"{mask.column}={mask.expression}" for mask in grant.masks)
+        table.add_row(grant.table, grant.where or "all", ", ".join(grant.columns or ["all"]), masks)
+    console.print(table if found.grants else f"Role {role} has no grants.")
+    console.print(f"Users: {', '.join(_users(view, found)) or 'none'}")
+
+
+@views.command(
+    "create",
+    epilog=examples(
+        "accel-dask view create acme.big_orders 'SELECT * FROM orders WHERE amount > 100'",
+        "accel-dask view create acme.big_orders --file big_orders.sql --replace",
+    ),
+)
+def view_create(
+    name: ViewArgument,
+    sql: Annotated[
+        str | None,
+        typer.Argument(help="A SELECT statement in DuckDB's dialect, or - for standard input."),
+    ] = None,
+    file: Annotated[
+        Path | None, typer.Option("--file", "-f", help="File that contains the statement.")
+    ] = None,
+    is_replacing: Annotated[
+        bool, typer.Option("--replace", help="If the view exists, replace it and keep its grants.")
+    ] = False,
+    config: ConfigOption = None,
+) -> None:
+    """Create a view on a tenant's datasets and other views.
+
+    A role with a grant on the view can read it without grants on the tables that it reads.
+    """
+    tenant, view = parse_qualified_name("view", name)
+    if (sql is None) == (file is None):
+        raise ConfigError("Specify the view's statement either as an argument or with --file.")
+    if sql is None:
+        sql = read_file_text(str(file), "the view's statement")
+    elif sql == "-":
+        sql = sys.stdin.read()
+    with connection.cluster_store(config) as store:
+        is_new = admin.create_view(store, tenant, view, sql, may_replace=is_replacing)
+    console.print(f"{'Created' if is_new else 'Replaced'} view {name}.")
+
+
+@views.command("drop", epilog=examples("accel-dask view drop acme.big_orders --yes"))
+def view_drop(name: ViewArgument, yes: YesOption = False, config: ConfigOption = None) -> None:
+    """Delete a view and the grants on it. A view that other definitions read cannot be dropped."""
+    tenant, view_name = parse_qualified_name("view", name)
+    with connection.cluster_store(config) as store:
+        view = read_view(store)
+        granted = _granted_to(view, find_view(view, tenant, view_name))
+        confirm(f"Drop view {name} and the grants on it (roles: {listed(granted)})?", yes)
+        admin.drop_view(store, tenant, view_name)
+    console.print(f"Dropped view {name}.")
+
+
+@views.command("list", epilog=examples("accel-dask view list --tenant acme"))
+def view_list(
+    tenant: TenantOption = None, as_json: JsonOption = False, config: ConfigOption = None
+) -> None:
+    """List the views."""
+    view, under = _read(config, tenant)
+    found = list(view.records(SqlView, *under))
+    if as_json:
+        print_json([_view_json(view, one) for one in found])
+        return
+    table = Table("view", "granted to")
+    for one in found:
+        table.add_row(f"{one.tenant}.{one.name}", listed(_granted_to(view, one)))
+    missing = "No views exist. Create one with `accel-dask view create TENANT.VIEW SQL`."
+    console.print(table if found else missing)
+
+
+@views.command("show", epilog=examples("accel-dask view show acme.big_orders"))
+def view_show(name: ViewArgument, as_json: JsonOption = False, config: ConfigOption = None) -> None:
+    """Print a view's statement."""
+    view, _ = _read(config)
+    found = find_view(view, *parse_qualified_name("view", name))
+    if as_json:
+        print_json(_view_json(view, found))
+    else:
+        console.print(found.sql)
+
+
+def _read(config: Path | None, tenant: str | None = None) -> tuple[ClusterView, tuple[str, ...]]:
+    """Return the cluster's records, and the path prefix that selects those of `tenant`."""
+    with connection.cluster_store(config) as store:
+        view = read_view(store)
+    return view, () if tenant is None else (require_tenant(view, tenant).tenant,)
+
+
+def _users(view: ClusterView, role: Role) -> list[str]:
+    return [u.name for u in view.records(User) if u.tenant == role.tenant and role.name in u.roles]
+
+
+def _granted_to(view: ClusterView, table: SqlView) -> list[str]:
+    return [role.name for role in roles_with_grant(view, table.tenant, table.name)]
+
+
+def _role_json(view: ClusterView, role: Role) -> dict[str, Any]:
+    return asdict(role) | {"users": _users(view, role)}
+
+
+def _view_json(view: ClusterView, table: SqlView) -> dict[str, Any]:
+    return asdict(table) | {"roles": _granted_to(view, table)}

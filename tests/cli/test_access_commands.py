@@ -1,0 +1,274 @@
+"""The administration of roles, grants, views and users' roles, against an in-memory metastore."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+import pytest
+import typer
+from memory_store import MemoryStore
+from simulated_world import COLUMNS, World, make_dataset
+from typer.testing import CliRunner
+
+from accel_dask import admin
+from accel_dask.access import check
+from accel_dask.access.changes import column_error
+from accel_dask.admin.access import find_role
+from accel_dask.cli import access, connection, tenants
+from accel_dask.errors import ConfigError, SchemaIncompatible
+from accel_dask.metastore.base import Transaction
+from accel_dask.metastore.keys import key_of
+from accel_dask.metastore.records import put_record, read_view
+from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.tenant import User, hash_token, user_path
+from accel_dask.model.verifiers import verifiers_of
+
+ACME = TenantId("acme")
+FLIGHTS, DAYS = DatasetId(ACME, "flights"), DatasetId(ACME, "days")
+ON_DAYS = Grant(table="flights", where="day IN (SELECT d.day FROM days d)")
+APP = typer.Typer()  # Building all commands for every call would take most of the tests' time.
+APP.add_typer(access.roles, name="role")
+APP.add_typer(access.views, name="view")
+APP.add_typer(tenants.users, name="user")
+
+
+class Store(MemoryStore):
+    """A metastore that can run a concurrent change just before the next commit."""
+
+    race: Callable[[], object] | None = None
+
+    def commit(self, transaction: Transaction) -> int:
+        race, self.race = self.race, None
+        if race is not None:
+            race()
+        return super().commit(transaction)
+
+    def grants(self) -> tuple[Grant, ...]:
+        return find_role(read_view(self), "acme", "eu").grants
+
+    def user(self) -> User:
+        (user,) = read_view(self).records(User)
+        return user
+
+
+@pytest.fixture(scope="module")
+def world() -> World:
+    """Return a cluster that serves `flights` and `days`, and retains an epoch of `flights`."""
+    world, flights, days = World().begin(), make_dataset(retain_epochs=1), make_dataset(name="days")
+    world.declare(flights, days)
+    for number, dataset in enumerate((days, flights, flights), 1):
+        world.publish(dataset, [f"s{number}"], number)
+        world.settle()
+    return world
+
+
+@pytest.fixture
+def store(world: World, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
+    with Store() as store:
+        for entry in world.view.entries.values():
+            put_record(store, entry.record)
+        put_record(store, Role(tenant=ACME, name="eu"))
+        monkeypatch.setattr(connection, "cluster_store", lambda _: nullcontext(store))
+        monkeypatch.setenv("ACCEL_CONFIG", "elsewhere.toml")
+        yield store
+
+
+def run(*arguments: str) -> str:
+    done = CliRunner().invoke(APP, arguments, catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+    return done.output
+
+
+def test_a_second_grant_replaces_the_first(store: Store) -> None:
+    options = ("--where", "delay > 0", "--columns", "day", "--columns", "delay")
+    run("role", "grant", "acme.eu", "acme.FLIGHTS", *options, "--mask", "delay=if(delay=1, 0, 2)")
+    masks = (Mask(column="delay", expression="if(delay=1, 0, 2)"),)
+    assert store.grants() == (
+        Grant(table="flights", where="delay > 0", columns=("day", "delay"), masks=masks),
+    )
+    assert "delay > 0" in run("role", "show", "acme.eu")
+    assert "previous grant: rows where delay > 0" in run("role", "grant", "acme.eu", "flights")
+    assert store.grants() == (Grant(table="flights"),)
+    run("role", "revoke", "acme.eu", "Flights")
+    assert store.grants() == ()
+    run("role", "drop", "acme.eu", "--yes")
+    assert json.loads(run("role", "list", "--json")) == []
+
+
+@pytest.mark.parametrize(
+    ("command", "named"),
+    [
+        ("role|create|acme.eu", "exists"),
+        ("role|create|acme.Admin", "reserved"),
+        ("role|create|globex.eu", "globex"),
+        ("role|grant|acme.reader|flights", "built in"),
+        ("role|grant|acme.eu|flight", "'flights'"),
+        ("role|grant|acme.eu|flights|--where|", "empty"),
+        ("role|grant|acme.eu|flights|--where|true|--where|false", "--where"),
+        ("role|grant|acme.eu|flights|--where|dely > 0", "dely"),
+        ("role|grant|acme.eu|flights|--columns|", "empty"),
+        ("role|grant|acme.eu|flights|--columns|dely", "dely"),
+        ("role|grant|acme.eu|flights|--mask|dely=null", "dely"),
+        ("role|grant|acme.eu|flights|--mask|delay=", "delay"),
+        ("role|grant|acme.eu|flights|--mask|delay=1|--mask|DELAY=2", "exactly one"),
+        ("role|revoke|acme.eu|flights", "no grant"),
+        ("view|create|acme.flights|SELECT 1", "dataset acme.flights"),
+        ("view|create|acme.Flights|SELECT 1", "dataset acme.flights"),
+        ("view|create|acme.late|SELECT dely FROM flights", "dely"),
+        ("view|create|acme.late|FROM late", "late"),
+        ("view|create|acme.late", "--file"),
+        ("user|create|ann|--role|us", "'us'"),
+        ("user|set|nobody|--role|eu", "nobody"),
+    ],
+)
+def test_an_invalid_command_changes_nothing(store: Store, command: str, named: str) -> None:
+    revision = read_view(store).revision
+    with pytest.raises(ConfigError, match=named):
+        run(*command.split("|"))
+    assert read_view(store).revision == revision
+
+
+def test_a_view_is_replaced_only_if_its_grants_stay_valid(store: Store, tmp_path: Path) -> None:
+    file = tmp_path / "late.sql"
+    file.write_text("SELECT * FROM flights\nWHERE delay > 0;\n")
+    run("view", "create", "acme.late", "--file", str(file))
+    assert run("view", "show", "acme.late") == "SELECT * FROM flights\nWHERE delay > 0\n"
+    run("role", "grant", "acme.eu", "late", "--where", "delay < 9")
+    with pytest.raises(ConfigError, match="--replace"):
+        run("view", "create", "acme.late", "FROM flights")
+    with pytest.raises(ConfigError, match=r"role acme\.eu on late"):
+        run("view", "create", "acme.late", "SELECT day FROM flights", "--replace")
+    run("view", "create", "acme.late", "FROM flights", "--replace")
+    assert json.loads(run("view", "list", "--json")) == [
+        {"tenant": "acme", "name": "late", "sql": "FROM flights", "roles": ["eu"]}
+    ]
+    with pytest.raises(ConfigError, match=r"view acme\.late"):
+        admin.create_dataset(store, make_dataset(name="LATE"))
+
+
+def test_a_table_is_deleted_with_its_grants_unless_a_definition_reads_it(store: Store) -> None:
+    admin.create_view(store, "acme", "late", "FROM flights WHERE delay > 0")
+    for grant in (ON_DAYS, Grant(table="late")):
+        admin.grant(store, "acme", "eu", grant)
+    with pytest.raises(ConfigError, match=r"role acme\.eu on flights"):
+        admin.delete_dataset(store, DAYS)
+    with pytest.raises(ConfigError, match=r"View acme\.late"):
+        admin.delete_dataset(store, FLIGHTS)
+    run("view", "drop", "acme.late", "--yes")
+    assert store.grants() == (ON_DAYS,)
+    revision = read_view(store).revision
+    admin.delete_dataset(store, FLIGHTS)
+    assert (store.grants(), read_view(store).revision) == ((), revision + 1)
+
+
+def test_an_invalid_definition_blocks_only_changes_that_concern_it(store: Store) -> None:
+    put_record(store, SqlView(tenant=ACME, name="broken", sql="SELECT gone FROM days"))
+    admin.grant(store, "acme", "eu", Grant(table="flights"))
+    assert column_error(read_view(store), ACME, {"days": COLUMNS[:1]}) is None
+    with pytest.raises(ConfigError, match="lost"):
+        admin.create_view(store, "acme", "broken", "SELECT lost FROM days")
+    with pytest.raises(ConfigError, match="broken"):
+        admin.delete_dataset(store, DAYS)
+
+
+def test_user_set_changes_roles_and_claims_but_not_the_token(store: Store) -> None:
+    claims = ("--claim", "regions=EU", "--claim", "regions=a=b", "--claim", "customer=7")
+    token = run("user", "create", "ann", "--role", "eu", *claims).split()[-1]
+    (listed,) = json.loads(run("user", "list", "--json"))
+    assert listed["roles"] == ["eu"]
+    assert listed["claims"] == {"customer": ["7"], "regions": ["EU", "a=b"]}
+    run("user", "set", "ann", "--claim", "shop=1", "--remove-claim", "regions")
+    assert store.user().claims == (("customer", ("7",)), ("shop", ("1",)))
+    with pytest.raises(ConfigError, match="User ann"):
+        admin.drop_role(store, "acme", "eu")
+    run("user", "set", "ann", "--no-roles")
+    assert (store.user().roles, store.user().token_hashes(0)) == ((), (hash_token(token),))
+    admin.create_user(store, "ann", "acme")
+    assert store.user().roles == (), "replacing a user does not make the user an administrator"
+
+
+def test_a_deleted_tenant_has_no_roles_and_no_views(store: Store) -> None:
+    admin.create_view(store, "acme", "late", "FROM flights")
+    store.race = lambda: admin.create_role(store, "acme", "us")
+    admin.delete_tenant(store, "acme")
+    assert read_view(store).of(Role) + read_view(store).of(SqlView) == ()
+
+
+Command = Callable[[Store], object]
+CONFLICTS: dict[str, tuple[Command, Command]] = {
+    "policy": (
+        lambda store: admin.grant(store, "acme", "eu", ON_DAYS),
+        lambda store: admin.delete_dataset(store, DAYS),
+    ),
+    "view": (
+        lambda store: admin.create_view(store, "acme", "late", "FROM flights"),
+        lambda store: admin.delete_dataset(store, FLIGHTS),
+    ),
+    "name": (
+        lambda store: admin.create_view(store, "acme", "late", "FROM flights"),
+        lambda store: admin.create_dataset(store, make_dataset(name="Late")),
+    ),
+    "user": (
+        lambda store: admin.create_user(store, "ann", "acme", roles=["eu"]),
+        lambda store: admin.drop_role(store, "acme", "eu"),
+    ),
+}
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("conflict", CONFLICTS)
+def test_the_later_of_two_conflicting_commands_fails(
+    store: Store, conflict: str, order: int
+) -> None:
+    first, second = CONFLICTS[conflict][::order]
+    finished = []
+    store.race = lambda: finished.append(first(store))
+    with pytest.raises(ConfigError):
+        second(store)
+    assert finished
+
+
+def test_concurrent_changes_of_a_role_are_both_kept(store: Store) -> None:
+    admin.grant(store, "acme", "eu", Grant(table="days"))
+    store.race = lambda: admin.revoke(store, "acme", "eu", "days")
+    admin.grant(store, "acme", "eu", Grant(table="flights"))
+    assert store.grants() == (Grant(table="flights"),)
+
+
+def test_rollback_to_an_epoch_without_a_masked_column_fails(store: Store) -> None:
+    earlier, _ = read_view(store).epochs_of(FLIGHTS)
+    put_record(store, replace(earlier, columns=COLUMNS[:1]))
+    run("role", "grant", "acme.eu", "flights", "--mask", "delay=null")
+    with pytest.raises(SchemaIncompatible, match=r"role acme\.eu on flights"):
+        admin.roll_back(store, FLIGHTS)
+    assert read_view(store).serving(FLIGHTS).epoch == 2
+    admin.revoke(store, "acme", "eu", "flights")
+    assert [epoch.number for epoch in admin.roll_back(store, FLIGHTS)] == [1]
+
+
+def test_no_sql_is_checked_without_definitions_or_changed_columns(
+    store: Store, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(check, "find_problems", lambda *_: pytest.fail("checked"))
+    assert column_error(world.view, ACME, {"flights": COLUMNS[:1]}) is None
+    assert column_error(read_view(store), ACME, {"flights": COLUMNS, "days": None}) is None
+
+
+def test_a_gateway_from_before_roles_can_match_only_an_administrator(store: Store) -> None:
+    """Such a gateway compares the stored hashes and verifiers directly."""
+    tokens = [admin.create_user(store, "ann", "acme")]
+    for roles in (["eu"], ["admin", "eu"], ["reader"], [], ["admin"]):
+        admin.change_user(store, "ann", roles=roles)
+        tokens.append(admin.rotate_token(store, "ann", keep_old_seconds=3600))
+        expected = {hash_token(token): verifiers_of("ann", token) for token in tokens}
+        assert store.user().token_verifiers(0) == expected
+        stored = store.get(key_of(user_path("ann"))).value.decode()
+        for sha256, verifiers in expected.items():
+            for value in (sha256, *msgspec.to_builtins(verifiers).values()):
+                assert (f'"{value}' in stored) == ("admin" in roles)
