@@ -27,6 +27,8 @@ PAGES = [
     *sorted((DOCS / "explanation").glob("*.md")),
     BACK_UP,
 ]
+SLOW = {"restrict-access"}
+"""The pages that run too many commands for `make test`."""
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 Seen = list[tuple[Block, str]]
 
@@ -93,7 +95,11 @@ def test_the_scheduler_has_the_metrics_that_are_documented(tutorial: tuple[Reade
     assert served == {metric.name for metric in scheduler_metrics()}
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.parametrize(
+    "page",
+    [pytest.param(page, marks=[pytest.mark.slow] * (page.stem in SLOW)) for page in PAGES],
+    ids=lambda page: page.stem,
+)
 def test_blocks_of_page_run(tutorial: tuple[Reader, Seen], page: Path) -> None:
     reader, _ = tutorial
     for _, printed in reader.work_through(page):
