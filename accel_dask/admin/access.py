@@ -20,11 +20,10 @@ from accel_dask.access.changes import (
     definitions_of,
     explain,
 )
-from accel_dask.admin.changes import FieldError, check_name, failures, retry_on_conflict
+from accel_dask.admin.changes import FieldError, change_several, check_name, failures
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
-from accel_dask.metastore.records import commit_records
 from accel_dask.model.access.roles import BUILT_IN_ROLES, Grant, Role, SqlView, role_path, view_path
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import (
@@ -240,7 +239,7 @@ def change_access(
         ConfigError: If a role, view or user would be invalid afterwards.
     """
 
-    def attempt(view: ClusterView) -> None:
+    def checked(view: ClusterView) -> Commit:
         changes = decide(view)
         commit = Commit(
             requirements=(
@@ -257,9 +256,9 @@ def change_access(
         errors = islice(access_errors(view, apply_commit(view, commit), tenant), MAX_REPORTED)
         if reasons := " ".join(str(error) for _, (_, error) in errors):
             raise ConfigError(f"Cannot {because}. {reasons}")
-        commit_records(store, commit, idempotent=True)
+        return commit
 
-    retry_on_conflict(store, attempt)
+    change_several(store, checked)
 
 
 def deletion_markers(view: ClusterView, changes: Sequence[Change]) -> list[Put]:

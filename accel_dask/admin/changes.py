@@ -40,6 +40,13 @@ def change(store: StateStore, because: str, decide: Callable[[ClusterView], Deci
     return retry_on_conflict(store, attempt)
 
 
+def change_several(store: StateStore, decide: Callable[[ClusterView], Commit]) -> Revision:
+    """Apply the commit that `decide` computes. Conflicts are handled as in `change`."""
+    return retry_on_conflict(
+        store, lambda view: commit_records(store, decide(view), idempotent=True)
+    )
+
+
 def retry_on_conflict(store: StateStore, attempt: Callable[[ClusterView], T]) -> T:
     """Call `attempt` with the latest cluster view, and retry if it raises `CommitConflict`.
 
