@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from accel_dask.errors import SchemaIncompatible
-from accel_dask.model.access.roles import Grant, Role, SqlView, TenantAccess
+from accel_dask.model.access.roles import NO_DEFINITIONS, Grant, Role, SqlView, TenantAccess
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.datasets.snapshot import Column
@@ -33,6 +33,12 @@ def definitions_of(view: ClusterView, tenant: TenantId) -> TenantAccess:
 
 def has_definitions(view: ClusterView, tenant: TenantId) -> bool:
     return bool(view.names(Role, tenant) or view.names(SqlView, tenant))
+
+
+def current_problems(view: ClusterView, tenant: TenantId) -> list[Problem]:
+    """Return the problems of the tenant's definitions with the columns that are being served."""
+    definitions, served = definitions_of(view, tenant), _served_columns(view, tenant)
+    return _added(tenant, NO_DEFINITIONS, {}, definitions, served)
 
 
 def added_problems(before: ClusterView, after: ClusterView, tenant: TenantId) -> list[Problem]:

@@ -144,7 +144,7 @@ def drop_view(store: StateStore, tenant: str, name: str) -> None:
     """Delete a view and the grants on it.
 
     Raises:
-        ConfigError: If the view does not exist, or another view, a policy or a mask reads it.
+        ConfigError: If the view does not exist, or another view reads it.
     """
 
     def decide(view: ClusterView) -> Sequence[Change]:

@@ -367,7 +367,7 @@ def delete_dataset(store: StateStore, dataset: DatasetId) -> None:
     The data at the source is not affected.
 
     Raises:
-        ConfigError: If the dataset does not exist, or a view, a policy or a mask reads it.
+        ConfigError: If the dataset does not exist, or a view or a row policy reads it.
     """
     change_access(
         store,

@@ -11,6 +11,7 @@ import typer
 from rich.table import Table
 
 from accel_dask import admin
+from accel_dask.access.changes import current_problems
 from accel_dask.admin.access import find_role, find_view, roles_with_grant
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.cli import connection
@@ -22,12 +23,13 @@ from accel_dask.cli.options import (
     parse_names,
     parse_qualified_name,
 )
-from accel_dask.cli.terminal import confirm, console, examples, listed, print_json
+from accel_dask.cli.terminal import confirm, console, errors, examples, listed, print_json
 from accel_dask.config import read_file_text
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.records import read_view
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.names import folded
 from accel_dask.model.tenant import User
 
 roles = typer.Typer(
@@ -164,9 +166,10 @@ def role_list(
 
 @roles.command("show", epilog=examples("accel-dask role show acme.eu"))
 def role_show(role: RoleArgument, as_json: JsonOption = False, config: ConfigOption = None) -> None:
-    """Show a role's grants and users."""
+    """Show a role's grants and users, and any problem that prevents a grant from being applied."""
     view, _ = _read(config)
     found = find_role(view, *parse_qualified_name("role", role))
+    _warn_of_problems(view, found)
     if as_json:
         print_json(_role_json(view, found))
         return
@@ -249,6 +252,7 @@ def view_show(name: ViewArgument, as_json: JsonOption = False, config: ConfigOpt
     """Print a view's statement."""
     view, _ = _read(config)
     found = find_view(view, *parse_qualified_name("view", name))
+    _warn_of_problems(view, found)
     if as_json:
         print_json(_view_json(view, found))
     else:
@@ -260,6 +264,17 @@ def _read(config: Path | None, tenant: str | None = None) -> tuple[ClusterView, 
     with connection.cluster_store(config) as store:
         view = read_view(store)
     return view, () if tenant is None else (require_tenant(view, tenant).tenant,)
+
+
+def _warn_of_problems(view: ClusterView, shown: Role | SqlView) -> None:
+    """Print why a view, a role's grants or the views that they refer to cannot be read."""
+    concerned = {(shown.KIND, folded(shown.name))}
+    if isinstance(shown, Role):
+        concerned |= {(SqlView.KIND, folded(grant.table)) for grant in shown.grants}
+    for problem in current_problems(view, shown.tenant):
+        if (problem.kind, folded(problem.name)) in concerned:
+            table = problem.table or problem.name
+            errors.print(f"warning: {table} cannot be read. {problem.message}", style="yellow")
 
 
 def _users(view: ClusterView, role: Role) -> list[str]:

@@ -170,6 +170,9 @@ def test_a_table_is_deleted_with_its_grants_unless_a_definition_reads_it(store: 
 def test_an_invalid_definition_blocks_only_changes_that_concern_it(store: Store) -> None:
     put_record(store, SqlView(tenant=ACME, name="broken", sql="SELECT gone FROM days"))
     admin.grant(store, "acme", "eu", Grant(table="flights"))
+    assert "warning" not in run("role", "show", "acme.eu")
+    admin.grant(store, "acme", "eu", Grant(table="broken"))
+    assert "warning: broken cannot be read" in run("role", "show", "acme.eu")
     assert column_error(read_view(store), ACME, {"days": COLUMNS[:1]}) is None
     with pytest.raises(ConfigError, match="lost"):
         admin.create_view(store, "acme", "broken", "SELECT lost FROM days")
