@@ -169,6 +169,13 @@ class _Expression:
             if key is None or start is None or end is None or node_id != id(column):
                 raise _unknown_column(".".join(part.name for part in column.parts), self._table)
             if key[0].node is self._parsed.tables[0].node:
+                if last is column.parts[0] and column.parent_select is not self._parsed.tree:
+                    # Otherwise `a IN (SELECT a FROM mapping)` would include every row as soon as
+                    # the mapping dataset lost its column.
+                    raise InvalidQuery(
+                        f"The tables of the subquery have no column {last.name!r}. To refer to the "
+                        f"granted table, write {self._table.id.name}.{last.name}."
+                    )
                 yield Edit(start=start[0], end=end[1], replacement=holes.hole(holes.COLUMN, key[1]))
 
     def _claim_edits(self) -> Iterator[Edit]:

@@ -255,6 +255,16 @@ def test_rollback_to_an_epoch_without_a_masked_column_fails(store: Store) -> Non
     assert [epoch.number for epoch in admin.roll_back(store, FLIGHTS)] == [1]
 
 
+def test_a_column_that_a_mapping_dataset_loses_does_not_bind_to_the_granted_table(
+    store: Store,
+) -> None:
+    """The policy would become `day IN (SELECT flights.day ...)`, which includes every row."""
+    run("role", "grant", "acme.eu", "flights", "--where", "day IN (SELECT day FROM days)")
+    assert column_error(read_view(store), ACME, {"days": COLUMNS[1:]}) is not None
+    correlated = "EXISTS (FROM days d WHERE d.day = flights.day)"
+    run("role", "grant", "acme.eu", "flights", "--where", correlated)
+
+
 def test_no_sql_is_checked_without_definitions_or_changed_columns(
     store: Store, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
