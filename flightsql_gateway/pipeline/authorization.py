@@ -156,7 +156,7 @@ class AuthorizationStage:
             options = replace(options, limits=tuple(limits))
         claims = {use: sql for use in known.claims if (sql := claim_sql(use, principal))}
         rewritten = self._rewritten(
-            query, schema, known, known.claims - claims.keys(), parser, turn
+            query, schema, known, known.claims.difference(claims), parser, turn
         )
         return replace(
             query,
