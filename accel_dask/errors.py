@@ -10,7 +10,7 @@ AccelError
 │                           SchemaUnsupported · ValidationFailed · ShardDamaged ·
 │                           SchemaIncompatible · LoaderCrashed
 ├─ AdmissionError           QuotaExceeded · ResourceExhausted
-├─ AuthError                Unauthenticated · PermissionDenied
+├─ AuthError                Unauthenticated · PermissionDenied · ProviderUnavailable
 ├─ QueryError               InvalidQuery · UnknownTable · UnsupportedQuery ·
 │  │                        ReadOnly
 │  └─ LimitExceeded         RowLimit · ByteLimit · ScanLimit · CpuLimit · MemoryLimit ·
@@ -345,6 +345,13 @@ class PermissionDenied(AuthError):
     """
 
     advice = "Ask an operator for a role that allows the request."
+
+
+class ProviderUnavailable(AuthError):
+    """An identity provider could not be reached, or sent an invalid response."""
+
+    advice = "Check the issuer URL, and retry when the provider is available."
+    retryable = True
 
 
 class QueryError(AccelError):

@@ -21,6 +21,7 @@ from accel_dask.admin.datasets import (
     with_rollups,
 )
 from accel_dask.admin.keys import rotate_key
+from accel_dask.admin.providers import create_provider, drop_provider
 from accel_dask.admin.publishing import (
     Published,
     publish,
@@ -54,7 +55,7 @@ __all__ = [
     "change_user",
     "check_dataset",
     "create_dataset",
-    "create_role",
+    "create_provider",
     "create_tenant",
     "create_user",
     "create_view",
@@ -63,8 +64,7 @@ __all__ = [
     "delete_tenant",
     "delete_user",
     "drain_workers",
-    "drop_role",
-    "drop_view",
+    "drop_provider",
     "find_dataset",
     "grant",
     "hold_dataset",

@@ -7,6 +7,7 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import Any, Final, get_args
 
+from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Role, SqlView
 from accel_dask.model.certificate_warnings import CertificateWarnings
 from accel_dask.model.datasets.dataset import (
@@ -78,6 +79,7 @@ Record = (
     | Gateway
     | KnownGateway
     | LastEpoch
+    | IdentityProvider
     | Leader
     | LongHistory
     | Master

@@ -27,6 +27,11 @@ class Principal:
     """The administrator who runs the statement as `user`, or empty."""
 
     @property
+    def owner(self) -> tuple[TenantId, str]:
+        """The key of the user's sessions and queries, which a change of roles does not affect."""
+        return self.tenant, self.user
+
+    @property
     def is_admin(self) -> bool:
         """Whether the user may see the queries of the tenant's other users."""
         return ADMIN in self.roles

@@ -11,6 +11,7 @@ from copy import copy
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
+from accel_dask.model.access.providers import NO_PROVIDERS, IdentityProvider, Providers
 from accel_dask.model.access.roles import NO_DEFINITIONS, Role, SqlView, TenantAccess
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import ColdPolicy, Dataset, Rollup
@@ -202,6 +203,7 @@ class RoutingTable:
         """
         self.quotas = quotas
         self.users = users
+        self.providers: Providers = NO_PROVIDERS
         self.access: Mapping[TenantId, TenantAccess] = {}
         """The roles and views of each tenant that has any."""
         self.ticket_key = ticket_key
@@ -400,6 +402,8 @@ class Router:
         table.accepted_keys = view.meta.accepted_keys if view.meta else ()
         if any(view.changes_since(self._view, Tenant)):
             table.quotas = {tenant.tenant: tenant.quota for tenant in view.records(Tenant)}
+        if any(view.changes_since(self._view, IdentityProvider)):
+            table.providers = Providers.of(view.records(IdentityProvider))
         if any(view.changes_since(self._view, User)):
             table.users = {user.name: user for user in view.records(User)}
         if any(view.changes_since(self._view, Role)) or any(

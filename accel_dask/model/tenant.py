@@ -169,6 +169,8 @@ class User:
     name: str
     tenant: TenantId
     token_sha256: str
+    token_until_ms: int = 0
+    """The Unix time at which the current token expires, or 0 if it does not expire."""
     old_tokens: tuple[OldToken, ...] = ()
     verifiers: Verifiers | None = None
     """The data that verifies the token in PostgreSQL and MySQL logins. None for a token from an
@@ -212,27 +214,35 @@ class User:
 
     def token_hashes(self, now_ms: int) -> tuple[str, ...]:
         """Return the hashes of the tokens that are valid at `now_ms`, current token first."""
+        current = () if 0 < self.token_until_ms <= now_ms else (self.token_sha256,)
         if not self.old_tokens:
-            return (self.token_hash,)
+            return current
         old = (token.sha256 for token in self.old_tokens if token.until_ms > now_ms)
-        return (self.token_hash, *(sha256.removeprefix(_SEAL) for sha256 in old))
+        return (*current, *old)
 
-    def rotated(self, token: str, now_ms: int, keep_old_ms: int) -> User:
-        """Return a copy of the user with a new token.
+    def rotated(self, token: str, now_ms: int, keep_old_ms: int, until_ms: int = 0) -> User:
+        """Return a copy of the user with a new token that expires at `until_ms`, unless that is 0.
 
-        The previous token remains valid for `keep_old_ms`. If `keep_old_ms` is 0, all earlier
-        tokens are revoked immediately.
+        The previous token remains valid for `keep_old_ms`, or until it expires. If `keep_old_ms`
+        is 0, all earlier tokens are revoked immediately.
         """
         accepted: tuple[OldToken, ...] = ()
         if keep_old_ms:
             before = (old for old in self.old_tokens if old.until_ms > now_ms)
+            kept_ms = now_ms + keep_old_ms
             replaced = OldToken(
-                sha256=self.token_sha256, until_ms=now_ms + keep_old_ms, verifiers=self.verifiers
+                sha256=self.token_sha256,
+                until_ms=min(kept_ms, self.token_until_ms or kept_ms),
+                verifiers=self.verifiers,
             )
             accepted = (*before, replaced)
         verifiers = verifiers_of(self.name, token)
         return replace(
-            self, token_sha256=hash_token(token), verifiers=verifiers, old_tokens=accepted
+            self,
+            token_sha256=hash_token(token),
+            token_until_ms=until_ms,
+            verifiers=verifiers,
+            old_tokens=accepted,
         )
 
     @property

@@ -27,6 +27,7 @@ PACKAGES: Final = (
     "adbc_driver_manager",
     "prometheus_client",
     "cryptography",
+    "jwt",
     "psutil",
     "yaml",
 )

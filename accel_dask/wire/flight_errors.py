@@ -22,6 +22,7 @@ from accel_dask.errors import (
     ExecutorUnavailable,
     FallbackForbidden,
     NotResident,
+    PermissionDenied,
     QueryCancelled,
     QueryError,
     ReadOnly,
@@ -41,6 +42,7 @@ raised as Arrow exceptions, which do not derive from `FlightError`.
 # The first matching class applies. Flight cannot send RESOURCE_EXHAUSTED. A handler sends
 # INVALID_ARGUMENT or UNIMPLEMENTED by raising the corresponding Arrow exception.
 _FLIGHT_CLASSES: Final[tuple[tuple[type[AccelError], type[Exception]], ...]] = (
+    (PermissionDenied, flight.FlightUnauthorizedError),
     (AuthError, flight.FlightUnauthenticatedError),
     (DeadlineExceeded, flight.FlightTimedOutError),
     (QueryCancelled, flight.FlightCancelledError),

@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from dataclasses import replace
 
-from accel_dask.errors import Unauthenticated
-from accel_dask.model.ids import TenantId
-from flightsql_gateway.authentication.credentials import Credential, Login, UserDirectory
+from accel_dask.errors import PermissionDenied, Unauthenticated
+from accel_dask.model.principal import Principal
+from flightsql_gateway.authentication.credentials import (
+    Credential,
+    Login,
+    UserDirectory,
+    principal_of,
+)
 from flightsql_gateway.authentication.login_limits import LoginRateLimiter
 from flightsql_gateway.authentication.session_tokens import SessionTokens
 from flightsql_gateway.routing.cache import RoutingCache
@@ -70,40 +76,90 @@ class Authenticator:
         login = self.authenticate(credential)
         tenant = login.principal.tenant
         admit = self._limiter.admit_handshake if is_handshake else self._limiter.admit
-        admit(tenant, self._routing.current().quota_of(tenant))
+        admit(tenant, self._routing.current().quota_of(tenant), _subject(login))
         return login
 
-    def admit_connection(self, tenant: TenantId, peer: str) -> None:
+    def admit_connection(self, login: Login, peer: str) -> None:
         """Count a new connection as one login against the tenant's login rate limit.
 
         `peer` is the client's address. Each address is counted only the first time.
         """
+        tenant = login.principal.tenant
         if not self._limiter.is_known(tenant, peer):
-            self._limiter.admit_connection(tenant, self._routing.current().quota_of(tenant), peer)
+            quota = self._routing.current().quota_of(tenant)
+            self._limiter.admit_connection(tenant, quota, peer, _subject(login))
 
-    def check(self, login: Login) -> None:
-        """Check that an earlier login is still valid. Never blocks.
+    def check(self, login: Login) -> Principal:
+        """Return the principal of an earlier login, with its current roles. Never blocks.
 
         Raises:
-            Unauthenticated: If the token was revoked or has expired, or the user was deleted.
+            Unauthenticated: If the token was revoked or has expired, or its user, provider or key
+                was deleted.
         """
-        user = self._users.get(login.principal.user)
-        if (
-            user is None
-            or user.tenant != login.principal.tenant
-            or login.token_hash not in self._users.token_hashes(user)
+        known = login.principal
+        if login.verified is not None:
+            if (principal := self._users.web_tokens.principal_of(login.verified)) is not None:
+                return principal
+        elif (
+            (user := self._users.get(known.user)) is not None
+            and user.tenant == known.tenant
+            and login.token_hash in self._users.token_hashes(user)
         ):
-            raise Unauthenticated("The token of this connection is no longer valid. Log in again.")
+            is_same = user.roles == known.roles and user.claims == known.claims
+            return known if is_same else principal_of(user)
+        raise Unauthenticated("The token of this connection is no longer valid. Log in again.")
 
-    def temporary_token(self, login: Login) -> str:
+    def impersonate(self, login: Login, name: str) -> Principal:
+        """Return the principal with which an administrator runs one request as the user `name`.
+
+        The login itself is unchanged, so every request must be authorized again.
+
+        Raises:
+            PermissionDenied: If the caller is no administrator, or the tenant has no such user.
+        """
+        caller = login.principal
+        if not caller.is_admin:
+            raise PermissionDenied(
+                f"User {caller.user} cannot run statements as another user. This requires the role "
+                "admin."
+            )
+        user = self._users.get(name)
+        if user is None or user.tenant != caller.tenant:
+            raise PermissionDenied(
+                f"Cannot run statements as {name[:100]!r}, because tenant {caller.tenant} has no "
+                "such user. Choose a user from `accel-dask user list`."
+            )
+        return replace(principal_of(user), impersonator=caller.user)
+
+    def connection_limit(self, login: Login) -> int | None:
+        """Return the user's own limit on connections, or None if only the tenant has a limit."""
+        provider = self._routing.current().providers.of_user(*login.principal.owner)
+        return provider.connections if provider else None
+
+    def temporary_token(self, login: Login, principal: Principal | None = None) -> str:
         """Return a bearer token for the same user that expires after `TEMPORARY_SECONDS`.
 
+        A JWT is returned unchanged, because no credential may outlive it.
+
         Raises:
+            PermissionDenied: If `principal`, which the request runs as, is impersonated.
             Unauthenticated: If `login` itself used a temporary token.
         """
+        if principal is not None and principal.impersonator:
+            raise PermissionDenied(
+                f"A temporary token cannot be issued while running as user {principal.user}. Log "
+                "in with that user's own token."
+            )
+        if login.jwt:
+            return login.jwt
         if login.is_temporary:
             raise Unauthenticated(
                 "A temporary token cannot be used to obtain another temporary token. Log in "
                 "with the user's own token."
             )
         return self._sessions.issue_temporary(login.principal.user, login.token_hash)
+
+
+def _subject(login: Login) -> str:
+    """Return the user's name if the user has a separate login rate limit, and otherwise ""."""
+    return login.principal.user if login.jwt else ""

@@ -13,20 +13,29 @@ import base64
 import binascii
 import hmac
 import logging
+import re
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from accel_dask.errors import Unauthenticated
+from accel_dask.model.access.providers import MAX_JWT_CHARACTERS, is_jwt
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import User, hash_token
 from accel_dask.model.verifiers import Verifiers
 from flightsql_gateway.authentication.session_tokens import SessionTokens
+from flightsql_gateway.authentication.web_tokens import VerifiedToken, WebTokens
 from flightsql_gateway.routing.cache import RoutingCache
 
 log = logging.getLogger(__name__)
 
-_MAX_HEADER_CHARACTERS: Final = 4096
+_MAX_HEADER_CHARACTERS: Final = 2 * MAX_JWT_CHARACTERS
+_JWT_SESSION: Final = re.compile(r"([0-9a-f]{16})~")
+"""The session ID in front of the JWT in the bearer token of a client that sent a JWT as password.
+
+The ID needs no signature, because it only distinguishes the sessions of the JWT's own user.
+"""
 _MAX_CACHED_OWNERS: Final = 1024
 _MISMATCH: Final = "The user name and token do not match."
 _DUMMY_HASH: Final = hash_token("")
@@ -54,6 +63,10 @@ class Login:
     They are set only if the login used a `ChallengeResponse`. SCRAM uses these hashes to sign the
     server's final message.
     """
+    jwt: str = field(default="", repr=False)
+    """The token of an identity provider, or empty if the user has a `User` record."""
+    verified: VerifiedToken | None = field(default=None, repr=False)
+    """The contents of `jwt`."""
 
 
 class UserDirectory:
@@ -65,6 +78,7 @@ class UserDirectory:
     def __init__(self, routing: RoutingCache, clock: Callable[[], float]) -> None:
         self._routing = routing
         self._clock = clock
+        self.web_tokens: Final = WebTokens(routing, clock)
         self._owners: dict[str, str] = {}
         """A cache from token hash to user name. Each entry is verified again when it is used."""
 
@@ -107,24 +121,29 @@ class Credential(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Password:
-    """A user name and the user's token in clear text. A successful login starts a new session."""
+    """A user name and the user's token in clear text. A successful login starts a new session.
+
+    If the token is a JWT, it identifies the user, and the user name is ignored.
+    """
 
     user: str
     token: str = field(repr=False)
 
     def verify(self, users: UserDirectory, sessions: SessionTokens) -> Login:
+        if login := _jwt_login(users, self.token, secrets.token_hex(8), is_new_session=True):
+            return login
         user, presented = users.get(self.user), hash_token(self.token)
-        expected = users.token_hashes(user) if user else (_DUMMY_HASH,)
+        expected = users.token_hashes(user) or (_DUMMY_HASH,)
         matches = [hmac.compare_digest(presented, known) for known in expected]
         if user is None or not any(matches) or not self.token:
             log.info("Login rejected: the user name and token do not match.")
             raise Unauthenticated(_MISMATCH)
-        return Login(_principal(user), presented, sessions.issue(user.name, presented))
+        return Login(principal_of(user), presented, sessions.issue(user.name, presented))
 
 
 @dataclass(frozen=True, slots=True)
 class BearerToken:
-    """A bearer token, which is either a session token or the user's own token.
+    """A bearer token, which is a session token, a JWT or the user's own token.
 
     Clients that cannot send a user name present the user's own token in this way.
     """
@@ -132,6 +151,10 @@ class BearerToken:
     token: str = field(repr=False)
 
     def verify(self, users: UserDirectory, sessions: SessionTokens) -> Login:
+        prefix = _JWT_SESSION.match(self.token)
+        session_id, token = (prefix[1], self.token[prefix.end() :]) if prefix else ("", self.token)
+        if login := _jwt_login(users, token, session_id):
+            return login
         claims = sessions.decode(self.token)
         if claims is None:
             return self._verify_user_token(users, sessions)
@@ -143,7 +166,9 @@ class BearerToken:
             log.info("Login rejected: the session's user was deleted or its token was revoked.")
             raise Unauthenticated(_MISMATCH)
         renewed = sessions.renew(claims)
-        return Login(_principal(user), matches[0], renewed, claims.session_id, claims.is_temporary)
+        return Login(
+            principal_of(user), matches[0], renewed, claims.session_id, claims.is_temporary
+        )
 
     def _verify_user_token(self, users: UserDirectory, sessions: SessionTokens) -> Login:
         presented = hash_token(self.token)
@@ -151,7 +176,7 @@ class BearerToken:
         if user is None or not self.token:
             log.info("Login rejected: the bearer token is neither a session nor a user token.")
             raise Unauthenticated(_MISMATCH)
-        return Login(_principal(user), presented, sessions.issue(user.name, presented))
+        return Login(principal_of(user), presented, sessions.issue(user.name, presented))
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,10 +192,10 @@ class ChallengeResponse:
         tokens = users.token_verifiers(user)
         for token_hash, verifiers in tokens.items():
             if user is not None and self.matches(verifiers):
-                return Login(_principal(user), token_hash, verifiers=verifiers)
+                return Login(principal_of(user), token_hash, verifiers=verifiers)
         if not tokens:
             self.matches(_DUMMY_VERIFIERS)  # Take as long as for a wrong token.
-            if user is not None:
+            if user is not None and users.token_hashes(user):
                 log.warning(
                     "Login rejected: the token of user %s does not support this protocol. Run "
                     "`accel-dask user rotate-token`.",
@@ -216,5 +241,20 @@ def _parse_basic(encoded: str) -> Password:
     return Password(user, token)
 
 
-def _principal(user: User) -> Principal:
+def _jwt_login(
+    users: UserDirectory, token: str, session_id: str, *, is_new_session: bool = False
+) -> Login | None:
+    """Return the login of `token`, or None if it is not a valid JWT.
+
+    The bearer token of a new session contains the JWT, so the session cannot outlive it.
+    """
+    if not is_jwt(token) or (found := users.web_tokens.verify(token)) is None:
+        return None
+    verified, principal = found
+    bearer = f"Bearer {session_id}~{token}" if is_new_session else None
+    return Login(principal, "", bearer, session_id, jwt=token, verified=verified)
+
+
+def principal_of(user: User) -> Principal:
+    """Return the principal that has the current roles and claims of `user`."""
     return Principal(user.name, user.tenant, user.roles, user.claims)

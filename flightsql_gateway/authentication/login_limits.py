@@ -8,6 +8,9 @@ its first call, or reuses the session of another connection.
 Logins above the rate are delayed rather than rejected, because a rejected client would retry
 immediately. Failed logins are delayed in the same way. This limits the load from a client that
 guesses tokens or keeps retrying with a revoked token.
+
+The users of an identity provider do not trust each other. Each of them, called a *subject*, may
+therefore use only a part of the tenant's rate.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from typing import Final
 from accel_dask.errors import ResourceExhausted
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import Quota
+from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 BURST_SECONDS: Final = 2.0
@@ -34,6 +38,10 @@ MAX_WAITING: Final = 128
 """Maximum number of delayed logins per tenant. Each delayed login occupies a thread."""
 FAILED_PER_SECOND: Final = 20
 """Rate limit on the failed logins of all clients together."""
+SUBJECT_SHARE: Final = 0.25
+"""The part of a tenant's login rate that one subject may use."""
+_SUBJECTS: Final = CacheBudget(entries=4096)
+"""The number of subjects to remember for each tenant. Only those of the last seconds matter."""
 _MAX_CONNECTIONS: Final = 20_000
 """The number of connections to remember for each tenant.
 
@@ -78,19 +86,26 @@ class LoginRateLimiter:
         self._sleep = sleep
         self._lock = threading.Lock()
         self._buckets = TenantLocal(tenants, lambda _: _Bucket())
+        self._subjects = TenantLocal(tenants, lambda _: BoundedCache[str, _Bucket](_SUBJECTS))
         self._failures = _Bucket()
 
-    def admit(self, tenant: TenantId, quota: Quota) -> None:
-        """Count one login of `tenant`."""
+    def admit(self, tenant: TenantId, quota: Quota, subject: str = "") -> None:
+        """Count one login of `tenant`, and of `subject` unless that is empty."""
+        if subject:
+            subjects, rate = self._subjects[tenant], quota.logins_per_second * SUBJECT_SHARE
+            with self._lock:
+                subjects.put(subject, bucket := subjects.get(subject) or _Bucket())
+            message = f"User {subject} exceeds {rate:g} logins per second. Reuse connections"
+            self._acquire(bucket, rate, message)
         self._acquire(self._buckets[tenant], quota.logins_per_second, _limit_message(tenant, quota))
 
-    def admit_handshake(self, tenant: TenantId, quota: Quota) -> None:
+    def admit_handshake(self, tenant: TenantId, quota: Quota, subject: str = "") -> None:
         """Count a Flight handshake as one login of `tenant`.
 
         The next call of `admit_connection` is then not counted, so the connection counts only once.
         """
         bucket = self._buckets[tenant]
-        self._acquire(bucket, quota.logins_per_second, _limit_message(tenant, quota))
+        self.admit(tenant, quota, subject)
         with self._lock:
             bucket.handshake_credits = min(bucket.handshake_credits + 1, _MAX_CONNECTIONS)
 
@@ -98,14 +113,16 @@ class LoginRateLimiter:
         """Return whether the connection from `peer` was already admitted for `tenant`."""
         return peer in self._buckets[tenant].connections
 
-    def admit_connection(self, tenant: TenantId, quota: Quota, peer: str) -> None:
+    def admit_connection(
+        self, tenant: TenantId, quota: Quota, peer: str, subject: str = ""
+    ) -> None:
         """Count a new connection as one login, unless its handshake was already counted."""
         bucket = self._buckets[tenant]
         with self._lock:
             has_credit = bucket.handshake_credits > 0
             bucket.handshake_credits -= has_credit
         if not has_credit:
-            self._acquire(bucket, quota.logins_per_second, _limit_message(tenant, quota))
+            self.admit(tenant, quota, subject)
         with self._lock:
             while len(bucket.connections) >= _MAX_CONNECTIONS:
                 del bucket.connections[next(iter(bucket.connections))]
@@ -116,7 +133,7 @@ class LoginRateLimiter:
         message = "Too many logins have failed at this gateway. Check the token"
         self._acquire(self._failures, FAILED_PER_SECOND, message)
 
-    def _acquire(self, bucket: _Bucket, per_second: int, message: str) -> None:
+    def _acquire(self, bucket: _Bucket, per_second: float, message: str) -> None:
         with self._lock:
             now = self._clock()
             used_until = max(bucket.used_until, now)

@@ -17,7 +17,7 @@ from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql_text.cache import CacheBudget
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
-from flightsql_gateway.pipeline.authorization import AuthorizationStage
+from flightsql_gateway.pipeline.admission.user_rates import UserRates
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.constant_statements import local_plan
@@ -110,6 +110,7 @@ class Pipeline:
         self.admission: Final = parts.admission
         self.fallback: Final = parts.fallback
         self.transactions: Final = Transactions(routing)
+        self.user_rates: Final = UserRates(tenants)
         self.named_calls: Final = NamedQueries()
         self._descriptions = Descriptions(
             self.planner, self.results, self.run, tenants, budget.split(8)
@@ -217,6 +218,7 @@ class Pipeline:
         query = self.prepare(request, lambda: False)
         record = QueryRecord(query, self._parts.observations)
         try:
+            self.user_rates.admit(query.principal, self.routing.current())
             plan = self.planner.plan(query, record)
             context = TicketContext(
                 query_id=record.query_id, parameters=b"", describe_only=False,
@@ -255,6 +257,7 @@ class Pipeline:
         record = QueryRecord(query, self._parts.observations)
         try:
             table = self.routing.current()
+            self.user_rates.admit(query.principal, table)
         except AccelError as error:
             record.finish(error)
             raise

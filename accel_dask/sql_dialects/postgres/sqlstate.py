@@ -51,6 +51,7 @@ class State(StrEnum):
 
 _BY_CLASS: Final[dict[type, str]] = {
     errors.Unauthenticated: "28P01",
+    errors.PermissionDenied: "42501",
     errors.UnknownTable: "42P01",
     errors.UnsupportedQuery: "0A000",
     errors.NotPortable: "0A000",

@@ -263,7 +263,7 @@ class NamedQueries:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._flags: weakref.WeakValueDictionary[tuple[Principal, str], _Flag] = (
+        self._flags: weakref.WeakValueDictionary[tuple[tuple[str, str], str], _Flag] = (
             weakref.WeakValueDictionary()
         )
 
@@ -279,13 +279,13 @@ class NamedQueries:
             return is_cancelled
         flag = _Flag()
         with self._lock:
-            self._flags[principal, name] = flag
+            self._flags[principal.owner, name] = flag
         return lambda: flag.is_set or is_cancelled()
 
     def cancel(self, principal: Principal, name: str) -> bool:
         """Cancel the principal's query named `name`. Return False if there is no such query."""
         with self._lock:
-            flag = self._flags.get((principal, name))
+            flag = self._flags.get((principal.owner, name))
         if flag is None:
             return False
         flag.is_set = True

@@ -47,6 +47,11 @@ REQUEST: Final = "x-accel-request"
 
 A name consists of 8 to 64 letters, digits or dashes.
 """
+AS_USER: Final = "x-accel-as"
+"""The header with which an administrator runs a request as another user of the same tenant.
+
+The user must have been created with `accel-dask user create` or `accel-dask apply`.
+"""
 _TRACEPARENT: Final = "traceparent"
 _MAX_TRACEPARENT: Final = 128
 _PIN: Final = re.compile(r"([^@,]{1,200})@(\d{1,18})")

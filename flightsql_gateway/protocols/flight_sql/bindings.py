@@ -8,14 +8,17 @@ the values.
 from __future__ import annotations
 
 import threading
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from typing import Final
 
 from flightsql_gateway.protocols.flight_sql.handles import StatementHandle
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 MAX_BYTES: Final = 4 * 1024 * 1024
-"""Maximum size of one tenant's cached bindings. The oldest bindings are evicted first."""
+"""Maximum size of one tenant's cached bindings.
+
+Above it, the user with the most bytes loses a binding, so one user cannot evict those of others.
+"""
 
 
 class Bindings:
@@ -23,19 +26,22 @@ class Bindings:
 
     def __init__(self, tenants: TenantStates | None = None) -> None:
         self._lock = threading.Lock()
-        self._bound = TenantLocal[OrderedDict[str, StatementHandle]](
+        self._bound = TenantLocal[OrderedDict[str, tuple[str, StatementHandle]]](
             tenants, lambda _: OrderedDict()
         )
 
-    def store(self, bound: StatementHandle) -> None:
+    def store(self, bound: StatementHandle, user: str = "") -> None:
         with self._lock:
             cached = self._bound[bound.tenant]
-            cached[bound.name] = bound
+            cached[bound.name] = user, bound
             cached.move_to_end(bound.name)
-            size = sum(map(_size, cached.values()))
-            while size > MAX_BYTES:
-                _, oldest = cached.popitem(last=False)
-                size -= _size(oldest)
+            sizes = Counter[str]()
+            for owner, handle in cached.values():
+                sizes[owner] += _size(handle)
+            while sizes.total() > MAX_BYTES:
+                ((largest, _),) = sizes.most_common(1)
+                oldest = next(name for name, (owner, _) in cached.items() if owner == largest)
+                sizes[largest] -= _size(cached.pop(oldest)[1])
 
     def latest(self, handle: StatementHandle) -> StatementHandle:
         """Return `handle` with the parameter values that were last bound to its statement.
@@ -46,7 +52,7 @@ class Bindings:
             return handle
         with self._lock:
             cached = self._bound.get(handle.tenant)
-            return handle if cached is None else cached.get(handle.name, handle)
+            return handle if cached is None else cached.get(handle.name, ("", handle))[1]
 
     def forget(self, handle: StatementHandle) -> None:
         with self._lock:

@@ -8,9 +8,11 @@ from collections.abc import Callable
 from pyarrow import flight
 
 from accel_dask.errors import AccelError
+from accel_dask.model.principal import Principal
 from accel_dask.wire.flight_errors import to_flight
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.authentication.credentials import AuthorizationHeader, Login
+from flightsql_gateway.pipeline.requests.options import AS_USER
 from flightsql_gateway.protocols.flight_sql.refusals import without_repetition
 from flightsql_gateway.protocols.flight_sql.thread_state import pin_thread_state
 
@@ -36,9 +38,10 @@ class NoHandshake(flight.ServerAuthHandler):  # type: ignore[misc]
 class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
     """The login and headers of one call."""
 
-    def __init__(self, login: Login, headers: dict[str, list[str]]) -> None:
+    def __init__(self, login: Login, principal: Principal, headers: dict[str, list[str]]) -> None:
         self.login = login
-        self.principal = login.principal
+        self.principal = principal
+        """The principal that the call runs as. It is not the login's if `AS_USER` is sent."""
         self.session_id = login.session_id
         self.headers = headers
         self.on_end: Callable[[], None] | None = None
@@ -77,7 +80,10 @@ class SessionMiddlewareFactory(flight.ServerMiddlewareFactory):  # type: ignore[
                 login = self._authenticator.log_in(header, is_handshake=True)
             else:
                 login = self._authenticator.authenticate(header)
-            return SessionMiddleware(login, headers)
+            principal = login.principal
+            if AS_USER in headers:
+                principal = self._authenticator.impersonate(login, ",".join(headers[AS_USER]))
+            return SessionMiddleware(login, principal, headers)
         except AccelError as error:
             log.info("Rejected a %s call: %s", info.method, error)
             raised = without_repetition(to_flight(error))

@@ -5,6 +5,7 @@ Other protocols store a session with its connection, but Flight does not expose 
 
 from __future__ import annotations
 
+import threading
 from typing import Final
 
 from accel_dask.errors import InvalidQuery
@@ -20,6 +21,11 @@ MAX_PER_USER: Final = 1000
 
 Flight does not report when a client has gone, so the least recently used session is evicted.
 """
+MAX_PER_TENANT: Final = 16_000
+"""The maximum number of stored sessions per tenant, which can have any number of users.
+
+Above it, the sessions of the least recently active user are evicted.
+"""
 
 
 class FlightSession(Session):
@@ -34,8 +40,10 @@ class OpenSessions:
 
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
-        self._by_user = TenantLocal[dict[str, BoundedCache[str, FlightSession]]](
-            pipeline.tenants, lambda _: {}
+        self._lock = threading.Lock()
+        # The size of a user's entry is the number of the user's sessions.
+        self._by_user = TenantLocal[BoundedCache[str, BoundedCache[str, FlightSession]]](
+            pipeline.tenants, lambda _: BoundedCache(CacheBudget(MAX_PER_TENANT, MAX_PER_TENANT))
         )
 
     def find(self, principal: Principal, session_id: str) -> FlightSession:
@@ -46,13 +54,17 @@ class OpenSessions:
         sessions = self._by_user[principal.tenant].get(principal.user)
         if sessions is None or (session := sessions.get(session_id)) is None:
             return FlightSession(self._pipeline, principal)
+        session.principal = principal
         return session
 
     def store(self, session_id: str, session: FlightSession) -> None:
         """Store `session`, so that `find` returns it to the client's later calls."""
-        principal = session.principal
-        empty = BoundedCache[str, FlightSession](CacheBudget(MAX_PER_USER))
-        self._by_user[principal.tenant].setdefault(principal.user, empty).put(session_id, session)
+        tenant, user = session.principal.owner
+        with self._lock:
+            users = self._by_user[tenant]
+            sessions = users.get(user) or BoundedCache(CacheBudget(MAX_PER_USER))
+            sessions.put(session_id, session)
+            users.put(user, sessions, len(sessions))
 
     def apply(self, principal: Principal, session_id: str, command: Command) -> None:
         """Apply a session command.

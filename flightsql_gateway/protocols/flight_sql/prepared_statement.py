@@ -75,7 +75,7 @@ def bind(command: Any, call: FlightCall, reader: flight.MetadataRecordBatchReade
         handle, parameters=sink.getvalue().to_pybytes(), parameter_count=row.num_columns
     )
     if bound.name:
-        call.bindings.store(bound)
+        call.bindings.store(bound, call.principal.user)
     result = messages.new(
         "DoPutPreparedStatementResult",
         prepared_statement_handle=issue(bound, call.handle_keys[0]),

@@ -33,6 +33,7 @@ _GRPC_CODES: Final[dict[type[Exception], int]] = {
     flight.FlightCancelledError: 1,
     ArrowInvalid: 3,
     flight.FlightTimedOutError: 4,
+    flight.FlightUnauthorizedError: 7,
     NotImplementedError: 12,
     flight.FlightInternalError: 13,
     flight.FlightUnavailableError: 14,

@@ -343,7 +343,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         session = context.get_middleware(handshake.MIDDLEWARE)
         table = self._routing.current()
         tenant, peer = session.principal.tenant, context.peer()
-        self._authenticator.admit_connection(tenant, peer)
+        self._authenticator.admit_connection(session.login, peer)
         session_id = session.session_id or peer
         stored = self.sessions.find(session.principal, session_id)
         return FlightCall(
@@ -356,7 +356,9 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             bindings=self.bindings,
             handle_keys=tuple(purpose_key(key, "handle") for key in self._routing.accepted_keys()),
             is_cancelled=context.is_cancelled,
-            temporary_token=lambda: self._authenticator.temporary_token(session.login),
+            temporary_token=lambda: self._authenticator.temporary_token(
+                session.login, session.principal
+            ),
             user_agent=session.user_agent,
             options=read_options(session.headers, tenant).restricted(
                 use_cache=stored.use_cache, use_rollups=stored.use_rollups

@@ -20,6 +20,7 @@ _FLUSH_BYTES: Final = 64 * 1024
 _LENGTH_BYTES: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}
 _ERROR_CODES: Final[dict[type, tuple[int, str]]] = {
     errors.Unauthenticated: (1045, "28000"),
+    errors.PermissionDenied: (1227, "42000"),
     errors.InvalidQuery: (1064, "42000"),
     errors.UnknownTable: (1146, "42S02"),
     errors.UnsupportedQuery: (1235, "42000"),

@@ -6,6 +6,7 @@ import hashlib
 import hmac
 import time
 from contextlib import closing
+from functools import partial
 from typing import Final, NamedTuple
 
 from mysql_mimic.charset import CharacterSet
@@ -14,10 +15,11 @@ from mysql_mimic.types import Capabilities, Commands, ServerStatus
 from mysql_mimic.utils import nonce, xor
 
 from accel_dask.errors import AccelError, Unauthenticated
+from accel_dask.model.access.providers import JWT_USER, MAX_JWT_CHARACTERS
 from accel_dask.model.verifiers import Verifiers
 from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql_dialects.mysql.variables import SERVER_VERSION
-from flightsql_gateway.authentication.credentials import ChallengeResponse
+from flightsql_gateway.authentication.credentials import ChallengeResponse, Credential, Password
 from flightsql_gateway.pipeline.requests.cancellation import ClientLimit
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.mysql.commands import Responder
@@ -31,6 +33,7 @@ from flightsql_gateway.protocols.tcp.listener import Endpoint, Steps
 
 MAX_LOGIN_BYTES: Final = 8192
 _PLUGIN: Final = "mysql_native_password"
+_CLEARTEXT_PLUGIN: Final = "mysql_clear_password"
 _SHA1_BYTES: Final = 20
 _QUIT: Final = bytes([Commands.COM_QUIT])
 _CAPABILITIES: Final = (
@@ -55,6 +58,12 @@ class _HandshakeResponse(NamedTuple):
     challenge: bytes
     proof: bytes
     allows_multi_statements: bool
+
+    @property
+    def credential(self) -> Credential:
+        if self.user == JWT_USER:
+            return Password(self.user, self.proof.removesuffix(b"\0").decode(errors="replace"))
+        return ChallengeResponse(self.user, self.matches)
 
     def matches(self, verifiers: Verifiers) -> bool:
         stored = bytes.fromhex(verifiers.mysql_native)
@@ -87,9 +96,10 @@ class _Server:
     ) -> Steps:
         link = process.link
         response = _greet(process, channel)
-        login = connections.log_in(link, ChallengeResponse(response.user, response.matches))
-        process.principal = login.principal
-        with closing(Session(self._parts.pipeline, login.principal)) as session:
+        login = connections.log_in(link, response.credential)
+        process.owner = login.principal.owner
+        check = partial(self._parts.authenticator.check, login)
+        with closing(Session(self._parts.pipeline, login.principal, check)) as session:
             statements = Statements(session, process, self._processes)
             statements.use(response.database or login.principal.tenant)
             responder = Responder(
@@ -106,7 +116,7 @@ class _Server:
                 # The header is a three-byte length, followed by the sequence number 0.
                 if int.from_bytes(data[:4], "little") != len(data) - 4 or not statements.state:
                     return None
-                self._parts.authenticator.check(login)
+                session.refresh()
                 renew_deadline()
                 table = self._parts.routing.current()
                 return statements.shortcuts.find(data[4:], statements.state, table)
@@ -121,7 +131,7 @@ class _Server:
                 link.end_idle()
                 if packet == _QUIT:
                     return
-                self._parts.authenticator.check(login)
+                session.refresh()
                 process.is_killed = False
                 link.write_limit = _write_limit(statements.variables.number("net_write_timeout"))
                 responder.handle(packet)
@@ -162,7 +172,16 @@ def _greet(process: Process, channel: Channel) -> _HandshakeResponse:
     fields.take(28)
     user, proof = fields.terminated(), fields.counted()
     database = fields.terminated() if Capabilities.CLIENT_CONNECT_WITH_DB in negotiated else ""
-    if (
+    if user == JWT_USER:  # A scramble cannot carry a token that the server does not know yet.
+        if not link.is_confidential or Capabilities.CLIENT_PLUGIN_AUTH not in negotiated:
+            raise Unauthenticated(
+                f"Logging in with a JWT requires TLS and a client that has the {_CLEARTEXT_PLUGIN} "
+                "plugin. Enable both."
+            )
+        channel.send(make_auth_switch_request(CharacterSet.utf8mb4, _CLEARTEXT_PLUGIN, b""))
+        channel.flush()
+        proof = channel.receive(2 * MAX_JWT_CHARACTERS)
+    elif (
         Capabilities.CLIENT_PLUGIN_AUTH in negotiated
         and fields.remaining
         and fields.terminated() != _PLUGIN

@@ -13,6 +13,7 @@ from sqlglot import exp
 
 from accel_dask.errors import AccelError, EpochRetired, InvalidQuery, ReadOnly
 from accel_dask.model.names import folded
+from accel_dask.model.principal import Principal
 from accel_dask.sql_dialects.mysql.column_types import MySqlType, mysql_type
 from accel_dask.sql_dialects.mysql.information_schema import Row
 from accel_dask.sql_dialects.mysql.parse import parse, refused
@@ -75,7 +76,6 @@ class Statements:
     def __init__(self, session: Session, process: Process, processes: Processes) -> None:
         self.variables = Variables()
         self._session = session
-        self._principal = session.principal
         self.routing: Final = session.pipeline.routing
         self.shortcuts: Final = Shortcuts(session, "mysql", text_offset=1)
         self.last_query: QueryRecord | None = None
@@ -83,6 +83,10 @@ class Statements:
         self._process = process
         self._processes = processes
         self._database: str = session.principal.tenant
+
+    @property
+    def _principal(self) -> Principal:
+        return self._session.principal
 
     @property
     def status(self) -> ServerStatus:
@@ -131,6 +135,7 @@ class Statements:
     @contextmanager
     def run(self, statement: str, values: Sequence[Constant] = ()) -> Iterator[Result | None]:
         """Run `statement` and yield its result, or None if it returns no rows."""
+        self._session.refresh()  # One command can contain many statements.
         self._process.statement = statement
         try:
             if not returns_rows(statement):

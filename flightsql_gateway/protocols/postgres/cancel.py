@@ -46,7 +46,7 @@ class BackendKeys:
 
     def _signal_here(self, user: str, tenant: TenantId, process_id: int, hang_up: bool) -> bool:
         key = self.open.get(process_id)
-        if key is None or (key.principal.user, key.principal.tenant) != (user, tenant):
+        if key is None or key.principal.owner != (tenant, user):
             return False
         key.cancel()
         if hang_up:

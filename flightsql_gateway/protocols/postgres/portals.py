@@ -8,7 +8,7 @@ from typing import Final, Generic, TypeVar
 
 import pyarrow as pa
 
-from accel_dask.errors import LimitExceeded
+from accel_dask.errors import LimitExceeded, PermissionDenied
 from accel_dask.sql_dialects.postgres.sqlstate import State
 from accel_dask.sql_dialects.postgres.syntax.tree import Statement
 from accel_dask.sql_dialects.postgres.types import Field, PgType
@@ -36,10 +36,11 @@ class Rows:
     def __init__(self, batches: Batches) -> None:
         self._batches = batches
         self._rest: pa.RecordBatch | None = None
-        self._has_failed = False
+        self._has_failed = self._is_revoked = False
 
     def start(self) -> None:
         """Start the query now, so that it reads the epochs of the current transaction."""
+        self._check_not_revoked()
         self._rest = next(self._batches, None)
 
     def take(self, count: int | None) -> Batches:
@@ -48,6 +49,7 @@ class Rows:
         Raises:
             AccelError: If the query fails, or failed during an earlier fetch.
         """
+        self._check_not_revoked()
         if self._has_failed:
             raise State.INVALID_CURSOR_NAME.error(
                 "The portal cannot be run, because an earlier fetch from it failed."
@@ -65,6 +67,18 @@ class Rows:
 
     def close(self) -> None:
         self._batches.close()
+
+    def revoke(self) -> None:
+        """End the query, and make every later fetch raise `PermissionDenied`."""
+        self._is_revoked, self._rest = True, None
+        self.close()
+
+    def _check_not_revoked(self) -> None:
+        if self._is_revoked:
+            raise PermissionDenied(
+                "The user's permissions have changed since this cursor or portal was opened. Run "
+                "the query again."
+            )
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +102,12 @@ class Portal:
     def close(self) -> None:
         if self.rows is not None:
             self.rows.close()
+
+    def revoke(self) -> None:
+        if self.rows is not None:
+            self.rows.revoke()
+        if self.declared is not None:
+            self.declared.revoke()
 
 
 class Registry(Generic[T]):
@@ -127,6 +147,9 @@ class Registry(Generic[T]):
             )
         self._entries[name] = entry, size
         self._bytes += size
+
+    def entries(self) -> list[T]:
+        return [entry for entry, _ in self._entries.values()]
 
     def retain(self, predicate: Callable[[T], bool]) -> None:
         for name in [name for name, (entry, _) in self._entries.items() if not predicate(entry)]:

@@ -9,7 +9,7 @@ from typing import Final
 import pyarrow as pa
 
 from accel_dask.errors import AccelError, InvalidQuery
-from accel_dask.model.principal import Principal
+from accel_dask.model.access.roles import NO_DEFINITIONS
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.settings import REPORTED, Settings, is_on, setting, timeout_ms
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
@@ -34,7 +34,6 @@ from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.translation.postgres import PostgresDialect
-from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.postgres.cancel import BackendKey
 from flightsql_gateway.protocols.postgres.portals import Batches, Portal, Prepared, Registry, Rows
 from flightsql_gateway.protocols.postgres.transaction import TransactionState
@@ -51,19 +50,15 @@ class Runner:
     Methods raise AccelError if a statement is rejected.
     """
 
-    def __init__(
-        self,
-        parts: GatewayParts,
-        principal: Principal,
-        settings: Settings,
-        backend: BackendKey,
-    ) -> None:
+    def __init__(self, session: Session, settings: Settings, backend: BackendKey) -> None:
         self._backend = backend
         self._ended_transactions = 0
         """The number of transactions that have ended."""
         self.last_query: QueryRecord | None = None
         """The record of the last query whose result was read completely."""
-        self.session: Final = Session(parts.pipeline, principal)
+        self.session: Final = session
+        self._principal, self._access = session.principal, NO_DEFINITIONS
+        """The principal, and the tenant's roles and views, under which the portals were bound."""
         self.transaction: Final = TransactionState(self.session, settings)
         self.statements: Final = Registry[Prepared](
             "prepared statement",
@@ -75,6 +70,26 @@ class Runner:
         self.portals: Final = Registry[Portal](
             "portal", _MAX_PORTALS, State.INVALID_CURSOR_NAME, State.DUPLICATE_CURSOR, Portal.close
         )
+
+    def refresh(self) -> None:
+        """Update the session's principal, and revoke all portals if its permissions have changed.
+
+        A portal may contain rows and column names that the user is no longer allowed to read.
+        """
+        self.session.refresh()
+        principal, before = self.session.principal, self._access
+        access = self.session.pipeline.routing.current().access_of(principal.tenant)
+        if principal is not self._principal or (
+            access is not before
+            and principal.is_restricted
+            and (
+                access.views != before.views
+                or any(access.roles.get(name) != before.roles.get(name) for name in principal.roles)
+            )
+        ):
+            for portal in self.portals.entries():
+                portal.revoke()
+        self._principal, self._access = principal, access
 
     def split(self, sql: str) -> tuple[Sequence[Statement | None], str]:
         """Split `sql` into statements.
@@ -95,6 +110,7 @@ class Runner:
 
         This also infers the types of its parameters.
         """
+        self.refresh()
         self.transaction.check(statement)
         if as_of and not isinstance(statement, QueryText | SessionCall | Explain | Declare):
             raise InvalidQuery("AS OF can only be used with a query.")

@@ -5,14 +5,16 @@ from __future__ import annotations
 import re
 import struct
 from contextlib import closing
+from functools import partial
 from typing import Final
 
 from accel_dask.errors import AccelError, UnsupportedQuery
+from accel_dask.model.access.providers import JWT_USER, MAX_JWT_CHARACTERS
 from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import CATALOG
 from accel_dask.sql_dialects.postgres.settings import Settings, initial_settings, with_setting
 from accel_dask.sql_dialects.postgres.sqlstate import State
-from flightsql_gateway.authentication.credentials import ChallengeResponse, Login
+from flightsql_gateway.authentication.credentials import ChallengeResponse, Login, Password
 from flightsql_gateway.pipeline.running import client_limit
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.postgres import messages
@@ -21,12 +23,13 @@ from flightsql_gateway.protocols.postgres.cancel import BackendKey, BackendKeys
 from flightsql_gateway.protocols.postgres.messages import Body
 from flightsql_gateway.protocols.postgres.runner import Runner
 from flightsql_gateway.protocols.postgres.scram import MECHANISM, Exchange
+from flightsql_gateway.protocols.sessions.session import Session
 from flightsql_gateway.protocols.tcp.connection_limiter import ConnectionLimiter
 from flightsql_gateway.protocols.tcp.link import Link
 from flightsql_gateway.protocols.tcp.listener import Endpoint, Steps
 
 _CANCEL, _TLS, _GSS = 80877102, 80877103, 80877104
-_OK, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 10, 11, 12
+_OK, _CLEARTEXT, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 3, 10, 11, 12
 _MAX_LOGIN_BYTES: Final = 10_000
 _MAX_MESSAGE_BYTES: Final = 1024 * 1024
 _MAX_BATCH_MESSAGES: Final = 16
@@ -53,7 +56,10 @@ class _Server:
                 self._keys.cancel(body.numbers("I")[0], body.take(4))
                 return
             requested = _startup(link, code, body)
-            login = _log_in(link, connections, requested.pop("user", ""))
+            user = requested.pop("user", "")
+            login = _log_in(link, connections, user)
+            if requested.get("database") == user:  # Clients default to the login name.
+                del requested["database"]
             yield from self._run_session(link, login, _settings(login.principal, requested))
         except AccelError as error:
             link.write(messages.error_response(error, "FATAL"))
@@ -61,13 +67,15 @@ class _Server:
     def _run_session(self, link: Link, login: Login, settings: Settings) -> Steps:
         tenant = login.principal.tenant
         with closing(BackendKey(self._keys, link, login.principal)) as key:
-            runner = Runner(self._parts, login.principal, settings, key)
+            check = partial(self._parts.authenticator.check, login)
+            session = Session(self._parts.pipeline, login.principal, check)
+            runner = Runner(session, settings, key)
             backend = Backend(runner, key)
 
             def stored_response(data: bytes) -> bytes | None:
                 if int.from_bytes(data[1:5]) != len(data) - 1:
                     return None
-                self._parts.authenticator.check(login)
+                session.refresh()
                 return backend.repeat([(data[:1], data[5:])], self._parts.routing.current())
 
             try:
@@ -79,7 +87,7 @@ class _Server:
                     if not (received := _next_messages(link)):
                         return
                     link.end_idle()
-                    self._parts.authenticator.check(login)
+                    runner.refresh()
                     table = self._parts.routing.current()
                     if (response := backend.repeat(received, table)) is not None:
                         link.write(response)
@@ -125,6 +133,15 @@ def _startup(link: Link, version: int, body: Body) -> dict[str, str]:
 
 
 def _log_in(link: Link, connections: ConnectionLimiter, user: str) -> Login:
+    if user == JWT_USER:  # SCRAM cannot carry a token that the server does not know yet.
+        if not link.is_confidential:
+            raise State.INVALID_AUTHORIZATION_SPECIFICATION.error(
+                "Logging in with a JWT requires TLS. Ask an operator to give the gateway a "
+                "certificate."
+            )
+        link.write(messages.authentication(_CLEARTEXT))
+        _, data = _read_message(link, b"p", 2 * MAX_JWT_CHARACTERS)
+        return connections.log_in(link, Password(user, Body(data).text()))
     link.write(messages.authentication(_SASL, MECHANISM, ""))
     _, data = _read_message(link, b"p", _MAX_LOGIN_BYTES)
     first = Body(data)
@@ -143,10 +160,10 @@ def _log_in(link: Link, connections: ConnectionLimiter, user: str) -> Login:
 def _settings(principal: Principal, requested: dict[str, str]) -> Settings:
     """Check the requested database and return the session's initial settings.
 
-    The user's name and `postgres` are accepted as database names, because clients default to them.
+    The name `postgres` is accepted, because some clients default to it.
     """
     database = requested.pop("database", "")
-    if database not in (CATALOG, principal.tenant, principal.user, "postgres", ""):
+    if database not in (CATALOG, principal.tenant, "postgres", ""):
         raise State.INVALID_CATALOG_NAME.error(
             f'database "{database}" does not exist; connect to "{CATALOG}"'
         )

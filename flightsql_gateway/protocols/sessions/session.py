@@ -17,10 +17,26 @@ from flightsql_gateway.routing.transactions import Transaction
 class Session:
     """A client's session. It holds no resources outside a transaction."""
 
-    def __init__(self, pipeline: Pipeline, principal: Principal) -> None:
+    def __init__(
+        self, pipeline: Pipeline, principal: Principal, check: Callable[[], Principal] | None = None
+    ) -> None:
+        """Create a session. `check` returns the user's current principal; see `refresh`."""
         self.pipeline: Final = pipeline
-        self.principal: Final = principal
+        self.principal = principal
         self.transaction: Transaction | None = None
+        self._check = check
+
+    def refresh(self) -> None:
+        """Update `principal`. Call this before each statement. Never blocks.
+
+        The object is replaced only if the user's roles or claims have changed.
+
+        Raises:
+            Unauthenticated: If the session's login is no longer valid.
+        """
+        current = self._check() if self._check else self.principal
+        if current is not self.principal and current != self.principal:
+            self.principal = current
 
     @property
     def in_transaction(self) -> bool:

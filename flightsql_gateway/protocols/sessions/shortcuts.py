@@ -22,7 +22,7 @@ BI tools put such a comment in front of each statement, to identify the viewer.
 class Shortcuts:
     """Finds and stores the encoded responses to repeated requests.
 
-    All sessions with the same user and settings share these responses, and so do requests that
+    All sessions with the same principal and settings share these responses, and so do requests that
     differ only in a leading comment. Use this class only outside a transaction. In `find` and
     `add`, the `repr` of `state` must show all session state that affects a response. The caller
     must never mutate a state that it has passed.
@@ -33,7 +33,10 @@ class Shortcuts:
         self._text_offset = text_offset
         self._results = session.pipeline.results
         self._turns = session.pipeline.turns
+        self._rates = session.pipeline.user_rates
+        self._session = session
         self._principal = session.principal
+        """The principal that `_digest` covers."""
         self._protocol = protocol
         self._state: object = None
         self._digest = b""
@@ -56,7 +59,8 @@ class Shortcuts:
         request, comment = self._split_comment(request)
         key = self._digest_of(state), request
         shortcut = self._results.shortcut(self._principal.tenant, key, table)
-        if shortcut is None:
+        # A statement above the rate limit goes to the pipeline, which reports the error.
+        if shortcut is None or not self._rates.try_admit(self._principal, table):
             self._streak = 0
             return None
         self._streak += 1
@@ -73,7 +77,7 @@ class Shortcuts:
         response: bytes | bytearray,
     ) -> None:
         """Store the response to `request` if it was a cache hit; see `ResultCache.add_shortcut`."""
-        if self._results.is_enabled:
+        if self._results.is_enabled and record.query.principal == self._session.principal:
             request, comment = self._split_comment(request)
             key = self._digest_of(state), request
             self._results.add_shortcut(key, comment, table, record, response)
@@ -86,7 +90,9 @@ class Shortcuts:
         return request[: found.start()] + request[found.end() :], found[0].decode()
 
     def _digest_of(self, state: object) -> bytes:
-        if state is not self._state and state != self._state:
+        principal = self._session.principal
+        if principal is not self._principal or (state is not self._state and state != self._state):
+            self._principal = principal
             described = repr((self._protocol, self._principal, state))
             self._state, self._digest = state, hashlib.sha256(described.encode()).digest()
         return self._digest

@@ -31,7 +31,8 @@ class ConnectionLimiter:
         self._lock = threading.RLock()
         self._pending: dict[Link, None] = {}
         self._logins: dict[Link, Login] = {}
-        self._counts: Counter[TenantId] = Counter()
+        self._counts: Counter[TenantId | tuple[TenantId, str]] = Counter()
+        """The number of connections of each tenant and of each user."""
 
     def add(self, link: Link) -> None:
         """Track a new connection, and close it unless it logs in within `login_seconds`."""
@@ -48,7 +49,10 @@ class ConnectionLimiter:
         with self._lock:
             self._pending.pop(link, None)
             if login := self._logins.pop(link, None):
-                self._counts -= Counter([login.principal.tenant])
+                for key in login.principal.tenant, login.principal.owner:
+                    self._counts[key] -= 1
+                    if not self._counts[key]:
+                        del self._counts[key]
 
     def log_in(self, link: Link, credential: Credential) -> Login:
         """Authenticate a connection and count it against the connection limits.
@@ -59,11 +63,17 @@ class ConnectionLimiter:
             StoreUnavailable: If the routing table is too old to be trusted.
         """
         login = self._authenticator.log_in(credential)
+        principal, limit = login.principal, self._authenticator.connection_limit(login)
         with self._lock:
-            self._check_limits(login.principal.tenant)
+            if limit is not None and self._counts[principal.owner] >= limit:
+                raise ResourceExhausted(
+                    f"User {principal.user} is at the limit of {limit} connections. Close unused "
+                    "connections, or raise the identity provider's setting connections."
+                )
+            self._check_limits(principal.tenant)
             self.remove(link)
             self._logins[link] = login
-            self._counts[login.principal.tenant] += 1
+            self._counts.update([principal.tenant, principal.owner])
         link.read_deadline = NO_DEADLINE
         return login
 

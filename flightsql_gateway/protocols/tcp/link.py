@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from accel_dask.errors import DeadlineExceeded, GatewayShuttingDown
+from accel_dask.model.access.providers import is_loopback
 from flightsql_gateway.pipeline.requests.cancellation import ClientLimit
 
 T = TypeVar("T")
@@ -85,6 +86,11 @@ class Link:
     def needs_tls(self) -> bool:
         """Whether the gateway has a certificate and `start_tls` has not been called yet."""
         return self._context is not None and self._tls is None
+
+    @property
+    def is_confidential(self) -> bool:
+        """Whether the connection uses TLS, or comes from this machine."""
+        return self._tls is not None or is_loopback(self._socket.getpeername()[0])
 
     @property
     def unread(self) -> int:
