@@ -31,7 +31,16 @@ from accel_dask.cli.dataset.publishing import PUBLISH_EXAMPLES, publish
 from accel_dask.cli.dataset.source_test import sources
 from accel_dask.cli.drills import drills
 from accel_dask.cli.local_cluster import UP_EXAMPLES, demo, down, up
+from accel_dask.cli.login import (
+    LOGIN_EXAMPLES,
+    LOGOUT_EXAMPLES,
+    TOKEN_EXAMPLES,
+    login,
+    logout,
+    print_token,
+)
 from accel_dask.cli.logs import LOGS_EXAMPLES, logs
+from accel_dask.cli.providers import providers
 from accel_dask.cli.queries import QUERY_EXAMPLES, query, suggest
 from accel_dask.cli.residency import RESIDENCY_EXAMPLES, residency
 from accel_dask.cli.restored import restored
@@ -91,6 +100,8 @@ for command, epilog in (
     (export, EXPORT_EXAMPLES),
     (publish, PUBLISH_EXAMPLES),
     (rollback, examples("accel-dask rollback acme.orders --because 'wrong currency'")),
+    (login, LOGIN_EXAMPLES),
+    (logout, LOGOUT_EXAMPLES),
     (query, QUERY_EXAMPLES),
     (suggest, examples("accel-dask suggest", "accel-dask suggest acme.orders")),
     (residency, RESIDENCY_EXAMPLES),
@@ -98,10 +109,11 @@ for command, epilog in (
     (demo, examples("accel-dask demo", "accel-dask demo --once --data local")),
 ):
     app.command(epilog=epilog)(command)
+app.command("token", epilog=TOKEN_EXAMPLES)(print_token)
 app.add_typer(clusters, name="cluster")
 app.add_typer(tenants, name="tenant")
 app.add_typer(users, name="user")
-app.add_typer(roles, name="role")
+app.add_typer(providers, name="provider")
 app.add_typer(datasets, name="dataset")
 app.add_typer(views, name="view")
 app.add_typer(sources, name="source")

@@ -11,6 +11,7 @@ import typer
 
 from accel_dask.cli import connection
 from accel_dask.cli.local_tokens import credentials, read_given_token
+from accel_dask.cli.login import find_url
 from accel_dask.cli.options import (
     ConfigOption,
     TokenFileOption,
@@ -19,7 +20,9 @@ from accel_dask.cli.options import (
     parse_dataset_id,
 )
 from accel_dask.cli.terminal import console, errors, examples
+from accel_dask.client.single_sign_on import SavedLogin
 from accel_dask.errors import ConfigError, InvalidQuery, RowLimit, UnsupportedQuery
+from accel_dask.model.access.providers import JWT_USER, is_jwt
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded
 from accel_dask.model.tenant import User
@@ -27,7 +30,7 @@ from accel_dask.model.tenant import User
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from accel_dask.client.transport import FlightTransport, ResultStream
+    from accel_dask.client.transport import FlightTransport, ResultStream, Token
 
 _TIMEOUT_MS: Final = 24 * 3600 * 1000
 """The client-side query timeout.
@@ -47,6 +50,7 @@ _UNKNOWN_COLUMN: Final = re.compile(r'column "([^"]+)" not found')
 QUERY_EXAMPLES = examples(
     "accel-dask query 'SELECT count(*) FROM orders'",
     "accel-dask query --user acme --csv 'SELECT * FROM orders LIMIT 1000' > orders.csv",
+    "accel-dask query --as eu_reports 'SELECT count(*) FROM orders'",
     "accel-dask query --explain 'SELECT ...'",
 )
 
@@ -59,6 +63,12 @@ def query(
     user: UserOption = None,
     token: TokenOption = None,
     token_file: TokenFileOption = None,
+    as_user: Annotated[
+        str | None,
+        typer.Option(
+            "--as", help="Show what this user of the same tenant sees. Requires the role admin."
+        ),
+    ] = None,
     gateway: Annotated[
         str | None,
         typer.Option(
@@ -93,15 +103,21 @@ def query(
             "accel-dask query 'SELECT ...'"
         )
     (sql,) = words
-    url = gateway or connection.find_gateway(config)
+    url = find_url(gateway, config)
     given = read_given_token(token, token_file)
-    user, token = credentials(user, given, config, gateway)
+    login: tuple[str, Token]
+    if given and is_jwt(given):
+        login = JWT_USER, given
+    elif not given and (saved := SavedLogin.find(url, user)):
+        login = JWT_USER, saved
+    else:
+        login = credentials(user, given, config, gateway)
     from accel_dask.cli.query_output import print_listing, write_csv
     from accel_dask.client.transport import FlightTransport, reuse_headers
     from accel_dask.wire.flight_client import trusted_certificates
 
     trusted = trusted_certificates(tls_ca_file or connection.gateway_ca_file(config))
-    transport = FlightTransport(url, user, token, trusted)
+    transport = FlightTransport(url, *login, trusted, as_user=as_user)
     headers = reuse_headers(result_cache=not no_cache, rollups=not no_rollups)
     try:
         if explain:

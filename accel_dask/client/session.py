@@ -25,7 +25,8 @@ from accel_dask.client.options import Fallback, Options
 from accel_dask.client.results.provenance import Provenance, from_receipt, published_epoch
 from accel_dask.client.results.running import InterruptibleQuery
 from accel_dask.client.results.snapshots import Pins, ResultCache, Snapshots
-from accel_dask.client.transport import FlightTransport, pin_headers, reuse_headers
+from accel_dask.client.single_sign_on import SavedLogin, name_of
+from accel_dask.client.transport import FlightTransport, Token, pin_headers, reuse_headers
 from accel_dask.errors import (
     AccelError,
     ConfigError,
@@ -38,6 +39,7 @@ from accel_dask.errors import (
     TextLimit,
     UnknownTable,
 )
+from accel_dask.model.access.providers import JWT_USER, SEPARATOR, is_jwt
 from accel_dask.model.type_names import abbreviated, enum_labels, enum_type
 from accel_dask.wire.flight_client import trusted_certificates
 
@@ -49,17 +51,18 @@ _OPTIONS: Final = tuple(option.name for option in dataclass_fields(Options))
 _opened: Final[list[ref[Session]]] = []
 
 
-def connect(url: str | None = None, *, user: str | None = None, token: str | None = None,
+def connect(url: str | None = None, *, user: str | None = None, token: Token | None = None,
             tls_ca_file: str | None = None, **options: Any) -> Session:  # fmt: skip
     """Connect to a gateway and return a session.
 
-    If the URL or the token is neither passed nor set in the environment, it is read from the local
-    cluster's connection file, which `accel-dask up` writes.
+    If the URL or the token is neither passed nor set in the environment, it is taken from the login
+    that `accel-dask login` saved, or else from the connection file that `accel-dask up` writes.
 
     Args:
         url: The gateway, as `grpc://host:port` or `grpc+tls://host:port`. Defaults to `ACCEL_URL`.
-        user: The user name. Defaults to `ACCEL_USER`.
-        token: The user's token. Defaults to `ACCEL_TOKEN`.
+        user: The user name. Defaults to `ACCEL_USER`. It is not needed with a JSON Web Token (JWT).
+        token: The user's token, a JWT, or a function that returns a JWT. The function is called
+            again shortly before its token expires. Defaults to `ACCEL_TOKEN`.
         tls_ca_file: The CA certificate used to verify the gateway. It is needed only if this
             machine does not already trust that CA. Defaults to `ACCEL_TLS_CA_FILE`.
         **options: Initial values for the fields of `Options`.
@@ -81,6 +84,10 @@ def connect(url: str | None = None, *, user: str | None = None, token: str | Non
     url = url or os.environ.get(_URL)
     user = user or os.environ.get(_USER)
     token = token or os.environ.get(_TOKEN)
+    if not token and (saved := _saved_login(url, user)):
+        url, token = saved.url, saved
+    if token and (callable(token) or is_jwt(token)):
+        user = JWT_USER
     if not url or not token:
         url, user, token = _local(url, user, token)
     if not user:
@@ -108,7 +115,7 @@ def newest_session(url: str = "") -> Session | None:
     )
 
 
-def known_token(url: str, user: str) -> str:
+def known_token(url: str, user: str) -> Token:
     """Find a token for `user` at the gateway `url`.
 
     Tokens are not pickled, so an unpickled frame must look up its token. The lookup tries the
@@ -122,7 +129,12 @@ def known_token(url: str, user: str) -> str:
         session = reference()
         if session and not session.is_closed and session._transport.where[:2] == (url, user):
             return session._transport.where.token
-    if os.environ.get(_TOKEN) and os.environ.get(_USER, user) == user:
+    if user.startswith(JWT_USER + SEPARATOR):
+        if name_of(os.environ.get(_TOKEN, "")) == user:
+            return os.environ[_TOKEN]
+        if (saved := SavedLogin.find(url)) and name_of(saved()) == user:
+            return saved
+    elif os.environ.get(_TOKEN) and os.environ.get(_USER, user) == user:
         return os.environ[_TOKEN]
     try:
         return _local(url, user, None)[2]
@@ -135,7 +147,13 @@ def known_token(url: str, user: str) -> str:
         ) from error
 
 
-def _local(url: str | None, user: str | None, token: str | None) -> tuple[str, str, str]:
+def _saved_login(url: str | None, user: str | None) -> SavedLogin | None:
+    if not url and (current := find_current()):
+        url = current.gateways[0]
+    return SavedLogin.find(url or None, user)
+
+
+def _local(url: str | None, user: str | None, token: Token | None) -> tuple[str, str, Token]:
     current = find_current()
     if current is None:
         raise ConfigError(

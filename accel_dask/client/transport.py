@@ -6,7 +6,9 @@ The gateway accepts a command directly as the ticket of a DoGet, so no GetFlight
 from __future__ import annotations
 
 import json
+import math
 import threading
+import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -14,7 +16,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import pyarrow as pa
 from pyarrow import flight
 
+from accel_dask.client.single_sign_on import RENEW_SECONDS, SavedLogin, expiry_of, name_of
 from accel_dask.errors import ConfigError, ExecutorUnavailable, Unauthenticated
+from accel_dask.model.access.providers import is_jwt
 from accel_dask.wire.flight_client import not_connected
 from accel_dask.wire.flight_errors import FLIGHT_FAILURES, from_flight, is_unanswered
 from accel_dask.wire.flight_trailers import TrailerReader
@@ -27,11 +31,15 @@ _TYPE_PREFIX: Final = "type.googleapis.com/arrow.flight.protocol.sql."
 _RECEIPT: Final = "x-accel-receipt"
 _TIMEOUT: Final = "x-accel-deadline-ms"
 _REQUEST: Final = "x-accel-request"
+_AS_USER: Final = "x-accel-as"
 _READ_SECONDS: Final = 3600.0
 _CONNECT_SECONDS: Final = 30.0
 _VALUE_MS: Final = 600_000
 """The timeout of `FlightTransport.value`. The tenant's own timeout is normally shorter."""
 _SCHEMES: Final = frozenset(["grpc", "grpc+tcp", "grpc+tls"])
+
+Token = str | Callable[[], str]
+"""A user's token, a JSON Web Token (JWT), or a function that returns a currently valid JWT."""
 
 
 class GatewayLogin(NamedTuple):
@@ -39,7 +47,7 @@ class GatewayLogin(NamedTuple):
 
     url: str
     user: str
-    token: str
+    token: Token
     """The user's token. It is empty after unpickling, and is then looked up on first use."""
     trusted: bytes
     """The CA certificates with which to verify the gateway's certificate."""
@@ -62,9 +70,18 @@ class FlightTransport:
         ExecutorUnavailable: If no gateway is reachable at `url`.
     """
 
-    def __init__(self, url: str, user: str, token: str, trusted: bytes = b"") -> None:
-        """Connect and log in. `trusted` is the result of `trusted_certificates`."""
+    _as_user: str | None
+
+    def __init__(
+        self, url: str, user: str, token: Token, trusted: bytes = b"", *, as_user: str | None = None
+    ) -> None:
+        """Connect and log in.
+
+        `user` is ignored for a JWT. `trusted` is the result of `trusted_certificates`. With
+        `as_user`, an administrator makes every call as that user.
+        """
         self._open(GatewayLogin(url, user, token, trusted))
+        self._as_user = as_user
         try:
             self._authenticate()
         except ExecutorUnavailable as error:
@@ -83,6 +100,9 @@ class FlightTransport:
             self._headers.bearer = f"Bearer {where.token}"
         self._trailers = TrailerReader()
         self._renewing = threading.Lock()
+        self._renew_at = math.inf
+        """The Unix time at which to call the function `where.token` again."""
+        self._as_user = None
         _check_address(url)
         try:
             self._client = flight.FlightClient(
@@ -95,7 +115,7 @@ class FlightTransport:
 
     @classmethod
     def later(
-        cls, url: str, user: str, token: str, trusted: bytes, is_temporary: bool = False
+        cls, url: str, user: str, token: Token, trusted: bytes, is_temporary: bool = False
     ) -> FlightTransport:
         """Return a transport that connects on its first call."""
         result = cls.__new__(cls)
@@ -187,7 +207,7 @@ class FlightTransport:
     def close(self) -> None:
         self._client.close()
 
-    def _authenticate(self) -> None:
+    def _authenticate(self, rejected: str = "") -> None:
         url, user, token, _, is_temporary = self.where
         if is_temporary:
             raise Unauthenticated(
@@ -200,9 +220,35 @@ class FlightTransport:
             token = known_token(url, user)
         options = flight.FlightCallOptions(timeout=_CONNECT_SECONDS)
         try:
-            self._client.authenticate_basic_token(user, token, options)
+            if isinstance(token, str) and not is_jwt(token):
+                self._client.authenticate_basic_token(user, token, options)
+            else:
+                self._use_jwt(token, rejected)
         except FLIGHT_FAILURES as error:
             raise from_flight(error) from error
+
+    def _use_jwt(self, source: Token, rejected: str) -> None:
+        """Get a JWT from `source`, check that the gateway accepts it, and send it from now on."""
+        if isinstance(source, SavedLogin):
+            token = source(rejected.removeprefix("Bearer "))
+        else:
+            token = source if isinstance(source, str) else source()
+        bearer = f"Bearer {token}"
+        headers = [(b"authorization", bearer.encode())]
+        try:
+            self._client.list_actions(
+                flight.FlightCallOptions(headers=headers, timeout=_CONNECT_SECONDS)
+            )
+        except flight.FlightUnauthenticatedError:
+            if rejected or not isinstance(source, SavedLogin):
+                raise
+            self._use_jwt(source, bearer)  # The provider may have withdrawn the token's key.
+            return
+        self.where = self.where._replace(user=name_of(token))
+        self._headers.bearer = bearer
+        if not isinstance(source, str):
+            expires_at = expiry_of(token)
+            self._renew_at = max(expires_at - RENEW_SECONDS, (time.time() + expires_at) / 2)
 
     def _pinned(self, pins: Pins | None) -> flight.FlightCallOptions:
         return self._options(pin_headers(pins), _CONNECT_SECONDS)
@@ -210,12 +256,18 @@ class FlightTransport:
     def _options(self, headers: Mapping[str, str], seconds: float) -> flight.FlightCallOptions:
         bearer = self._headers.bearer
         pairs = [(name.encode(), value.encode()) for name, value in headers.items()]
+        if self._as_user is not None:
+            pairs.append((_AS_USER.encode(), self._as_user.encode()))
         if bearer:
             pairs.append((b"authorization", bearer.encode()))
         return flight.FlightCallOptions(headers=pairs, timeout=seconds)
 
     def _retried(self, call: Any) -> Any:
         """Return the result of `call`. If the bearer token has expired, log in and retry once."""
+        if time.time() >= self._renew_at:
+            with self._renewing:
+                if time.time() >= self._renew_at:
+                    self._authenticate()
         for is_last in (False, True):
             sent = self._headers.bearer
             try:
@@ -239,7 +291,7 @@ class FlightTransport:
         """
         with self._renewing:
             if self._headers.bearer == rejected:
-                self._authenticate()
+                self._authenticate(rejected)
 
 
 def pin_headers(pins: Pins | None) -> dict[str, str]:

@@ -9,6 +9,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from accel_dask.client.transport import FlightTransport, GatewayLogin
+from accel_dask.model.access.providers import is_jwt
 
 _REUSE_SECONDS: Final = 3600
 """The number of seconds for which a temporary token is reused for new task graphs.
@@ -31,11 +32,12 @@ class TaskLogin:
 
         Obtaining a temporary token requires a blocking call to the gateway. If the token is already
         temporary, it is reused. The Dask scheduler can therefore forward a task without calling the
-        gateway.
+        gateway. A JWT is temporary too, so it is sent as it is.
         """
         where = self.where
-        period = int(time.time() // _REUSE_SECONDS)
-        token = where.token if where.is_temporary else _temporary_token(where, period)
+        token = where.token if isinstance(where.token, str) else where.token()
+        if not (where.is_temporary or is_jwt(token)):
+            token = _temporary_token(where, int(time.time() // _REUSE_SECONDS))
         return _received, (where.url, where.user, token, where.trusted)
 
 
