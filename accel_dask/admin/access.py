@@ -24,6 +24,7 @@ from accel_dask.admin.changes import FieldError, change_several, check_name, fai
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
+from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import BUILT_IN_ROLES, Grant, Role, SqlView, role_path, view_path
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import (
@@ -41,7 +42,7 @@ from accel_dask.model.ids import Path, TenantId
 from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.tenant import User, tenant_path
 
-AccessError = tuple[Role | SqlView | User, FieldError]
+AccessError = tuple[Role | SqlView | User | IdentityProvider, FieldError]
 """A record that would be invalid after a change, with the field and the error."""
 
 
@@ -69,7 +70,7 @@ def drop_role(store: StateStore, tenant: str, name: str) -> None:
     """Delete a role with its grants.
 
     Raises:
-        ConfigError: If the role does not exist or a user has it.
+        ConfigError: If the role does not exist, or a user or an identity provider has it.
     """
 
     def decide(view: ClusterView) -> Sequence[Change]:
@@ -246,7 +247,7 @@ def change_access(
                 unchanged(view, tenant_path(tenant)),
                 *(
                     UnchangedUnder((k.KIND, tenant), view.revision)
-                    for k in (Dataset, SqlView, Role)
+                    for k in (Dataset, SqlView, Role, IdentityProvider)
                 ),
                 UnchangedUnder((User.KIND,), view.revision),
             ),
@@ -304,6 +305,13 @@ def access_errors(
                     f"first, for example with `accel-dask user set {user.name} --no-roles`."
                 )
                 yield user, (("roles",), ConfigError(message))
+        for provider in after.records(IdentityProvider, tenant):
+            for role in sorted(dropped.intersection(provider.roles)):
+                message = (
+                    f"Provider {tenant}.{provider.name} still gives role {tenant}.{role} to its "
+                    "users. Change or drop the provider first."
+                )
+                yield provider, ((), ConfigError(message))
 
 
 def _malformed(before: ClusterView, after: ClusterView, tenant: TenantId) -> Iterator[AccessError]:

@@ -15,6 +15,7 @@ from typing import Final
 from accel_dask.admin.access import access_errors, deletion_markers
 from accel_dask.admin.changes import Check, FieldError, failures, retry_on_conflict
 from accel_dask.admin.datasets import dataset_errors, with_automatic_rollups
+from accel_dask.admin.providers import provider_errors
 from accel_dask.admin.tenants import (
     check_roles,
     check_tenant_name,
@@ -26,6 +27,7 @@ from accel_dask.admin.tenants import (
 from accel_dask.errors import ConcurrentChange, ConfigError
 from accel_dask.metastore.base import MAX_REQUEST_BYTES, StateStore
 from accel_dask.metastore.records import commit_records
+from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Role, SqlView
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import digest, encode
@@ -44,13 +46,13 @@ from accel_dask.model.ids import Path
 from accel_dask.model.principal import Claims
 from accel_dask.model.tenant import Quota, Tenant, User, tenant_path
 
-Declared = Tenant | User | Dataset | SqlView | Role
+Declared = Tenant | User | Dataset | SqlView | Role | IdentityProvider
 
 DATASET_STATE: Final = ("hold", "automatic_rollups")
 """The fields of `Dataset` that change during operation. A configuration does not contain them."""
 MAX_BATCH: Final = 240
 """The maximum number of changes in one transaction. Each change needs up to two comparisons."""
-_KINDS: Final[tuple[type[Declared], ...]] = (Tenant, Dataset, SqlView, Role, User)
+_KINDS: Final[tuple[type[Declared], ...]] = (Tenant, Dataset, SqlView, Role, IdentityProvider, User)
 """The kinds of records, in an order in which each refers only to earlier ones."""
 
 
@@ -81,6 +83,7 @@ class Configuration:
     datasets: tuple[Dataset, ...] = ()
     views: tuple[SqlView, ...] = ()
     roles: tuple[Role, ...] = ()
+    providers: tuple[IdentityProvider, ...] = ()
     without_quota: frozenset[str] = frozenset()
     """The tenants whose quota is not declared. Only pruning resets their existing quota."""
 
@@ -144,7 +147,7 @@ class Plan:
 
 
 def declared_records(view: ClusterView, policy: Policy) -> list[Declared]:
-    """Return the tenants, datasets, views, roles and users that `policy` covers, in that order."""
+    """Return the tenants, datasets, views, roles, providers and users that `policy` covers."""
     return [record for kind in _KINDS for record in view.records(kind) if policy.covers(record)]
 
 
@@ -162,6 +165,7 @@ def plan_changes(view: ClusterView, configuration: Configuration, policy: Policy
         *(_dataset_after(view, dataset) for dataset in configuration.datasets),
         *configuration.views,
         *configuration.roles,
+        *configuration.providers,
         *(
             with_access(_user_after(view, user, policy), user.roles, user.claims)
             for user in configuration.users
@@ -252,6 +256,8 @@ def _errors(view: ClusterView, record: Declared) -> Iterator[FieldError]:
     elif isinstance(record, User):
         roles: Check = (("roles",), partial(check_roles, view, record))
         yield from failures([((), partial(check_user, view, record)), roles])
+    elif isinstance(record, IdentityProvider):
+        yield from provider_errors(view, record)
     elif isinstance(record, Role | SqlView):
         yield from failures([((), partial(require_tenant, view, record.tenant))])
     else:

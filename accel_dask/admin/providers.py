@@ -5,15 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from accel_dask.admin.changes import Check, Decided, FieldError, change, check_name, failures
+from accel_dask.admin.changes import (
+    Check,
+    Decided,
+    FieldError,
+    change,
+    change_several,
+    check_name,
+    failures,
+)
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
-from accel_dask.metastore.records import delete_record, read_view
 from accel_dask.model.access.providers import IdentityProvider, is_secure_url, provider_path
 from accel_dask.model.access.roles import BUILT_IN_ROLES, role_path
 from accel_dask.model.cluster import ClusterView
-from accel_dask.model.commit import UnchangedUnder, unchanged
+from accel_dask.model.commit import Commit, Delete, UnchangedUnder, unchanged
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import tenant_path
 
@@ -48,12 +55,20 @@ def drop_provider(store: StateStore, tenant: str, name: str) -> None:
         ConfigError: If the provider does not exist.
     """
     path = provider_path(TenantId(tenant), name)
-    if read_view(store).get(path) is None:
-        raise ConfigError(
-            f"Provider {tenant}.{name} does not exist. Run `accel-dask provider list` to see all "
-            "providers."
+
+    def decide(view: ClusterView) -> Commit:
+        if view.get(path) is None:
+            raise ConfigError(
+                f"Provider {tenant}.{name} does not exist. Run `accel-dask provider list` to see "
+                "all providers."
+            )
+        return Commit(
+            requirements=(unchanged(view, path),),
+            changes=(Delete(path),),
+            because=f"drop provider {tenant}.{name}",
         )
-    delete_record(store, path)
+
+    change_several(store, decide)
 
 
 def provider_errors(view: ClusterView, provider: IdentityProvider) -> Iterator[FieldError]:

@@ -21,6 +21,7 @@ from accel_dask.admin.changes import (
 from accel_dask.errors import CommitConflict, ConfigError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import commit_records, delete_record, read_view
+from accel_dask.model.access.providers import JWT_USER, SEPARATOR, IdentityProvider, provider_path
 from accel_dask.model.access.roles import BUILT_IN_ROLES, Role, SqlView, role_path, view_path
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import unchanged
@@ -41,6 +42,7 @@ from accel_dask.model.tenant import (
 ClaimValues = Mapping[str, str | Iterable[str]]
 """The value of each claim, or its list of values, by name."""
 
+_MAX_TOKEN_DAYS = 36_500
 _MAY_BE_ZERO = frozenset({"cpu_guarantee_percent", "cpu_limit_percent", "result_cache_bytes"})
 
 
@@ -191,10 +193,27 @@ def new_token() -> str:
     return secrets.token_urlsafe(24)
 
 
+def _until_ms(expires_in_seconds: float | None) -> int:
+    """Return the value of `User.token_until_ms` for a token that is issued now."""
+    if expires_in_seconds is None:
+        return 0
+    if not 0 < expires_in_seconds <= _MAX_TOKEN_DAYS * 86400:
+        raise ConfigError(
+            f"A token cannot expire in {expires_in_seconds:,.0f} s. Choose a positive time of up "
+            f"to {_MAX_TOKEN_DAYS:,} days, or omit the time for a token that does not expire."
+        )
+    return int((time.time() + expires_in_seconds) * 1000)
+
+
 def check_user(view: ClusterView, user: User) -> None:
-    """Raise `ConfigError` if the user's tenant is missing, or another tenant uses the name."""
+    """Raise `ConfigError` if the user's tenant is missing, or the name is not available."""
     require_tenant(view, user.tenant)
     existing = view.find(User, user.path)
+    if existing is None and (user.name == JWT_USER or SEPARATOR in user.name):
+        raise ConfigError(
+            f"The name {user.name!r} is reserved for the users of identity providers. Choose a "
+            f"name that is not {JWT_USER} and does not contain {SEPARATOR!r}."
+        )
     if existing is not None and existing.tenant != user.tenant:
         raise ConfigError(f"User {user.name} belongs to another tenant. Choose another name.")
 
@@ -230,12 +249,13 @@ def create_user(
     *,
     roles: Iterable[str] | None = None,
     claims: ClaimValues | None = None,
+    expires_in_seconds: float | None = None,
     may_replace: bool = True,
 ) -> str:
     """Create a user with access to `tenant`'s data, and return the user's token.
 
     If `roles` is None, a new user gets the built-in role `admin`. A replaced user keeps the roles
-    and the claims unless they are given.
+    and the claims unless they are given. Without `expires_in_seconds`, the token does not expire.
 
     Raises:
         ConfigError: If the tenant or a role does not exist, the name belongs to a user of another
@@ -243,6 +263,7 @@ def create_user(
     """
     token = new_token()
     new_user = User.with_token(name, TenantId(tenant), token)
+    new_user = replace(new_user, token_until_ms=_until_ms(expires_in_seconds))
     new_roles = None if roles is None else sorted_roles(roles)
     new_claims = None if claims is None else sorted_claims(claims)
 
@@ -315,11 +336,17 @@ def _checked_user(view: ClusterView, user: User) -> Decided:
     return user, (unchanged(view, tenant_path(user.tenant)), unchanged(view, user.path))
 
 
-def rotate_token(store: StateStore, name: str, *, keep_old_seconds: float = 0) -> str:
+def rotate_token(
+    store: StateStore,
+    name: str,
+    *,
+    keep_old_seconds: float = 0,
+    expires_in_seconds: float | None = None,
+) -> str:
     """Issue and return a new token for the user `name`.
 
     The old token and its sessions stay valid for `keep_old_seconds`. With 0, they are rejected as
-    soon as the gateways see the change.
+    soon as the gateways see the change. Without `expires_in_seconds`, the new token never expires.
 
     Raises:
         ConfigError: If the user does not exist.
@@ -333,7 +360,9 @@ def rotate_token(store: StateStore, name: str, *, keep_old_seconds: float = 0) -
                 f"User {name} does not exist. Run `accel-dask user list` to see all users."
             )
         now_ms = int(time.time() * 1000)
-        rotated = user.rotated(token, now_ms, int(keep_old_seconds * 1000))
+        rotated = user.rotated(
+            token, now_ms, int(keep_old_seconds * 1000), _until_ms(expires_in_seconds)
+        )
         return rotated, (unchanged(view, user.path),)
 
     change(store, f"rotate the token of user {name}", decide)
@@ -365,10 +394,11 @@ class Holdings:
     datasets: tuple[DatasetId, ...]
     roles: tuple[str, ...]
     views: tuple[str, ...]
+    providers: tuple[str, ...]
 
 
 def holdings(store: StateStore, tenant: str) -> Holdings:
-    """Return the users, datasets, roles and views of `tenant`.
+    """Return the users, identity providers, datasets, roles and views of `tenant`.
 
     Raises:
         ConfigError: If the tenant does not exist.
@@ -385,6 +415,7 @@ def _holdings(view: ClusterView, tenant: str) -> Holdings:
         datasets=tuple(sorted(d.dataset_id for d in view.records(Dataset) if d.tenant == tenant)),
         roles=view.names(Role, tenant),
         views=view.names(SqlView, tenant),
+        providers=view.names(IdentityProvider, tenant),
     )
 
 
@@ -409,6 +440,8 @@ def delete_tenant(store: StateStore, tenant: str) -> Holdings:
 def _delete_all(store: StateStore, tenant: TenantId, resources: Holdings) -> None:
     for user in resources.users:
         delete_record(store, user_path(user))
+    for provider in resources.providers:
+        delete_record(store, provider_path(tenant, provider))
     for role in resources.roles:
         delete_record(store, role_path(tenant, role))
     for view in resources.views:

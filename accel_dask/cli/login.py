@@ -15,7 +15,7 @@ from accel_dask.client.single_sign_on import ProviderLogin, SavedLogin
 from accel_dask.errors import ConfigError, ProviderUnavailable
 
 LOGIN_EXAMPLES = examples(
-    "accel-dask login --gateway grpc+tls://accel.example.com:8815 "
+    "accel-dask login --gateway grpc+tls://accel.example.com:31337 "
     "--issuer https://login.example.com --client-id accel",
     "accel-dask login",
 )

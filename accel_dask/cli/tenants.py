@@ -54,6 +54,10 @@ ClaimsOption = Annotated[
         "repeating a name makes a list.",
     ),
 ]
+ExpiresOption = Annotated[
+    str | None,
+    typer.Option(help="How long the new token is valid, such as 12h or 30d. Default: no limit."),
+]
 
 
 @tenants.command("create", epilog=examples("accel-dask tenant create acme --memory 4GiB"))
@@ -231,7 +235,11 @@ def tenant_delete(
         resources = admin.holdings(store, name)
         definitions = "".join(
             f", {counted(len(names), kind)} ({listed(names)})"
-            for kind, names in (("role", resources.roles), ("view", resources.views))
+            for kind, names in (
+                ("role", resources.roles),
+                ("view", resources.views),
+                ("provider", resources.providers),
+            )
             if names
         )
         confirm(
@@ -250,6 +258,7 @@ def tenant_delete(
     "create",
     epilog=examples(
         "accel-dask user create ann --tenant acme",
+        "accel-dask user create auditor --tenant acme --role reader --expires-in 30d",
         "accel-dask user create shop_7 --tenant acme --role customer --claim customer=7",
     ),
 )
@@ -270,6 +279,7 @@ def user_create(
         ),
     ] = None,
     claims: ClaimsOption = None,
+    expires_in: ExpiresOption = None,
     config: ConfigOption = None,
 ) -> None:
     """Create a user and print the user's token."""
@@ -283,7 +293,13 @@ def user_create(
             tenant = known[0]
         roles = sorted(set(roles or [ADMIN]))
         token = admin.create_user(
-            store, name, tenant, roles=roles, claims=_parse_claims(claims), may_replace=False
+            store,
+            name,
+            tenant,
+            roles=roles,
+            claims=_parse_claims(claims),
+            expires_in_seconds=_parse_expiry(expires_in),
+            may_replace=False,
         )
     console.print(f"Created user {name} in tenant {tenant} with {_roles(roles)}, token {token}")
     if connection.is_local(config):
@@ -334,6 +350,10 @@ def user_set(
     console.print(f"User {name} has {_roles(user.roles)}. Claims: {_claims(user) or 'none'}")
 
 
+def _parse_expiry(text: str | None) -> int | None:
+    return None if text is None else parse_duration("--expires-in", text)
+
+
 def _parse_claims(options: list[str] | None) -> dict[str, list[str]]:
     claims: dict[str, list[str]] = {}
     for name, value in map(parse_key_value, options or ()):
@@ -371,6 +391,7 @@ def user_list(as_json: JsonOption = False, config: ConfigOption = None) -> None:
             "roles": user.roles,
             "claims": dict(user.claims),
             "has_token_here": user.name in saved,
+            "token_until": _utc(user.token_until_ms) if user.token_until_ms else None,
             "old_token_until": _old_token_until(user),
         }
         for user in view.records(User)
@@ -379,12 +400,20 @@ def user_list(as_json: JsonOption = False, config: ConfigOption = None) -> None:
         print_json(rows)
         return
     table = Table(
-        "user", "tenant", "roles", "claims", "token saved locally", "old token valid until"
+        "user",
+        "tenant",
+        "roles",
+        "claims",
+        "token saved locally",
+        "token valid until",
+        "old token valid until",
     )
     for user, row in zip(view.records(User), rows, strict=True):
         is_saved = "yes" if row["has_token_here"] else ""
-        until = str(row["old_token_until"] or "")
-        table.add_row(user.name, user.tenant, ", ".join(user.roles), _claims(user), is_saved, until)
+        until = (str(row[key] or "") for key in ("token_until", "old_token_until"))
+        table.add_row(
+            user.name, user.tenant, ", ".join(user.roles), _claims(user), is_saved, *until
+        )
     console.print(table if rows else "No users exist.")
 
 
@@ -395,9 +424,11 @@ def _old_token_until(user: User) -> str | None:
     still valid.
     """
     until_ms = max((token.until_ms for token in user.old_tokens), default=0)
-    if until_ms <= time.time() * 1000:
-        return None
-    return datetime.fromtimestamp(until_ms / 1000, UTC).isoformat(" ", "seconds")
+    return _utc(until_ms) if until_ms > time.time() * 1000 else None
+
+
+def _utc(unix_ms: int) -> str:
+    return datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat(" ", "seconds")
 
 
 @users.command("rotate-token", epilog=examples("accel-dask user rotate-token ann --keep-old 24h"))
@@ -406,6 +437,7 @@ def user_rotate_token(
     keep_old: Annotated[
         str, typer.Option(help="How long the old token stays valid, such as 30m, 24h or 7d.")
     ] = "0s",
+    expires_in: ExpiresOption = None,
     yes: YesOption = False,
     config: ConfigOption = None,
 ) -> None:
@@ -414,10 +446,13 @@ def user_rotate_token(
     The old token stops working immediately, unless --keep-old is given.
     """
     keep_seconds = parse_duration("--keep-old", keep_old)
+    lifetime = _parse_expiry(expires_in)
     when = f"in {keep_old}" if keep_seconds else "immediately"
     confirm(f"Issue a new token for user {name}? The old token stops working {when}.", yes)
     with connection.cluster_store(config) as store:
-        token = admin.rotate_token(store, name, keep_old_seconds=keep_seconds)
+        token = admin.rotate_token(
+            store, name, keep_old_seconds=keep_seconds, expires_in_seconds=lifetime
+        )
     console.print(f"Issued a new token for user {name}, token {token}")
     if connection.is_local(config):
         save_token(name, token)

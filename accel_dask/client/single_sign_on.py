@@ -6,7 +6,6 @@ Each login is saved for one gateway URL, and its token is never sent to another 
 from __future__ import annotations
 
 import base64
-import fcntl
 import json
 import os
 import tempfile
@@ -185,6 +184,8 @@ def changing_logins() -> Iterator[dict[str, ProviderLogin]]:
     Raises:
         ConfigError: If the file cannot be written.
     """
+    import fcntl  # The drivers import this module, and must not need a POSIX system.
+
     path = logins_path()
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -161,7 +161,8 @@ class User:
 
     A gateway from before roles existed would give every user full access. Unless the user is an
     administrator, the hashes and verifiers are therefore stored in a *sealed* form, which such a
-    gateway can never match. Read them through the methods, which remove the seal.
+    gateway can never match. So is a token that expires. Read them through the methods, which remove
+    the seal.
     """
 
     KIND: ClassVar[str] = "user"
@@ -182,7 +183,7 @@ class User:
 
     def __post_init__(self) -> None:
         # Sealing here covers every way to create a user or to change the roles.
-        is_sealed = ADMIN not in self.roles
+        is_sealed = ADMIN not in self.roles or bool(self.token_until_ms)
         sha256, verifiers = _with_seal(self.token_sha256, self.verifiers, is_sealed)
         old_tokens = []
         for old in self.old_tokens:

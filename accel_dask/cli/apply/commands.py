@@ -77,7 +77,8 @@ PruneOption = Annotated[
     bool,
     typer.Option(
         "--prune",
-        help="Delete the tenants, quotas, users, roles, datasets and views that are in no file.",
+        help="Delete the tenants, quotas, users, identity providers, roles, datasets and views "
+        "that are in no file.",
     ),
 ]
 TenantsOption = Annotated[

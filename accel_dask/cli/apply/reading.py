@@ -26,6 +26,7 @@ from accel_dask.connectors.olap.settings import OPTIONS as FALLBACK_OPTIONS
 from accel_dask.connectors.registry import connector_names, load_connector
 from accel_dask.connectors.secret_options import base_name
 from accel_dask.errors import ConfigError
+from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.datasets.dataset import Dataset, Rollup, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackSpec
@@ -57,6 +58,7 @@ class Reader(Walker):
         self._quotas: dict[TenantId, Quota | None] = {}
         self._users: list[DeclaredUser] = []
         self._datasets: list[Dataset] = []
+        self._providers: list[IdentityProvider] = []
         self._roles: list[Role] = []
         self._views: list[SqlView] = []
 
@@ -77,12 +79,13 @@ class Reader(Walker):
             datasets=tuple(self._datasets),
             roles=tuple(self._roles),
             views=tuple(self._views),
+            providers=tuple(self._providers),
         )
 
     def report_field(self, record: Declared, field: tuple[str, ...], message: object) -> None:
         """Record an error at the line that declares a field of `record`."""
         keys: Keys = ("tenants", record.tenant)
-        if isinstance(record, User | Role | SqlView):
+        if isinstance(record, User | Role | SqlView | IdentityProvider):
             keys += (f"{record.KIND}s", record.name)
         elif isinstance(record, Dataset):
             names = {setting.field: name for name, setting in settings.DATASET.items()}
@@ -147,6 +150,27 @@ class Reader(Walker):
         for name, view in self.entries(sections.get("views")).items():
             if self._is_first(view, "view", f"{tenant}.{name}"):
                 self._view(tenant, name, view)
+        for name, provider in self.entries(sections.get("providers")).items():
+            self._provider(tenant, name, provider)
+
+    def _provider(self, tenant: TenantId, name: str, value: Value) -> None:
+        if not self._is_first(value, "provider", f"{tenant}.{name}"):
+            return
+        fields = self.fields(value, (*settings.PROVIDER, "group_roles"))
+        values = {"issuer": "", "audience": ""} | self._values(fields, settings.PROVIDER)
+        provider = IdentityProvider(tenant=tenant, name=name, **values)
+        group_roles: set[tuple[str, str]] = set()
+        for group, roles in self.entries(fields.get("group_roles")).items():
+            with self.reporting(roles.place):
+                group_roles.update((group, role) for role in _names(roles))
+        self._providers.append(
+            replace(
+                provider,
+                public_keys=tuple(pem.strip() for pem in provider.public_keys),
+                default_roles=sorted_roles(provider.default_roles),
+                group_roles=tuple(sorted(group_roles)),
+            )
+        )
 
     def _grant(self, table: str, value: Value) -> Grant:
         # A key without a value is not treated as omitted, because that would grant everything.

@@ -11,6 +11,7 @@ from accel_dask.cli.apply.settings import Setting, ValueType
 from accel_dask.connectors.connector import Connector
 from accel_dask.connectors.olap.settings import OPTIONS as FALLBACK_OPTIONS
 from accel_dask.connectors.registry import working_connectors
+from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.datasets.dataset import Dataset, Rollup, SourceSpec
 from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.tenant import Quota
@@ -55,6 +56,7 @@ def json_schema() -> Schema:
         {
             "quota": _object(_properties(Quota, settings.QUOTA)),
             "users": _by_name(user, "The tenant's users, by name."),
+            "providers": _by_name(_provider(), "The tenant's identity providers, by name."),
             "roles": _by_name(_role(), "The tenant's roles, by name."),
             "datasets": _by_name(dataset, "The tenant's datasets, by name."),
             "views": _by_name(view, "The tenant's views, by name."),
@@ -80,6 +82,12 @@ def _user_access() -> dict[str, Schema]:
         },
         "claims": _by_name(claim, "The values that row policies read with claim(), by name."),
     }
+
+
+def _provider() -> Schema:
+    groups = _by_name(_TYPES[ValueType.LIST], attribute_docstrings(IdentityProvider)["group_roles"])
+    properties = _properties(IdentityProvider, settings.PROVIDER) | {"group_roles": groups}
+    return _object(properties, "issuer", "audience")
 
 
 def _role() -> Schema:

@@ -12,7 +12,8 @@ from types import MappingProxyType
 from typing import Any, Final, get_type_hints
 
 from accel_dask.cli.dataset.settings import SETTINGS, choice
-from accel_dask.cli.options import is_size, parse_limit
+from accel_dask.cli.options import is_size, parse_duration, parse_integer, parse_limit, parse_names
+from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.datasets.dataset import Dataset, Rollup
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.datasets.rollup import split_list
@@ -112,9 +113,19 @@ FALLBACK: Final = _settings(
     FallbackSpec,
     {"engine": ("engine", lambda _, text: text), "policy": ("policy", choice(FallbackPolicy))},
 )
+PROVIDER: Final = _settings(
+    IdentityProvider,
+    {
+        **{name: (name, lambda _, text: text) for name in ("issuer", "audience", "groups_claim")},
+        "public_keys": ("public_keys", lambda _, text: (text,)),
+        "max_lifetime": ("max_lifetime_seconds", parse_duration),
+        "default_roles": ("default_roles", lambda _, text: parse_names(text)),
+        **{name: (name, parse_integer) for name in ("statements_per_second", "connections")},
+    },
+)
 DATASET_SECTIONS: Final = ("source", "rollups", "fallback")
 """The keys of a dataset whose values are mappings."""
-TENANT_SECTIONS: Final = ("quota", "users", "roles", "datasets", "views")
+TENANT_SECTIONS: Final = ("quota", "users", "providers", "roles", "datasets", "views")
 USER_KEYS: Final = MappingProxyType(
     {
         "token_env": "The name of an environment variable that contains the user's token.",

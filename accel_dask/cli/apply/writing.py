@@ -21,7 +21,9 @@ from accel_dask.cli.apply.settings import Setting
 from accel_dask.cli.dataset.settings import masked
 from accel_dask.connectors.declaration import plain_secrets
 from accel_dask.connectors.secret_options import ENV_SUFFIX, VARIABLE_PREFIX
+from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Grant, Role, SqlView
+from accel_dask.model.codec import digest
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.tenant import Tenant, User
 
@@ -56,6 +58,8 @@ def export_yaml(records: Iterable[Declared], warn: Callable[[str], None]) -> str
         elif isinstance(record, Role):
             grants = {grant.table: _grant(grant) for grant in record.grants}
             tenant.setdefault("roles", {})[record.name] = {"grants": grants}
+        elif isinstance(record, IdentityProvider):
+            tenant.setdefault("providers", {})[record.name] = _provider(record)
         elif isinstance(record, SqlView):
             tenant.setdefault("views", {})[record.name] = {"sql": _Lines(record.sql)}
         else:
@@ -72,6 +76,14 @@ def _user(user: User) -> dict[str, Any]:
     # The roles are always written, because omitting them would mean "unchanged".
     claims = {name: values[0] if len(values) == 1 else list(values) for name, values in user.claims}
     return {"roles": list(user.roles)} | ({"claims": claims} if claims else {})
+
+
+def _provider(provider: IdentityProvider, *, with_defaults: bool = False) -> dict[str, Any]:
+    blocks = replace(provider, public_keys=tuple(map(_Lines, provider.public_keys)))
+    written = _values(blocks, settings.PROVIDER, with_defaults=with_defaults)
+    for group, role in provider.group_roles:
+        written.setdefault("group_roles", {}).setdefault(group, []).append(role)
+    return written
 
 
 def _grant(grant: Grant) -> dict[str, Any]:
@@ -137,7 +149,7 @@ def _exportable(dataset: Dataset, warn: Callable[[str], None]) -> Dataset:
 
 def label(record: Declared) -> str:
     """Return the kind and name of a record, such as `dataset acme.orders`."""
-    if isinstance(record, Dataset | Role | SqlView):
+    if isinstance(record, Dataset | Role | SqlView | IdentityProvider):
         return f"{record.KIND} {record.tenant}.{record.name}"
     if isinstance(record, User):
         return f"user {record.name} of tenant {record.tenant}"
@@ -176,6 +188,9 @@ def _flat(record: Declared | None, *, with_defaults: bool) -> dict[str, object]:
         return dict(_leaves(_dataset(record, with_defaults=with_defaults)))
     if isinstance(record, User):
         return dict(_leaves(_user(record)))
+    if isinstance(record, IdentityProvider):  # A hash is enough to show that a key has changed.
+        short = replace(record, public_keys=tuple(digest(pem)[:12] for pem in record.public_keys))
+        return dict(_leaves(_provider(short, with_defaults=with_defaults)))
     if isinstance(record, Role):
         return {f"grants.{grant.table}": describe_grant(grant) for grant in record.grants}
     return {"sql": record.sql} if record else {}
