@@ -105,19 +105,19 @@ def query(
     (sql,) = words
     url = find_url(gateway, config)
     given = read_given_token(token, token_file)
-    login: tuple[str, Token]
+    secret: Token
     if given and is_jwt(given):
-        login = JWT_USER, given
+        user, secret = JWT_USER, given
     elif not given and (saved := SavedLogin.find(url, user)):
-        login = JWT_USER, saved
+        user, secret = JWT_USER, saved
     else:
-        login = credentials(user, given, config, gateway)
+        user, secret = credentials(user, given, config, gateway)
     from accel_dask.cli.query_output import print_listing, write_csv
     from accel_dask.client.transport import FlightTransport, reuse_headers
     from accel_dask.wire.flight_client import trusted_certificates
 
     trusted = trusted_certificates(tls_ca_file or connection.gateway_ca_file(config))
-    transport = FlightTransport(url, *login, trusted, as_user=as_user)
+    transport = FlightTransport(url, user, secret, trusted, as_user=as_user)
     headers = reuse_headers(result_cache=not no_cache, rollups=not no_rollups)
     try:
         if explain:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from accel_dask.model.access.providers import IdentityProvider
+from accel_dask.model.access.roles import Role, SqlView
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import Revision
@@ -52,7 +53,7 @@ class LastChange:
 
 def _changes(old: ClusterView, view: ClusterView) -> Iterator[bool]:
     """Yield, for each changed record, whether gateways must not miss its change."""
-    for kind in (ClusterMeta, Tenant, User, IdentityProvider, Dataset, Serving):
+    for kind in (ClusterMeta, Tenant, User, IdentityProvider, Role, SqlView, Dataset, Serving):
         for _, before, after in view.changes_since(old, kind):
             yield not (before and after and before.record == after.record)
     for _, _, plan in view.changes_since(old, ExecutorPlan):

@@ -215,11 +215,11 @@ class User:
 
     def token_hashes(self, now_ms: int) -> tuple[str, ...]:
         """Return the hashes of the tokens that are valid at `now_ms`, current token first."""
-        current = () if 0 < self.token_until_ms <= now_ms else (self.token_sha256,)
+        current = () if 0 < self.token_until_ms <= now_ms else (self.token_hash,)
         if not self.old_tokens:
             return current
         old = (token.sha256 for token in self.old_tokens if token.until_ms > now_ms)
-        return (*current, *old)
+        return (*current, *(sha256.removeprefix(_SEAL) for sha256 in old))
 
     def rotated(self, token: str, now_ms: int, keep_old_ms: int, until_ms: int = 0) -> User:
         """Return a copy of the user with a new token that expires at `until_ms`, unless that is 0.

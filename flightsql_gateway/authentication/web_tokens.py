@@ -42,8 +42,13 @@ CLOCK_SKEW_SECONDS: Final = 60
 _MAX_SUBJECT_CHARACTERS: Final = 255
 _NOT_TEXT: Final = re.compile("[\0\ud800-\udfff]")
 """Characters that JSON can express, but that SQL strings and UTF-8 cannot."""
-_SIGNATURE_ONLY: Final[Any] = {"verify_exp": False, "verify_nbf": False, "verify_iat": False}
-"""PyJWT has one tolerance for all three times, so this module checks them itself."""
+_CHECKS: Final[Any] = {
+    "require": ["iss", "aud", "sub", "exp"],
+    "verify_exp": False,
+    "verify_nbf": False,
+    "verify_iat": False,
+}
+"""PyJWT's options. It has one tolerance for all three times, so this module checks them itself."""
 
 
 class _Rejected(Exception):
@@ -159,7 +164,7 @@ class WebTokens:
                         token,
                         key.key,
                         key.algorithms,
-                        options={"require": ["iss", "aud", "sub", "exp"], **_SIGNATURE_ONLY},
+                        options=_CHECKS,
                         issuer=provider.issuer,
                         audience=provider.audience,
                     )
@@ -193,7 +198,7 @@ def _stored_keys(pems: tuple[str, ...]) -> tuple[PublicKey, ...]:
 
 def _provider_of(payload: Mapping[str, Any], providers: Providers) -> IdentityProvider:
     issuer, audience = payload.get("iss"), payload.get("aud")
-    audiences = audience if isinstance(audience, list) else [audience]
+    audiences: list[Any] = audience if isinstance(audience, list) else [audience]
     if not isinstance(issuer, str) or not all(isinstance(one, str) for one in audiences):
         raise _Rejected("iss or aud is missing or malformed")
     found = {(issuer, one) for one in audiences if (issuer, one) in providers.by_token}

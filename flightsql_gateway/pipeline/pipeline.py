@@ -18,6 +18,7 @@ from accel_dask.sql_text.cache import CacheBudget
 from flightsql_gateway.observability.observations import Observations
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.admission.user_rates import UserRates
+from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.constant_statements import local_plan

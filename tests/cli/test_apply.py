@@ -36,6 +36,7 @@ from accel_dask.cli.apply.schema import json_schema
 from accel_dask.errors import ConcurrentChange, ConfigError, InvalidFiles
 from accel_dask.metastore.base import Transaction
 from accel_dask.metastore.records import delete_record, put_record, read_view
+from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Grant, Mask, Role, SqlView
 from accel_dask.model.datasets.dataset import (
     ColdPolicy,
@@ -272,8 +273,11 @@ def test_every_field_is_in_the_format_and_in_the_property_test() -> None:
     assert names(SourceSpec) == {"connector", "options"}
     assert names(Tenant) == {"tenant", "quota"}
     assert names(User) == {
-        "name", "tenant", "token_sha256", "old_tokens", "verifiers", *file_settings.USER_ACCESS,
+        "name", "tenant", "token_sha256", "token_until_ms", "old_tokens", "verifiers",
+        *file_settings.USER_ACCESS,
     }  # fmt: skip
+    provider_fields = {setting.field for setting in file_settings.PROVIDER.values()}
+    assert names(IdentityProvider) == {"tenant", "name", "group_roles", *provider_fields}
     assert names(Role) == {"tenant", "name", "grants"}
     assert names(Grant) == {"table", *file_settings.GRANT_KEYS}
     assert names(SqlView) == {"tenant", "name", "sql"}

@@ -18,6 +18,7 @@ from accel_dask.errors import (
     StaleEpoch,
     Unauthenticated,
 )
+from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Grant, Role, SqlView
 from accel_dask.model.cluster import RECORD_TYPES, ClusterView
 from accel_dask.model.codec import decode, encode
@@ -140,6 +141,9 @@ def test_every_record_of_a_view_survives_the_codec_at_its_path() -> None:
         Move(tenant="acme", source="host-1", cause=MoveCause.DRAIN, shards=shards),
         Role(tenant="acme", name="eu", grants=(Grant(table="all", columns=("day",)),)),
         SqlView(tenant="acme", name="all", sql="FROM flights"),
+        IdentityProvider(
+            tenant="acme", name="sso", issuer="i", audience="a", group_roles=(("g", "eu"),)
+        ),
     )
     kinds = set()
     for path, entry in world.view.entries.items():

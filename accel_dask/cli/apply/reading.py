@@ -157,8 +157,10 @@ class Reader(Walker):
         if not self._is_first(value, "provider", f"{tenant}.{name}"):
             return
         fields = self.fields(value, (*settings.PROVIDER, "group_roles"))
-        values = {"issuer": "", "audience": ""} | self._values(fields, settings.PROVIDER)
-        provider = IdentityProvider(tenant=tenant, name=name, **values)
+        values = self._values(fields, settings.PROVIDER)
+        provider = replace(
+            IdentityProvider(tenant=tenant, name=name, issuer="", audience=""), **values
+        )
         group_roles: set[tuple[str, str]] = set()
         for group, roles in self.entries(fields.get("group_roles")).items():
             with self.reporting(roles.place):
