@@ -1,4 +1,7 @@
-"""Optimistic read-modify-write updates of metastore records."""
+"""Optimistic read-modify-write updates of metastore records.
+
+Administrative operations write through this module, which adds each change to the audit log.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +9,15 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeVar
 
+from accel_dask.admin.audit import audited
 from accel_dask.errors import AccelError, CommitConflict, ConfigError
+from accel_dask.metastore import records
 from accel_dask.metastore.base import StateStore
-from accel_dask.metastore.records import commit_records, read_view
+from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Put, Requirement
 from accel_dask.model.compatibility import check_compatible
-from accel_dask.model.ids import Revision
+from accel_dask.model.ids import Path, Revision
 
 T = TypeVar("T")
 
@@ -23,6 +28,16 @@ FieldError = tuple[tuple[str, ...], AccelError]
 """The path of an invalid field within a record, and the error. An empty path means the record."""
 Check = tuple[tuple[str, ...], Callable[[], object]]
 """The path of a field within a record, and a function that raises an error if it is invalid."""
+
+
+def commit_records(store: StateStore, commit: Commit, *, idempotent: bool = False) -> Revision:
+    """Apply `commit` together with its audit event. See `records.commit_records`."""
+    return records.commit_records(audited(store, commit.because), commit, idempotent=idempotent)
+
+
+def delete_record(store: StateStore, path: Path) -> Revision:
+    """Delete the record at `path` if there is one, and add an audit event."""
+    return records.delete_record(audited(store, f"delete {path[0]} {'.'.join(path[1:])}"), path)
 
 
 def change(store: StateStore, because: str, decide: Callable[[ClusterView], Decided]) -> Revision:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from accel_dask.admin.audit import audited
 from accel_dask.admin.changes import COMMIT_SECONDS
 from accel_dask.admin.datasets import find_dataset
 from accel_dask.config import MAX_WARM_SECONDS
@@ -50,7 +51,7 @@ def publish(
 
     def request() -> Requested:
         find_dataset(read_view(store), dataset)
-        return notify(store, dataset, by, snapshot)
+        return notify(audited(store, f"publish {dataset}"), dataset, by, snapshot)
 
     return retry_during_outage(request, lambda: time.monotonic() < deadline)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from accel_dask.admin.audit import audited
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.drains import mark_draining, unmark_draining
@@ -22,6 +23,7 @@ def drain_workers(store: StateStore, *names: str) -> Revision:
         ConfigError: If one of the hosts is neither running nor draining. Nothing is changed.
     """
     hosts = _known(read_view(store, Worker, Drain), names)
+    store = audited(store, "drain a worker")
     return max(mark_draining(store, host, DrainCause.OPERATOR) for host in hosts)
 
 
@@ -31,6 +33,7 @@ def resume_workers(store: StateStore, *names: str) -> None:
     Raises:
         ConfigError: If one of the hosts is neither running nor draining. Nothing is changed.
     """
+    store = audited(store, "resume a worker")
     for host in _known(read_view(store, Worker, Drain), names):
         unmark_draining(store, host, DrainCause.OPERATOR, DrainCause.RETIREMENT)
 

@@ -12,6 +12,7 @@ RECORDS: Final = "record/"
 watched without reading any blobs.
 """
 BLOBS: Final = "blob/"
+AUDIT_EVENTS: Final = "audit/"
 HEAT: Final = "heat/"
 LEDGERS: Final = "ledger/"
 NEEDS: Final = "needs/"

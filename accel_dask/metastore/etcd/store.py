@@ -55,6 +55,8 @@ class EtcdStore:
         hang_seconds: Callable[[], float] | None = None,
     ) -> None:
         """Initialize the client. See `open_store` for the options that concern leases."""
+        self.cert_file: Final = settings.cert_file
+        """The certificate with which this client identifies itself, or empty."""
         self._channel = EtcdChannel(settings, deadlines)
         self._keys = KeySpace(settings.prefix)
         self._lock = threading.Lock()
