@@ -415,6 +415,53 @@ class TracingSettings:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class QueryLogSettings:
+    """The query log and the audit log, which gateways write as Parquet files."""
+
+    log_dir: str = ""
+    """Location of the files: a directory, or an object store URL such as `s3://bucket/log`. All
+    gateways must use the same location, so gateways on several machines need an object store or a
+    shared file system. If not set, nothing is logged. A local cluster sets this automatically.
+    """
+    redact_literals: bool = False
+    """Whether to log statements without their literals and comments, and to omit error messages."""
+    audit_key_file: str = ""
+    """File that contains the key for the audit log's hash chains, with at least 32 characters. If
+    not set, anyone who can write the log's files can recompute the chains.
+    """
+    flush_seconds: float = 5.0
+    """Interval at which a gateway writes its rows. A gateway that is killed loses the rows that it
+    has not written.
+    """
+    buffer_bytes_per_tenant: int = 16 * 1024 * 1024
+    """Maximum estimated size of one tenant's unwritten rows in a gateway, for each of the two logs.
+    Further rows are discarded and counted.
+    """
+    retention_days: int = 30
+    """Number of days for which the rows of `system.queries` are retained."""
+    audit_retention_days: int = 400
+    """Number of days for which the rows of `system.audit` are retained."""
+    usage_retention_days: int = 400
+    """Number of days for which the rows of `system.usage` are retained."""
+    max_bytes_per_tenant: int = 1024 * 1024 * 1024
+    """Maximum size of one tenant's files for `system.queries`. Once an hour, the oldest files are
+    deleted until the others fit.
+    """
+
+    def __post_init__(self) -> None:
+        for name in (
+            "flush_seconds",
+            "buffer_bytes_per_tenant",
+            "retention_days",
+            "audit_retention_days",
+            "usage_retention_days",
+            "max_bytes_per_tenant",
+        ):
+            if not (value := getattr(self, name)) > 0:
+                raise ConfigError(f"query_log.{name} must be greater than 0, but is {value}.")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
     """All settings, with one attribute per section of the settings file."""
 
@@ -426,6 +473,7 @@ class Settings:
     web: WebSettings = field(default_factory=WebSettings)
     log: LogSettings = field(default_factory=LogSettings)
     tracing: TracingSettings = field(default_factory=TracingSettings)
+    query_log: QueryLogSettings = field(default_factory=QueryLogSettings)
     dask: TlsFiles = field(default_factory=TlsFiles)
     """Certificates for Dask's connections. They are used by the processes that `accel-dask serve`
     starts, and by commands. If not set, Dask's own configuration applies.

@@ -128,6 +128,7 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
         settings.web,
         settings.executor_tls,
         process=options.process,
+        query_log=settings.query_log,
     )
     try:
         app.trace(settings.tracing)

@@ -10,7 +10,13 @@ import time
 from contextlib import ExitStack, closing
 from typing import Final
 
-from accel_dask.config import GatewaySettings, TlsFiles, TracingSettings, WebSettings
+from accel_dask.config import (
+    GatewaySettings,
+    QueryLogSettings,
+    TlsFiles,
+    TracingSettings,
+    WebSettings,
+)
 from accel_dask.errors import StoreError
 from accel_dask.metastore.base import StateStore
 from accel_dask.model.cluster import ClusterView
@@ -36,6 +42,8 @@ from flightsql_gateway.membership.registration import Registration
 from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.metrics import Metrics
 from flightsql_gateway.observability.observations import Observations
+from flightsql_gateway.observability.query_log.log import QueryLog
+from flightsql_gateway.observability.query_log.logins import LoginAudit
 from flightsql_gateway.observability.receipts import Receipt, Receipts
 from flightsql_gateway.observability.shared_health import (
     combined_health,
@@ -45,6 +53,7 @@ from flightsql_gateway.observability.shared_health import (
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
+from flightsql_gateway.pipeline.catalog.system_tables import SystemTables
 from flightsql_gateway.pipeline.collectors import (
     FallbackCollector,
     ResultCacheCollector,
@@ -87,6 +96,7 @@ class GatewayApp:
         executor_tls: TlsFiles | None = None,
         *,
         process: int | None = None,
+        query_log: QueryLogSettings | None = None,
     ) -> None:
         """Create the gateway without opening its ports.
 
@@ -114,6 +124,11 @@ class GatewayApp:
         self._metrics = Metrics(collectors, self._observations.flush, tenants)
         self._watch = CancelMonitor(self._observations.flush)
         self._catalogs = Catalogs()
+        self.query_log: Final = QueryLog(
+            query_log or QueryLogSettings(), store, lambda: self.routing.view
+        )
+        self._observations.log = self.query_log.add_query
+        self._metrics.registry.register(self.query_log)
         self._clients = ExecutorClients()
         self._prober = Prober(self._clients, self._paths_changed)
         self._registration: Registration | None = None
@@ -143,6 +158,12 @@ class GatewayApp:
                 execution=self._execution,
                 fallback=self._fallback,
                 catalogs=self._catalogs,
+                system_tables=SystemTables(
+                    self.query_log,
+                    self._catalogs,
+                    self._observations.flush,
+                    self.routing.may_be_outdated,
+                ),
                 monitor=self._watch,
                 observations=self._observations,
                 tenants=tenants,
@@ -196,6 +217,7 @@ class GatewayApp:
             pipeline=self.pipeline,
             routing=self.routing,
             receipts=self._receipts,
+            logins=LoginAudit(self.query_log),
             certificate=watch(closing(GatewayCertificate(self._settings))),
             siblings=self._siblings,
         )
@@ -233,7 +255,9 @@ class GatewayApp:
             routing=self.routing,
             paths=self._prober.report,
             mismatches=self.pipeline.verifier.mismatches,
+            query_log=self.query_log,
         )
+        self.query_log.start(self._registration.gateway)
         self._registration.applied(self.routing.view)
         self._registration.start()
         self._shares.serve(self._registration.gateway, self._admission)
@@ -322,6 +346,7 @@ class GatewayApp:
         if self._registration is not None:
             self._registration.applied(view)
         self._shares.applied(view)
+        self.query_log.follow(view)
         self._forget_deleted(view)
 
     def _report_now(self) -> None:
@@ -361,6 +386,8 @@ class GatewayApp:
         hands_over, self._is_leaving = self._is_leaving, True
         seconds = self._settings.drain_seconds if drain_seconds is None else drain_seconds
         is_drained = self._drain(seconds, hands_over=hands_over)
+        self._observations.flush()
+        self.query_log.close()
         self.pipeline.verifier.close()
         self._shares.close()
         self._prober.close()

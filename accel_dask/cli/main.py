@@ -42,6 +42,7 @@ from accel_dask.cli.login import (
 from accel_dask.cli.logs import LOGS_EXAMPLES, logs
 from accel_dask.cli.providers import providers
 from accel_dask.cli.queries import QUERY_EXAMPLES, query, suggest
+from accel_dask.cli.query_log import USAGE_EXAMPLES, audits, usage
 from accel_dask.cli.residency import RESIDENCY_EXAMPLES, residency
 from accel_dask.cli.restored import restored
 from accel_dask.cli.serve import SERVE_EXAMPLES, clusters, serve
@@ -105,6 +106,7 @@ for command, epilog in (
     (query, QUERY_EXAMPLES),
     (suggest, examples("accel-dask suggest", "accel-dask suggest acme.orders")),
     (residency, RESIDENCY_EXAMPLES),
+    (usage, USAGE_EXAMPLES),
     (restored, examples("accel-dask restored --config /etc/accel-dask/accel.toml")),
     (demo, examples("accel-dask demo", "accel-dask demo --once --data local")),
 ):
@@ -119,6 +121,7 @@ app.add_typer(datasets, name="dataset")
 app.add_typer(views, name="view")
 app.add_typer(sources, name="source")
 app.add_typer(workers, name="worker")
+app.add_typer(audits, name="audit")
 app.add_typer(drills, name="drill")
 app.add_typer(configs, name="config")
 

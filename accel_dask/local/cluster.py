@@ -21,6 +21,7 @@ from accel_dask.config import (
     GatewaySettings,
     HostSettings,
     MasterSettings,
+    QueryLogSettings,
     Settings,
     StoreSettings,
     WebSettings,
@@ -191,6 +192,7 @@ class LocalAccelCluster:
             host=HostSettings(memory_bytes=self._host_memory(), shutdown_seconds=0),
             gateway=GatewaySettings(),
             web=WebSettings(token_file=str(self._web_token_file())),
+            query_log=QueryLogSettings(log_dir=str(self.directory / "query-log")),
             dask=tls,
         )
         self._store = open_store(self.settings.store)

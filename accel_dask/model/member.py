@@ -252,6 +252,10 @@ class Gateway:
     activity: Activity = _IDLE
     admission: tuple[TenantLoad, ...] = ()
     engines: tuple[EngineLoad, ...] = ()
+    writes_log: bool = False
+    """Whether the gateway writes the query log and the audit log."""
+    log_problem: str = ""
+    """What is wrong with the log, as the predicate of a sentence about the gateway, or empty."""
     version: str = ""
     protocol: int = FIRST_PROTOCOL
 

@@ -105,6 +105,15 @@ groups:
           summary: "{{ $labels.subject }} is not receiving new data ({{ $labels.code }})."
           runbook: docs/how-to/respond-to-alerts.md#acceldatastale
 
+      - alert: AccelQueryLogFailing
+        expr: max by (cluster, namespace, code, subject) (accel_condition{code="QUERY_LOG_FAILING"})
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.subject }} cannot write the query log, or has lost rows of it."
+          runbook: docs/how-to/respond-to-alerts.md#accelquerylogfailing
+
       - alert: AccelOtherWarning
         expr: |-
           max by (cluster, namespace, code, subject) (accel_condition{
@@ -117,6 +126,7 @@ groups:
             code!~"GATEWAY_LOST|GATEWAY_UNREGISTERED",
             code!~"HOST_UNREACHABLE",
             code!~"REPLICAS_MISSING",
+            code!~"QUERY_LOG_FAILING",
             code!~"CERTIFICATE_EXPIRING|RELOAD_FAILED",
             code!~"PUBLISH_FAILED|PUBLISH_WAITING|PUBLISH_LATE|POLL_FAILED"
           })

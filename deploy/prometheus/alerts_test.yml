@@ -68,6 +68,21 @@ tests:
               runbook: docs/how-to/respond-to-alerts.md#accelwrongresult
       - { alertname: AccelOtherWarning, eval_time: 40m, exp_alerts: [] }
 
+  - name: the query log cannot be written
+    interval: 1m
+    input_series:
+      - series: accel_condition{code="QUERY_LOG_FAILING", severity="warning", subject="gateway-1", instance="m1"}
+        values: 1x45
+    alert_rule_test:
+      - alertname: AccelQueryLogFailing
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: "warning", code: "QUERY_LOG_FAILING", subject: "gateway-1" }
+            exp_annotations:
+              summary: "gateway-1 cannot write the query log, or has lost rows of it."
+              runbook: docs/how-to/respond-to-alerts.md#accelquerylogfailing
+      - { alertname: AccelOtherWarning, eval_time: 40m, exp_alerts: [] }
+
   - name: one etcd member fails
     interval: 1m
     input_series:

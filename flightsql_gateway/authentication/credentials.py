@@ -216,6 +216,14 @@ class AuthorizationHeader:
     def verify(self, users: UserDirectory, sessions: SessionTokens) -> Login:
         return self._parse().verify(users, sessions)
 
+    @property
+    def user(self) -> str:
+        """The user name that the header claims, or empty if it has none."""
+        try:
+            return str(getattr(self._parse(), "user", ""))
+        except Unauthenticated:
+            return ""
+
     def _parse(self) -> Credential:
         if not self.value:
             raise Unauthenticated(

@@ -34,6 +34,7 @@ from accel_dask.system.liveness import LivenessMarker
 from flightsql_gateway.observability.heat import HeatCounter
 from flightsql_gateway.observability.load_statistics import LoadStatistics
 from flightsql_gateway.observability.needs import NeedCounter
+from flightsql_gateway.observability.query_log.log import QueryLog
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.fallback.governor import Fallback
@@ -68,6 +69,7 @@ class Registration:
         routing: RoutingCache,
         paths: Callable[[], PathReport],
         mismatches: Callable[[], tuple[Mismatch, ...]],
+        query_log: QueryLog,
     ) -> None:
         """Create the registration without writing it to the metastore.
 
@@ -100,6 +102,7 @@ class Registration:
         self._is_progressing = routing.is_progressing
         self._deferred = routing.deferred
         self._mismatches = mismatches
+        self._query_log = query_log
         self._paths = paths
         self._lease: Lease | None = None
         self._wake = threading.Condition()
@@ -230,6 +233,8 @@ class Registration:
             latest_revision=applied,
             deferred=tuple(sorted(deferred.items())),
             mismatches=self._mismatches(),
+            writes_log=self._query_log.sink is not None,
+            log_problem=self._query_log.problem(),
             unreachable=paths.unreachable,
             unreached=paths.unreached,
             probed_revision=paths.probed_revision,

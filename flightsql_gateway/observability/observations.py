@@ -49,8 +49,10 @@ class Observations:
         self.needs: Final = NeedCounter(tenants)
         self.savings: Final = RollupSavings(tenants)
         self.tracer: Tracer | None = None
+        self.log: Callable[[Principal, Receipt, str], None] | None = None
+        """Receives each receipt with the complete text of its statement."""
         self._observers = observers
-        self._pending: deque[tuple[Principal, Callable[[], Receipt]]] = deque()
+        self._pending: deque[tuple[Principal, Callable[[], Receipt], str]] = deque()
         self._flushing = threading.Lock()
         self._started: set[weakref.ref[ActiveQuery]] = set()
 
@@ -66,12 +68,13 @@ class Observations:
         alive = (reference() for reference in self._started.copy())
         return [sample for query in alive if query and (sample := query.sample())]
 
-    def add(self, principal: Principal, receipt: Callable[[], Receipt]) -> None:
+    def add(self, principal: Principal, receipt: Callable[[], Receipt], text: str = "") -> None:
         """Queue a finished query for delivery to the observers.
 
-        `receipt` is a function that builds the query's receipt. `flush` calls it once.
+        `receipt` is a function that builds the query's receipt. `flush` calls it once. `text` is
+        the complete statement, of which the receipt may have only the start.
         """
-        self._pending.append((principal, receipt))
+        self._pending.append((principal, receipt, text))
         if len(self._pending) > _MAX_PENDING:  # The background thread is falling behind.
             self.flush()
 
@@ -104,10 +107,15 @@ class Observations:
                 return
         with self._flushing:
             while self._pending:
-                principal, receipt = self._pending.popleft()
+                principal, receipt, text = self._pending.popleft()
                 built = receipt()
                 for observe in self._observers:
                     try:
                         observe(principal, built)
                     except Exception:  # Other observers and later receipts must not be affected.
                         log.exception("Failed to record query %s.", built.query_id)
+                if self.log is not None:
+                    try:
+                        self.log(principal, built, text or built.sql)
+                    except Exception:
+                        log.exception("Failed to log query %s.", built.query_id)

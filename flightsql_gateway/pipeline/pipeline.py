@@ -20,7 +20,8 @@ from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.admission.user_rates import UserRates
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
-from flightsql_gateway.pipeline.catalog.recognize import flavor_of
+from flightsql_gateway.pipeline.catalog.recognize import flavor_of, system_statement
+from flightsql_gateway.pipeline.catalog.system_tables import SystemTables
 from flightsql_gateway.pipeline.constant_statements import local_plan
 from flightsql_gateway.pipeline.describe import Descriptions
 from flightsql_gateway.pipeline.execution.execute import Execution, Order
@@ -59,6 +60,7 @@ class PipelineParts:
     execution: Execution
     fallback: Fallback
     catalogs: Catalogs
+    system_tables: SystemTables
     monitor: CancelMonitor
     observations: Observations
     tenants: TenantStates
@@ -342,7 +344,11 @@ class Pipeline:
         check_named(pins, seen_by(running.table, tenant, pins, query.transaction)[1])
         table = self.access.visible(query.principal, running.table, pins, query.transaction)
         self._admit(running)
-        rows, parameter_count = self._parts.catalogs.execute(query, flavor, table, running.scope)
+        parts, scope = self._parts, running.scope
+        if (statement := system_statement(query)) is not None:
+            rows, parameter_count = parts.system_tables.execute(query, statement, scope)
+        else:
+            rows, parameter_count = parts.catalogs.execute(query, flavor, table, scope)
         running.release_slot()
         plan = local_plan(query.sql, tenant, running.quota, "catalog", rows.num_rows)
         return LocalStream(replace(plan, parameters=("",) * parameter_count), rows)

@@ -131,7 +131,8 @@ class QueryRecord:
         if not self.query.describe_only:
             if self.error is not None:
                 self.error.query_id = self.query_id
-            self._observations.add(self.query.principal, self._observe)
+            text = self.query.text or self.query.sql
+            self._observations.add(self.query.principal, self._observe, text)
 
     @property
     def summary(self) -> Receipt | None:

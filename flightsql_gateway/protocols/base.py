@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from accel_dask.config import GatewaySettings
 from flightsql_gateway.authentication.authenticator import Authenticator
+from flightsql_gateway.observability.query_log.logins import LoginAudit
 from flightsql_gateway.observability.receipts import Receipts
 from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.protocols.certificate import GatewayCertificate
@@ -22,5 +23,6 @@ class GatewayParts:
     pipeline: Pipeline
     routing: RoutingCache
     receipts: Receipts
+    logins: LoginAudit
     certificate: GatewayCertificate
     siblings: Siblings

@@ -122,6 +122,8 @@ def gateway_metrics() -> list[Any]:
     warmer: Any = SimpleNamespace(counts={})
     verifier: Any = SimpleNamespace(counts=dict)
     found.registry.register(code.UpkeepCollector(warmer, verifier))
+    unused: Any = None
+    found.registry.register(code.QueryLog(code.Settings().query_log, unused, unused))
     found.registry.register(code.HealthCollector(_HEALTH))
     found.registry.register(code.CertificateCollector())
     principal = code.Principal(user="ann", tenant=code.TenantId("acme"), roles=("admin",))

@@ -20,7 +20,7 @@ from memory_store import MemoryStore
 from pyarrow import flight
 from waiting import wait_until
 
-from accel_dask.config import GatewaySettings
+from accel_dask.config import GatewaySettings, QueryLogSettings
 from accel_dask.errors import ExecutorUnavailable, InvalidQuery
 from accel_dask.executor.engine.batches import SentSchemas, plain_batch
 from accel_dask.executor.engine.threads import EngineThreads
@@ -163,6 +163,7 @@ class World:
     """The protocol that `url` and `port` refer to. The gateway also serves Flight SQL."""
     result_cache: bool = False
     """Whether to cache results. Most tests repeat a statement to see how it is executed."""
+    query_log: QueryLogSettings | None = None
 
     def __post_init__(self) -> None:
         self.meta = ensure_meta(self.store, "test")
@@ -177,7 +178,7 @@ class World:
         )
         if self.protocol is not WireProtocol.FLIGHT_SQL:
             settings = replace(settings, port=0, **{self.protocol.value: True})
-        self.app = GatewayApp(settings, self.store)
+        self.app = GatewayApp(settings, self.store, query_log=self.query_log)
         self.url = ""
         self._shards = 0
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing
 from typing import Any, Final
 
 import duckdb
@@ -16,9 +17,16 @@ from accel_dask.errors import (
     InvalidQuery,
     MemoryLimit,
     ReadOnly,
+    UnknownTable,
     UnsupportedQuery,
 )
-from accel_dask.executor.catalog.messages import MAX_RESULT_BYTES, CatalogRequest, Reply
+from accel_dask.executor.catalog.messages import (
+    MAX_RESULT_BYTES,
+    SYSTEM_DATABASE,
+    CatalogRequest,
+    Reply,
+)
+from accel_dask.executor.catalog.selections import selections
 from accel_dask.executor.engine.batches import plain_batch, plain_schema
 from accel_dask.executor.engine.engine import LOCK, SETTINGS
 from accel_dask.executor.engine.errors import is_duckdb_error, may_be_broken, translate
@@ -43,8 +51,10 @@ class CatalogDatabase:
     schema.
     """
 
-    def __init__(self, tenant: str) -> None:
+    def __init__(self, tenant: str, system_rows: Mapping[str, bytes] | None = None) -> None:
+        """Open the database. `system_rows` is described in `CatalogRequest`."""
         self._tenant = tenant
+        self._system_rows = system_rows
         self._open(())
 
     def execute(self, request: CatalogRequest) -> Reply:
@@ -53,6 +63,10 @@ class CatalogDatabase:
         Raises:
             duckdb.Error: If the setup failed or DuckDB is broken. The process must then exit.
         """
+        if request.system_rows is not None and self._system_rows is None:
+            # The next request may come from another user, so the rows must not outlive this one.
+            with closing(CatalogDatabase(self._tenant, request.system_rows)) as database:
+                return database.execute(request)
         if request.setup is not None:
             self._engine.close()
             self._open(request.setup)
@@ -65,18 +79,32 @@ class CatalogDatabase:
                 raise
             refusal = translate(error, self._tenant, Quota())
         if isinstance(refusal, MemoryLimit):
+            remedy = (
+                "Select a shorter period" if self._system_rows else "Query fewer tables at a time"
+            )
             refusal = MemoryLimit(
                 f"A catalog query of tenant {self._tenant} exceeded the memory limit of "
-                f"{MEMORY_BYTES // MIB} MiB. Query fewer tables at a time."
+                f"{MEMORY_BYTES // MIB} MiB. {remedy}."
+            )
+        elif self._system_rows and "Table with name" in str(refusal):
+            refusal = UnknownTable(
+                "A statement that reads a system table can read no tables other than "
+                "system.queries, system.audit and system.usage. Use two separate statements."
             )
         return Reply(error_code=refusal.code, error_text=str(refusal))
+
+    def close(self) -> None:
+        self._engine.close()
 
     def _open(self, setup: Iterable[str]) -> None:
         self._engine: duckdb.DuckDBPyConnection = duckdb.connect(
             config={"threads": 1, "async_threads": 1, "memory_limit": f"{MEMORY_BYTES}B"}
         )
+        for setting in SETTINGS:
+            self._engine.execute(f"SET GLOBAL {setting}")
+        if self._system_rows is not None:
+            self._load(self._system_rows)
         for statement in (
-            *(f"SET GLOBAL {setting}" for setting in SETTINGS),
             *setup,
             "SET explain_output = 'all'",
             *(f"SET GLOBAL {setting}" for setting in LOCK),
@@ -85,6 +113,15 @@ class CatalogDatabase:
         [(self._datasets_prefix,)] = self._engine.execute(
             "SELECT system.main.current_database() || '.' || system.main.current_schema() || '.'"
         ).fetchall()
+
+    def _load(self, tables: Mapping[str, bytes]) -> None:
+        self._engine.execute(f"ATTACH ':memory:' AS {SYSTEM_DATABASE}")
+        for name, rows in tables.items():
+            reader = pa.ipc.open_stream(rows, options=pa.ipc.IpcReadOptions(use_threads=False))
+            # With a capsule, DuckDB reads the stream itself and does not start Arrow's threads.
+            self._engine.register("incoming", reader.__arrow_c_stream__())
+            self._engine.execute(f'CREATE TABLE {SYSTEM_DATABASE}."{name}" AS FROM incoming')
+            self._engine.unregister("incoming")
 
     def _run(self, request: CatalogRequest) -> Reply:
         statements = self._engine.extract_statements(request.sql)
@@ -95,6 +132,8 @@ class CatalogDatabase:
                 "Catalog queries are read-only. Only SELECT, SHOW and DESCRIBE are supported."
             )
         sql, count = statements[0].query, len(statements[0].named_parameters)
+        if request.survey:
+            return Reply(selections=selections(self._engine, sql, request.survey))
         values = bind_values(request.parameters)
         if values is None and request.describe_only:
             values = [None] * count
@@ -141,6 +180,6 @@ def _serialized(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> bytes:
             if sink.tell() > MAX_RESULT_BYTES:
                 raise ByteLimit(
                     "The result of a catalog query exceeded the limit of "
-                    f"{MAX_RESULT_BYTES // MIB} MiB. Query fewer tables at a time."
+                    f"{MAX_RESULT_BYTES // MIB} MiB. Query fewer tables or rows at a time."
                 )
     return bytes(sink.getvalue())

@@ -5,8 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from accel_dask.model.system_tables import Selection
+
 MAX_RESULT_BYTES: Final = 32 * 1024 * 1024
 """The maximum size of a result's Arrow buffers. The gateway buffers the entire result."""
+SYSTEM_DATABASE: Final = "system_tables"
+"""The database that contains the system tables. DuckDB reserves the name `system`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,6 +25,12 @@ class CatalogRequest:
     """If set, the catalog process creates a new database and runs these statements in it before the
     request. If None, it reuses the current database.
     """
+    survey: tuple[str, ...] = ()
+    """If not empty, the reply has no rows, but what the statement needs of these system tables."""
+    system_rows: dict[str, bytes] | None = None
+    """If set, the statement runs in a database that has only these system tables, and that is
+    discarded afterward. Each table is an Arrow IPC stream.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,5 +40,6 @@ class Reply:
     rows: bytes = b""
     """An Arrow IPC stream."""
     parameter_count: int = 0
+    selections: tuple[Selection, ...] = ()
     error_code: str = ""
     error_text: str = ""

@@ -414,12 +414,23 @@ def _check_mismatches(view: ClusterView) -> Iterator[Problem]:
                 )
 
 
+def _check_query_log(view: ClusterView) -> Iterator[Problem]:
+    for gateway in view.records(Gateway):
+        if gateway.log_problem:
+            yield Condition.QUERY_LOG_FAILING.problem(
+                gateway.gateway,
+                gateway.log_problem,
+                "check that the location in query_log.log_dir is writable and has free space",
+            )
+
+
 _CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
     check_versions,
     above_budget,
     _check_cold_reads,
     _check_fallback_engines,
     _check_mismatches,
+    _check_query_log,
     check_certificates,
     check_drains,
     check_zones,

@@ -12,6 +12,7 @@ image:
 secretName: ""
 
 # Settings that override the Secret's accel.toml in all pods, such as {gateway: {concurrency: 128}}.
+# To enable the query log and the audit log, add {query_log: {log_dir: s3://bucket/log}}.
 settings: {}
 
 # Additions to all pods, for example credentials of an object store or a volume with source files.

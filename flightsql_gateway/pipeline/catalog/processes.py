@@ -13,7 +13,7 @@ import os
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from multiprocessing import Pipe
 from typing import Final, NamedTuple
@@ -51,6 +51,10 @@ class CatalogResult(NamedTuple):
     rows: pa.Table
     parameter_count: int
 
+    @classmethod
+    def of(cls, reply: Reply) -> CatalogResult:
+        return cls(pa.ipc.open_stream(reply.rows).read_all(), reply.parameter_count)
+
 
 class _Process:
     """The catalog process of one tenant. Only one thread at a time may use it."""
@@ -76,17 +80,21 @@ class _Process:
     def execute(
         self, query: Query, flavor: CatalogFlavor, table: RoutingTable, scope: CancelScope
     ) -> Reply:
-        """Run `query` in the process. Kill the process if the query is canceled or times out.
-
-        Raises:
-            EOFError, OSError: If the process has exited.
-        """
+        """Run `query` on the metadata of the datasets in `table`. See `send`."""
         request = CatalogRequest(
             sql=query.sql,
             parameters=query.parameters,
             describe_only=query.describe_only,
             setup=self._new_setup(query.principal.tenant, flavor, table),
         )
+        return self.send(request, scope)
+
+    def send(self, request: CatalogRequest, scope: CancelScope) -> Reply:
+        """Run `request` in the process. Kill the process if the query is canceled or times out.
+
+        Raises:
+            EOFError, OSError: If the process has exited.
+        """
         scope.on_end(self._child.kill)
         try:
             self._connection.send_bytes(encode(request))
@@ -140,16 +148,27 @@ class Catalogs:
             ExecutorUnavailable: If the process exits on both attempts.
         """
         tenant = query.principal.tenant
+        return CatalogResult.of(
+            self._reply(tenant, scope, lambda process: process.execute(query, flavor, table, scope))
+        )
+
+    def send(self, tenant: TenantId, request: CatalogRequest, scope: CancelScope) -> Reply:
+        """Run a request that needs no metadata. This raises the same errors as `execute`."""
+        return self._reply(tenant, scope, lambda process: process.send(request, scope))
+
+    def _reply(
+        self, tenant: TenantId, scope: CancelScope, run: Callable[[_Process], Reply]
+    ) -> Reply:
         for _ in range(2):  # Retry once, because idle processes exit on their own.
             try:
                 with self._process_of(tenant, scope) as process:
-                    reply = process.execute(query, flavor, table, scope)
+                    reply = run(process)
             except (EOFError, OSError):
                 scope.check()
                 continue
             if reply.error_code:
                 raise error_class(reply.error_code)(reply.error_text)
-            return CatalogResult(pa.ipc.open_stream(reply.rows).read_all(), reply.parameter_count)
+            return reply
         raise ExecutorUnavailable(
             f"The catalog process of tenant {tenant} exited while running this statement. See "
             "the gateway's log for the cause."

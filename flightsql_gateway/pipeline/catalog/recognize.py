@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from accel_dask.errors import QueryError
-from accel_dask.query_planner.gate.lexemes import LexemeKind, tokenize
+from accel_dask.executor.catalog.messages import SYSTEM_DATABASE
+from accel_dask.model.system_tables import SCHEMA, system_table
+from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES, LexemeKind, tokenize
+from accel_dask.sql_text.tokens import tokens
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 
 DUCKDB: Final = CatalogFlavor("duckdb", lambda _tenant, _routes: ())
@@ -24,6 +27,17 @@ _VIEW: Final = re.compile(
     r"|sqlite_(?:master|schema)|pragma_database_list"
     r"|pg_(?:attribute|class|database|namespace|settings|tables|type|views)"
 )
+_BEFORE_TABLE: Final = frozenset(["from", "join", "describe", "desc", "summarize"])
+
+
+class SystemStatement(NamedTuple):
+    """A statement that reads system tables, such as `system.queries`."""
+
+    sql: str
+    """The statement with the names that the tables have in the catalog process."""
+    tables: tuple[str, ...]
+    is_certain: bool
+    """False if each of the names could also be a column, such as `usage` of a table `system`."""
 
 
 def flavor_of(query: Query) -> CatalogFlavor | None:
@@ -34,11 +48,35 @@ def flavor_of(query: Query) -> CatalogFlavor | None:
     if query.catalog is not None or query.constants is not None:
         return query.catalog
     lowered = query.sql.lower()
+    if SCHEMA in lowered and (statement := system_statement(query)) and statement.is_certain:
+        return DUCKDB
     has_hint = any(map(lowered.__contains__, _HINTS)) or _DESC.match(lowered)  # rarely true
     try:
         return DUCKDB if has_hint and _names_catalog(query.sql) else None
     except QueryError:
         return None  # The planner reports the error.
+
+
+def system_statement(query: Query) -> SystemStatement | None:
+    """Return `query` as a statement on system tables, or None if it names no such table."""
+    if len(query.sql) > MAX_TEXT_BYTES or SCHEMA not in query.sql.lower():
+        return None
+    return _system_statement(query.sql, query.principal.tenant)
+
+
+@lru_cache(maxsize=256)
+def _system_statement(sql: str, tenant: str) -> SystemStatement | None:
+    pieces = list(tokens(sql))
+    places = [at for at, (kind, _) in enumerate(pieces) if kind != "space"]
+    words = ["", *(pieces[at][1].strip('"').lower() for at in places), "", ""]
+    texts, tables, is_certain = [text for _, text in pieces], set(), False
+    for index, at in enumerate(places):
+        before, schema, dot, name = words[index : index + 4]
+        if dot == "." and before != "." and system_table(tenant, schema, name):
+            texts[at] = SYSTEM_DATABASE
+            tables.add(name)
+            is_certain |= before in _BEFORE_TABLE
+    return SystemStatement("".join(texts), tuple(sorted(tables)), is_certain) if tables else None
 
 
 @lru_cache(maxsize=256)

@@ -69,7 +69,7 @@ class Shortcut:
         self._entry = hit.entry
         self._reads = [used.reads for used in hit.plan.datasets if used.reads is not None]
         self._receipt = record.receipt()
-        self._text = shortened(record.query.text.removeprefix(comment))
+        self._text = record.query.text.removeprefix(comment)
         self._principal = record.query.principal
         self._observations = observations
         self._lock = threading.Lock()
@@ -83,7 +83,8 @@ class Shortcut:
             count, total, _ = self._pending.get(comment, (0, 0.0, 0.0))
             self._pending[comment] = count + 1, total + seconds, time.time()
         if not count:
-            self._observations.add(self._principal, partial(self._observe, comment))
+            receipt = partial(self._observe, comment)
+            self._observations.add(self._principal, receipt, comment + self._text)
 
     def _observe(self, comment: str) -> Receipt:
         with self._lock:

@@ -15,6 +15,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded, quoted
 from accel_dask.model.routing import DatasetRoute
+from accel_dask.model.system_tables import SCHEMA, system_table
 from accel_dask.model.type_names import enum_labels
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql_dialects.mysql.column_types import sql_type
@@ -162,6 +163,9 @@ class Tables:
         if folded(database or self._dialect.database) == METADATA:
             self._reads_metadata = True
             return metadata_table(folded(name), self._dialect.session_rows(folded(name)))
+        if system := system_table(self._context.principal.tenant, folded(database), folded(name)):
+            self._reads_metadata = True
+            return Relation(f"{SCHEMA}.{quoted(system.name)}", _outputs(system.columns))
         route = self.route(database, name)
         self._read[route.dataset_id] = route
         return Relation(
@@ -176,7 +180,8 @@ class Tables:
         """
         if self._reads_metadata and self._read:
             raise refused(
-                "a query of both information_schema and a dataset", "send two separate queries"
+                "a query of both information_schema or a system table and a dataset",
+                "send two separate queries",
             )
         return _CATALOG if self._reads_metadata or not self._routes else None
 

@@ -12,7 +12,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.wire.flight_errors import to_flight
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.authentication.credentials import AuthorizationHeader, Login
-from flightsql_gateway.pipeline.requests.options import AS_USER
+from flightsql_gateway.observability.query_log.logins import LoginAudit
 from flightsql_gateway.protocols.flight_sql.refusals import without_repetition
 from flightsql_gateway.protocols.flight_sql.thread_state import pin_thread_state
 
@@ -68,16 +68,18 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
 class SessionMiddlewareFactory(flight.ServerMiddlewareFactory):  # type: ignore[misc]
     """Rejects calls that have no valid credentials."""
 
-    def __init__(self, authenticator: Authenticator) -> None:
+    def __init__(self, authenticator: Authenticator, audit: LoginAudit) -> None:
+        self._audit = audit
         self._authenticator = authenticator
 
     def start_call(self, info: flight.CallInfo, headers: dict[str, list[str]]) -> SessionMiddleware:
         """Authenticate a call. The names in `headers` are lowercase, as in HTTP/2."""
         pin_thread_state()
+        header = AuthorizationHeader(next(iter(headers.get("authorization", ())), None))
         try:
-            header = AuthorizationHeader(next(iter(headers.get("authorization", ())), None))
             if info.method == flight.FlightMethod.HANDSHAKE:
                 login = self._authenticator.log_in(header, is_handshake=True)
+                self._audit.succeeded(login.principal, "flight_sql", "")
             else:
                 login = self._authenticator.authenticate(header)
             principal = login.principal
@@ -86,6 +88,7 @@ class SessionMiddlewareFactory(flight.ServerMiddlewareFactory):  # type: ignore[
             return SessionMiddleware(login, principal, headers)
         except AccelError as error:
             log.info("Rejected a %s call: %s", info.method, error)
+            self._audit.failed(header, "flight_sql", "", error)
             raised = without_repetition(to_flight(error))
         except Exception as error:  # Internal details must never reach the client.
             log.exception("Authentication failed unexpectedly.")

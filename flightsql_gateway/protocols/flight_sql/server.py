@@ -160,6 +160,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         self._routing = parts.routing
         self._authenticator = authenticator = parts.authenticator
         self._receipts = parts.receipts
+        self._logins = parts.logins
         self.sessions: OpenSessions = previous.sessions if previous else OpenSessions(pipeline)
         self.bindings: Bindings = previous.bindings if previous else Bindings(pipeline.tenants)
         self.gate: CallGate = previous.gate if previous else CallGate()
@@ -169,7 +170,11 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
             first.location,
             auth_handler=handshake.NoHandshake(),
             tls_certificates=certificates,
-            middleware={handshake.MIDDLEWARE: handshake.SessionMiddlewareFactory(authenticator)},
+            middleware={
+                handshake.MIDDLEWARE: handshake.SessionMiddlewareFactory(
+                    authenticator, parts.logins
+                )
+            },
         )
         if address.is_shared:
             share_port(self.port, address.host, address.port)
@@ -345,6 +350,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
         tenant, peer = session.principal.tenant, context.peer()
         self._authenticator.admit_connection(session.login, peer)
         session_id = session.session_id or peer
+        self._logins.called(session.login.principal, peer)
         stored = self.sessions.find(session.principal, session_id)
         return FlightCall(
             principal=session.principal,

@@ -12,6 +12,7 @@ from accel_dask.errors import AccelError, ResourceExhausted, Unauthenticated
 from accel_dask.model.ids import TenantId
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.authentication.credentials import Credential, Login
+from flightsql_gateway.observability.query_log.logins import LoginAudit
 from flightsql_gateway.protocols.tcp.link import NO_DEADLINE, Link
 
 MAX_PENDING: Final = 512
@@ -25,7 +26,10 @@ cannot lock out other clients.
 class ConnectionLimiter:
     """Tracks every open connection. Thread-safe."""
 
-    def __init__(self, settings: GatewaySettings, authenticator: Authenticator) -> None:
+    def __init__(
+        self, settings: GatewaySettings, authenticator: Authenticator, audit: LoginAudit
+    ) -> None:
+        self._audit = audit
         self._settings = settings
         self._authenticator = authenticator
         self._lock = threading.RLock()
@@ -62,6 +66,15 @@ class ConnectionLimiter:
             ResourceExhausted: If a limit on logins or connections is exceeded.
             StoreUnavailable: If the routing table is too old to be trusted.
         """
+        try:
+            login = self._admit(link, credential)
+        except AccelError as error:
+            self._audit.failed(credential, link.protocol, link.peer, error)
+            raise
+        self._audit.succeeded(login.principal, link.protocol, link.peer)
+        return login
+
+    def _admit(self, link: Link, credential: Credential) -> Login:
         login = self._authenticator.log_in(credential)
         principal, limit = login.principal, self._authenticator.connection_limit(login)
         with self._lock:

@@ -59,8 +59,17 @@ class Link:
     call `is_gone`, `hang_up` and `drain`.
     """
 
-    def __init__(self, connected: socket.socket, tls: ssl.SSLContext | None) -> None:
+    def __init__(
+        self,
+        connected: socket.socket,
+        tls: ssl.SSLContext | None,
+        protocol: str = "",
+        peer: str = "",
+    ) -> None:
         connected.setblocking(False)
+        self.protocol: Final = protocol
+        self.peer: Final = peer
+        """The client's IP address."""
         self.write_limit = _DEFAULT_WRITE_LIMIT
         """How long a write may make no progress before the connection counts as stalled."""
         self.read_deadline = NO_DEADLINE

@@ -73,16 +73,16 @@ class Listener:
         settings = parts.settings
         self._certificate = parts.certificate
         self.urls: Final[dict[WireProtocol, str]] = {}
-        self._listening: dict[socket.socket, Conversation] = {}
+        self._listening: dict[socket.socket, tuple[WireProtocol, Conversation]] = {}
         with ExitStack() as sockets:
             for protocol, endpoint in endpoints.items():
                 listening, self.urls[protocol] = _bind(
                     settings.host, endpoint, is_shared=parts.siblings.share_ports
                 )
-                self._listening[sockets.enter_context(listening)] = endpoint.converse
+                self._listening[sockets.enter_context(listening)] = protocol, endpoint.converse
             self._sockets = sockets.pop_all()
         _raise_open_file_limit()
-        self._connections = ConnectionLimiter(settings, parts.authenticator)
+        self._connections = ConnectionLimiter(settings, parts.authenticator, parts.logins)
         self._selector = selectors.DefaultSelector()
         self._wakeup, self._waker = socket.socketpair()
         self._waker.setblocking(False)
@@ -173,7 +173,7 @@ class Listener:
 
     def _accept(self, listening: socket.socket) -> None:
         try:
-            connected, _ = listening.accept()
+            connected, address = listening.accept()
         except BlockingIOError:
             return
         except OSError as error:
@@ -184,10 +184,11 @@ class Listener:
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_SECONDS)
-        link = Link(connected, self._certificate.context)
+        protocol, converse = self._listening[listening]
+        link = Link(connected, self._certificate.context, protocol.value, address[0])
         self._open.add(link)
         self._connections.add(link)
-        self._start_thread(link, self._listening[listening](link, self._connections))
+        self._start_thread(link, converse(link, self._connections))
 
     def _start_thread(self, link: Link, conversation: Steps) -> None:
         thread = threading.Thread(

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from accel_dask.errors import InvalidQuery, QueryError, UnknownTable
 from accel_dask.model.names import quoted
+from accel_dask.model.system_tables import system_table
 from accel_dask.query_planner.plan import CATALOG
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.catalog.contents import (
@@ -98,6 +99,11 @@ class Tables:
             return _derived(rows.sql, alias, rows)
         if (key := f"{schema or 'pg_catalog'}.{name}") in RELATIONS:
             return replace(self._catalog_table(key, alias), qualifiable=frozenset([name]))
+        if (system := system_table(tenant, schema, name)) is not None:
+            context.reads_catalog = True
+            kinds = {column.name: types.of_engine(column.type) for column in system.columns}
+            table = _table(f"{schema}.{quoted(name)}", alias, kinds)
+            return replace(table, qualifiable=frozenset([name]))
         if schema not in (tenant, "public") and (schema or not searches(context.settings, tenant)):
             raise UnknownTable(
                 f'Relation "{".".join(parts)}" does not exist. Datasets are in the schema {tenant}.'

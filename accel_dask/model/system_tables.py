@@ -1,0 +1,126 @@
+"""The columns of `system.queries`, `system.audit` and `system.usage`.
+
+docs/reference/system-tables.md describes each column.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from accel_dask.model.datasets.snapshot import Column
+
+SCHEMA: Final = "system"
+DAY: Final = "day"
+"""The column that is stored in the names of the log's directories instead of its files."""
+INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
+HOUR_MS: Final = 3_600_000
+DAY_MS: Final = 24 * HOUR_MS
+
+
+@dataclass(frozen=True, slots=True)
+class SystemTable:
+    """A table of the log. Its first column is `DAY`."""
+
+    name: str
+    columns: tuple[Column, ...]
+
+    @property
+    def stored(self) -> tuple[Column, ...]:
+        """The columns of the table's files."""
+        return self.columns[1:]
+
+    @property
+    def time_column(self) -> str | None:
+        """The name of the column with each row's time, or None if a row covers a whole day."""
+        return self.stored[0].name if self.stored[0].type == INSTANT else None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Selection:
+    """A part of a system table, such as the part that a statement can depend on."""
+
+    table: str
+    columns: tuple[str, ...] | None = None
+    """The names of the columns, or None for all columns."""
+    first_ms: int = 0
+    last_ms: int = 2**53
+    """The period in Unix milliseconds. It includes both ends."""
+
+
+def _table(name: str, **types: str) -> SystemTable:
+    columns = {DAY: "DATE", **types}
+    return SystemTable(name, tuple(Column(name=key, type=kind) for key, kind in columns.items()))
+
+
+_TEXT, _INTEGER, _DOUBLE = "VARCHAR", "BIGINT", "DOUBLE"
+QUERIES: Final = _table(
+    "queries",
+    started_at=INSTANT,
+    query_id=_TEXT,
+    user_name=_TEXT,
+    impersonator=_TEXT,
+    roles=_TEXT,
+    dialect=_TEXT,
+    query_text=_TEXT,
+    named_tables=_TEXT,
+    datasets=_TEXT,
+    epochs=_TEXT,
+    snapshots=_TEXT,
+    outcome=_TEXT,
+    error_message=_TEXT,
+    error_detail=_TEXT,
+    route=_TEXT,
+    reuse=_TEXT,
+    repeats=_INTEGER,
+    total_ms=_DOUBLE,
+    queue_ms=_DOUBLE,
+    cpu_ms=_DOUBLE,
+    shards=_INTEGER,
+    scanned_rows=_INTEGER,
+    result_rows=_INTEGER,
+    result_bytes=_INTEGER,
+)
+AUDIT: Final = _table(
+    "audit",
+    occurred_at=INSTANT,
+    event_id=_TEXT,
+    event=_TEXT,
+    outcome=_TEXT,
+    repeats=_INTEGER,
+    user_name=_TEXT,
+    protocol=_TEXT,
+    peer=_TEXT,
+    os_user=_TEXT,
+    host=_TEXT,
+    certificate=_TEXT,
+    description=_TEXT,
+    changes=_TEXT,
+    chain_id=_TEXT,
+    chain_position=_INTEGER,
+    record_hash=_TEXT,
+)
+USAGE: Final = _table(
+    "usage",
+    user_name=_TEXT,
+    impersonator=_TEXT,
+    queries=_INTEGER,
+    failed=_INTEGER,
+    cache_hits=_INTEGER,
+    total_ms=_DOUBLE,
+    cpu_ms=_DOUBLE,
+    result_rows=_INTEGER,
+    result_bytes=_INTEGER,
+)
+SYSTEM_TABLES: Final[Mapping[str, SystemTable]] = {
+    table.name: table for table in (QUERIES, AUDIT, USAGE)
+}
+
+
+def system_table(tenant: str, schema: str, name: str) -> SystemTable | None:
+    """Return the system table that `schema.name` refers to in a statement of `tenant`, or None.
+
+    In a tenant that is itself called `system`, the schema contains the tenant's datasets.
+    """
+    return SYSTEM_TABLES.get(name) if schema == SCHEMA != tenant.lower() else None

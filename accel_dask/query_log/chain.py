@@ -1,0 +1,123 @@
+"""The hash chains of the audit log.
+
+Each gateway process writes one chain for each tenant and day. A record's hash covers the record and
+the hash of its predecessor. The first record's predecessor is the name of the chain's directory, so
+a chain cannot be moved to another tenant or day. With a key, the hash is an HMAC.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import hashlib
+import hmac
+import secrets
+from collections import defaultdict
+from dataclasses import dataclass, field
+from itertools import groupby
+from typing import Final
+
+import pyarrow as pa
+
+from accel_dask.config import QueryLogSettings, read_file_text
+from accel_dask.errors import ConfigError
+from accel_dask.model.codec import encode
+from accel_dask.model.system_tables import AUDIT
+from accel_dask.query_log.files import Partition, Sink, list_files
+from accel_dask.query_log.tables import Row, from_parquet, schema_of
+
+_MIN_KEY_CHARACTERS: Final = 32
+
+
+def audit_key(settings: QueryLogSettings) -> bytes:
+    """Return the key of the chains, or an empty string if the settings have none.
+
+    Raises:
+        ConfigError: If the key cannot be read or is too short.
+    """
+    if not settings.audit_key_file:
+        return b""
+    key = read_file_text(settings.audit_key_file, "query_log.audit_key_file")
+    if len(key) < _MIN_KEY_CHARACTERS:
+        raise ConfigError(
+            f"The key in query_log.audit_key_file has {len(key)} characters, but needs at least "
+            f"{_MIN_KEY_CHARACTERS}. Create one with `openssl rand -hex 32`."
+        )
+    return key.encode()
+
+
+def _hash(key: bytes, previous: str | None, record: Row) -> str:
+    message = encode((previous, record))
+    return (hmac.new(key, message, "sha256") if key else hashlib.sha256(message)).hexdigest()
+
+
+class Chain:
+    """A chain that is being written."""
+
+    def __init__(self, key: bytes, partition: Partition, day: dt.date) -> None:
+        self._key = key
+        self._id = secrets.token_hex(8)
+        self._length = 0
+        self._head = f"{partition}/day={day}"
+
+    def append(self, event: Row) -> Row:
+        """Return `event` followed by the chain's ID, its position and its hash."""
+        self._length += 1
+        record = (*event, self._id, self._length)
+        self._head = _hash(self._key, self._head, record)
+        return (*record, self._head)
+
+
+@dataclass(slots=True)
+class Verification:
+    """The result of `verify`."""
+
+    records: int = 0
+    heads: dict[str, tuple[int, str]] = field(default_factory=dict)
+    """The position and the hash of each chain's last record, by the chain's name."""
+    problems: list[str] = field(default_factory=list)
+
+
+def verify(sink: Sink, key: bytes, since: dt.date = dt.date.min) -> Verification:
+    """Check all chains from the day `since` on.
+
+    Raises:
+        OSError, AccelError: If the sink cannot be read.
+    """
+    result = Verification()
+    schema = schema_of(AUDIT.stored)
+    with_integer_times = schema.set(0, schema.field(0).with_type(pa.int64()))
+    files = [file for file in list_files(sink, AUDIT.name) if file.is_complete]
+    files = sorted((file for file in files if file.day >= since), key=lambda file: file.name)
+    for (partition, day), group in groupby(files, lambda file: (file.partition, file.day)):
+        chains: dict[str, list[Row]] = defaultdict(list)
+        for file in group:
+            if (content := sink.read(file.name)) is None:
+                continue
+            try:
+                table = from_parquet(content, schema).cast(with_integer_times)
+            except (OSError, pa.ArrowException) as error:
+                result.problems.append(f"The file {file.name} cannot be read: {error}")
+                continue
+            for row in zip(*(column.to_pylist() for column in table.columns), strict=True):
+                chains[row[-3]].append(row)
+        for chain, rows in chains.items():
+            directory = f"{partition}/day={day}"
+            rows.sort(key=lambda row: row[-2] or 0)
+            result.records += len(rows)
+            result.heads[f"{directory}/{chain}"] = rows[-1][-2:]
+            if problem := _first_problem(key, directory, rows):
+                result.problems.append(f"In chain {directory}/{chain}, {problem}.")
+    return result
+
+
+def _first_problem(key: bytes, previous: str, rows: list[Row]) -> str:
+    for expected, row in enumerate(rows, 1):
+        position = row[-2] or 0
+        if position > expected:
+            return f"record {expected} is missing"
+        if position < expected:
+            return f"record {position} occurs more than once"
+        if _hash(key, previous, row[:-1]) != row[-1]:
+            return f"record {position} was modified, or was written with another key"
+        previous = row[-1]
+    return ""

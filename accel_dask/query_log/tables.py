@@ -1,0 +1,89 @@
+"""Converts between the log's rows, Arrow tables and Parquet files."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from accel_dask.model.datasets.snapshot import Column
+from accel_dask.model.system_tables import INSTANT, USAGE
+
+Row = tuple[Any, ...]
+"""The values of a table's stored columns. The first is the time in Unix milliseconds."""
+
+_TYPES: Final = {
+    "VARCHAR": pa.string(),
+    "BIGINT": pa.int64(),
+    "DOUBLE": pa.float64(),
+    "DATE": pa.date32(),
+    INSTANT: pa.timestamp("ms", "UTC"),
+}
+USAGE_TOTALS: Final = tuple(column.name for column in USAGE.stored if column.type != "VARCHAR")
+
+
+def schema_of(columns: Sequence[Column]) -> pa.Schema:
+    return pa.schema([(column.name, _TYPES[column.type]) for column in columns])
+
+
+def table_of(rows: Sequence[Row], schema: pa.Schema) -> pa.Table:
+    """Return `rows`, which must not be empty, as a table."""
+    columns = zip(zip(*rows, strict=True), schema, strict=True)
+    return pa.table([pa.array(values, field.type) for values, field in columns], schema=schema)
+
+
+def storable(text: str) -> str:
+    """Return `text` without the characters that Parquet or PostgreSQL's clients cannot handle."""
+    if not text.isascii():
+        text = text.encode(errors="replace").decode()
+    return text.replace("\0", "?")
+
+
+def to_parquet(table: pa.Table) -> bytes:
+    written = pa.BufferOutputStream()
+    pq.write_table(table, written, compression="zstd")
+    return bytes(written.getvalue())
+
+
+def from_parquet(content: bytes, schema: pa.Schema) -> pa.Table:
+    """Read the columns of `schema`. A column that the writer's version did not have is NULL.
+
+    Raises:
+        OSError, pyarrow.ArrowException: If the file is damaged.
+    """
+    file = pq.ParquetFile(pa.BufferReader(content), pre_buffer=False)
+    present = set(file.schema_arrow.names)
+    table = file.read([name for name in schema.names if name in present], use_threads=False)
+    columns = [
+        table[field.name] if field.name in present else pa.nulls(len(table), field.type)
+        for field in schema
+    ]
+    return pa.table(columns, schema=schema)
+
+
+def usage_of(queries: pa.Table) -> pa.Table:
+    """Return the usage that each row of `system.queries` represents. See also `summed`."""
+    repeats = queries["repeats"]
+    columns = {
+        "user_name": queries["user_name"],
+        "impersonator": queries["impersonator"],
+        "queries": repeats,
+        "failed": pc.if_else(pc.equal(queries["outcome"], "OK"), 0, repeats),
+        "cache_hits": pc.if_else(pc.equal(queries["reuse"], "hit"), repeats, 0),
+    }
+    for name in ("total_ms", "cpu_ms", "result_rows", "result_bytes"):
+        columns[name] = pc.multiply(queries[name], repeats)
+    return pa.table(columns, schema=schema_of(USAGE.stored))
+
+
+def summed(usage: pa.Table) -> pa.Table:
+    """Combine the rows of `usage` that agree in all columns other than the totals."""
+    keys = [name for name in usage.column_names if name not in USAGE_TOTALS]
+    totals = usage.group_by(keys, use_threads=False).aggregate(
+        [(name, "sum") for name in USAGE_TOTALS]
+    )
+    names = [name if name in keys else f"{name}_sum" for name in usage.column_names]
+    return totals.select(names).rename_columns(usage.column_names)

@@ -1,0 +1,121 @@
+"""Buffers the rows of one tenant and table, and writes them to files."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import defaultdict
+from dataclasses import dataclass
+from typing import Final
+
+import pyarrow as pa
+
+from accel_dask.model.system_tables import (
+    AUDIT,
+    DAY_MS,
+    HOUR_MS,
+    QUERIES,
+    USAGE,
+    SystemTable,
+)
+from accel_dask.model.tenant import MIB
+from accel_dask.query_log.chain import Chain
+from accel_dask.query_log.files import Partition, Sink, day_of, new_name
+from accel_dask.query_log.tables import Row, schema_of, summed, table_of, to_parquet, usage_of
+
+_FULL_BYTES: Final = 2 * MIB
+"""A file is rewritten with additional rows until its rows occupy this much memory.
+
+A tenant with few queries thus has one file per hour, instead of one for each flush.
+"""
+_SMALL_CHUNKS: Final = 32
+
+
+@dataclass(slots=True)
+class _OpenFile:
+    name: str
+    rows: pa.Table
+    is_written: bool = False
+
+
+class Writer:
+    """Writes the rows of `system.queries` or `system.audit` for one partition. Thread-safe.
+
+    The writer of `system.queries` also maintains `system.usage`, which is retained for longer.
+    """
+
+    def __init__(
+        self, sink: Sink, table: SystemTable, partition: Partition, key: bytes = b""
+    ) -> None:
+        self.buffered_bytes = 0
+        """The estimated size of the rows that `flush` has not taken from the buffer yet."""
+        self._sink = sink
+        self._table = table
+        self._schema = schema_of(table.stored)
+        self._partition = partition
+        self._key = key
+        self._buffer: list[Row] = []
+        self._buffer_lock = threading.Lock()
+        self._flushing = threading.Lock()
+        self._open: dict[tuple[str, int], _OpenFile] = {}
+        """The files that can receive more rows, by their table and the end of their period."""
+        self._chains: dict[int, Chain] = {}
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the writer has no rows in memory."""
+        return not (self._buffer or self._open or self._flushing.locked())
+
+    def add(self, row: Row, size_bytes: int) -> None:
+        """Buffer a row. An audit record lacks the columns of its chain. This never blocks."""
+        with self._buffer_lock:
+            self._buffer.append(row)
+            self.buffered_bytes += size_bytes
+
+    def flush(self) -> None:
+        """Write all rows that were added before the call.
+
+        Raises:
+            OSError, AccelError: If the sink fails. No row is lost, and the next call retries.
+        """
+        with self._flushing:
+            # While the sink fails, new rows must stay in the buffer, whose size is limited.
+            self._write()
+            with self._buffer_lock:
+                rows, self._buffer, self.buffered_bytes = self._buffer, [], 0
+            by_hour: dict[int, list[Row]] = defaultdict(list)
+            for row in rows:
+                by_hour[row[0] - row[0] % HOUR_MS].append(row)
+            for hour, group in by_hour.items():
+                self._append(hour, group)
+            self._write()
+
+    def _append(self, hour: int, rows: list[Row]) -> None:
+        day = hour - hour % DAY_MS
+        if self._table is AUDIT:
+            if day not in self._chains:
+                self._chains = {d: c for d, c in self._chains.items() if d >= day - DAY_MS}
+                self._chains[day] = Chain(self._key, self._partition, day_of(day))
+            rows = [self._chains[day].append(row) for row in rows]
+        table = table_of(rows, self._schema)
+        self._extend(self._table, hour, hour + HOUR_MS, table)
+        if self._table is QUERIES:
+            self._extend(USAGE, day, day + DAY_MS, usage_of(table))
+
+    def _extend(self, table: SystemTable, start_ms: int, end_ms: int, rows: pa.Table) -> None:
+        file = self._open.get((table.name, end_ms))
+        name = file.name if file else new_name(table.name, self._partition, start_ms)
+        rows = pa.concat_tables([file.rows, rows]) if file else rows
+        if table is USAGE:
+            rows = summed(rows)
+        elif rows.column(0).num_chunks > _SMALL_CHUNKS:
+            rows = rows.combine_chunks()
+        self._open[table.name, end_ms] = _OpenFile(name, rows)
+
+    def _write(self) -> None:
+        for (table, end_ms), file in list(self._open.items()):
+            if not file.is_written:
+                self._sink.write(file.name, to_parquet(file.rows))
+                file.is_written = True
+            if end_ms < time.time() * 1000 or file.rows.nbytes >= _FULL_BYTES:
+                del self._open[table, end_ms]

@@ -1,0 +1,1 @@
+"""The gateway's part of the query log and the audit log. Start reading at `log`."""

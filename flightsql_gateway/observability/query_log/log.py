@@ -1,0 +1,327 @@
+"""Collects a gateway's queries and logins, and writes them to the log in the background.
+
+No query waits for the sink, except a query on a system table. If the sink fails or hangs, rows stay
+in a buffer of limited size for each tenant. Further rows are counted as lost.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
+
+from accel_dask.config import QueryLogSettings
+from accel_dask.errors import AccelError, InvariantViolated, StoreError
+from accel_dask.metastore.base import MAX_TRANSACTION_OPS, DeleteOp, StateStore, Transaction
+from accel_dask.metastore.keys import AUDIT_EVENTS, key_of, keys_under
+from accel_dask.metastore.records import view_of
+from accel_dask.model.audit import AdminEvent
+from accel_dask.model.cluster import ClusterView
+from accel_dask.model.codec import decode
+from accel_dask.model.member import META_PATH, Gateway
+from accel_dask.model.principal import Principal
+from accel_dask.model.system_tables import AUDIT, DAY_MS, QUERIES, SystemTable
+from accel_dask.model.tenant import Tenant
+from accel_dask.query_log.chain import audit_key
+from accel_dask.query_log.files import CLUSTER, Partition, Sink, day_of, open_sink, partition_of
+from accel_dask.query_log.retention import apply_retention
+from accel_dask.query_log.tables import Row
+from accel_dask.query_log.writer import Writer
+from flightsql_gateway.observability.query_log.rows import (
+    MAX_TEXT_CHARACTERS,
+    LoginAttempt,
+    admin_rows,
+    login_row,
+    query_row,
+)
+from flightsql_gateway.observability.receipts import Receipt
+
+log = logging.getLogger(__name__)
+
+_ROW_BYTES: Final = 500
+"""The estimated memory of a buffered row without its statement and its error messages."""
+MAX_FAILURE_ROWS: Final = 20
+"""The number of distinct failed logins per tenant and flush. Further failures share one row."""
+_HANG_SECONDS: Final = 30.0
+_REPORT_SECONDS: Final = 900.0
+"""How long the status reports a loss."""
+_RETENTION_SECONDS: Final = 3600.0
+_CLOSE_SECONDS: Final = 10.0
+
+
+class QueryLog(Collector):
+    """The query log and the audit log of one gateway process. Thread-safe.
+
+    If the settings name no location, nothing is recorded.
+    """
+
+    def __init__(
+        self, settings: QueryLogSettings, store: StateStore, view: Callable[[], ClusterView]
+    ) -> None:
+        """Create the log. `view` returns the view with which the gateway authenticates users.
+
+        Raises:
+            ConfigError: If the key of the audit log cannot be read.
+        """
+        self.sink: Final[Sink | None] = open_sink(settings.log_dir) if settings.log_dir else None
+        self.view: Final = view
+        self._settings = settings
+        self._key = audit_key(settings)
+        self._store = store
+        self._gateway = ""
+        self._lock = threading.Lock()
+        self._writers: dict[tuple[str, Partition], Writer] = {}
+        self._followed = ClusterView(0, {})
+        self._partitions: dict[str, Partition] = {}
+        self._deleted_at_ms: dict[str, int] = {}
+        self._failed_logins: dict[Partition, dict[LoginAttempt, tuple[int, int]]] = {}
+        """The time of the first attempt and the number of attempts, since the last flush."""
+        self._lost = Counter[tuple[str, str]]()
+        self._lost_at = float("-inf")
+        self._errors: dict[str, str] = {}
+        """The error of each background task whose latest run failed."""
+        self._flushing_since: float | None = None
+        self._moving = threading.Lock()
+        self._moved: set[str] = set()
+        """The keys of the events that are already in a writer, but still in the metastore."""
+        self._wake, self._closing = threading.Event(), threading.Event()
+        self._flusher = threading.Thread(target=self._keep_flushing, name="query-log", daemon=True)
+
+    def start(self, gateway: str) -> None:
+        """Start the background threads. `gateway` is the ID under which the process registers."""
+        self._gateway = gateway
+        if self.sink is not None:
+            self._flusher.start()
+            threading.Thread(target=self._keep_up, name="query-log-upkeep", daemon=True).start()
+
+    def close(self, timeout_seconds: float = _CLOSE_SECONDS) -> None:
+        """Write the remaining rows, unless the sink fails or takes longer than the timeout."""
+        self._closing.set()
+        self._wake.set()
+        if self._flusher.is_alive():
+            self._flusher.join(timeout_seconds)
+            if self._flusher.is_alive() or "write" in self._errors:
+                log.error("The last rows of the query log could not be written and are lost.")
+
+    # Recording
+
+    def follow(self, view: ClusterView) -> None:
+        """Note the tenants that were created or deleted. Only one thread may call this method."""
+        now_ms = _now_ms()
+        for _, was, now in view.changes_since(self._followed, Tenant):
+            if was is not None and (now is None or now.create_revision != was.create_revision):
+                recent = {t: at for t, at in self._deleted_at_ms.items() if at > now_ms - DAY_MS}
+                self._deleted_at_ms = {**recent, was.record.tenant: now_ms}
+                self._partitions.pop(was.record.tenant, None)
+            if now is not None:
+                self._partitions[now.record.tenant] = partition_of(view, now.record.tenant)
+        self._followed = view
+
+    def add_query(self, principal: Principal, receipt: Receipt, text: str) -> None:
+        """Record a finished statement. `text` is the complete statement."""
+        if self.sink is not None:
+            row = query_row(principal, receipt, text, redacts=self._settings.redact_literals)
+            size = _ROW_BYTES + min(len(text), MAX_TEXT_CHARACTERS)
+            size += 0 if receipt.outcome == "OK" else 2 * len(receipt.reason)
+            self._add(QUERIES, self._partition(principal.tenant, receipt.started_at_ms), row, size)
+
+    def add_login(self, tenant: str | None, attempt: LoginAttempt) -> None:
+        """Record a login. `tenant` is None if the client did not name an existing user."""
+        if self.sink is None:
+            return
+        now_ms = _now_ms()
+        partition = CLUSTER if tenant is None else self._partition(tenant, now_ms)
+        if attempt.outcome == "OK":
+            self._add(AUDIT, partition, login_row(attempt, now_ms), _ROW_BYTES)
+            return
+        # Anybody can cause failures, so they are counted in a fixed number of rows.
+        with self._lock:
+            failures = self._failed_logins.setdefault(partition, {})
+            if attempt not in failures and len(failures) >= MAX_FAILURE_ROWS:
+                attempt = LoginAttempt(attempt.event, attempt.outcome, "", "", "")
+            first_ms, count = failures.get(attempt, (now_ms, 0))
+            failures[attempt] = first_ms, count + 1
+
+    def _partition(self, tenant: str, at_ms: int) -> Partition:
+        if at_ms <= self._deleted_at_ms.get(tenant, 0):
+            return Partition(tenant)
+        return self._partitions.get(tenant) or partition_of(self.view(), tenant)
+
+    def _add(self, table: SystemTable, partition: Partition, row: Row, size: int) -> None:
+        """Buffer a row, or count it as lost. A row of size 0 is never lost."""
+        assert self.sink is not None
+        limit = self._settings.buffer_bytes_per_tenant
+        with self._lock:
+            writer = self._writers.get((table.name, partition))
+            if writer is None:
+                writer = Writer(self.sink, table, partition, self._key)
+                self._writers[table.name, partition] = writer
+            if size and writer.buffered_bytes + size > limit:
+                self._count_loss(partition, table, 1)
+                return
+            writer.add(row, size)
+            if writer.buffered_bytes - size <= limit // 4 < writer.buffered_bytes:
+                self._wake.set()
+
+    def _count_loss(self, partition: Partition, table: SystemTable, rows: int) -> None:
+        self._lost[partition.tenant, table.name] += rows
+        self._lost_at = time.monotonic()
+
+    # Writing
+
+    def flush(self, only: Partition | None = None) -> None:
+        """Write the buffered rows of all partitions, or of one.
+
+        Raises:
+            OSError, AccelError: If the sink fails.
+        """
+        with self._lock:
+            failed = [
+                (partition, self._failed_logins.pop(partition))
+                for partition in list(self._failed_logins)
+                if only in {None, partition}
+            ]
+        for partition, failures in failed:
+            for attempt, (at_ms, count) in failures.items():
+                self._add(AUDIT, partition, login_row(attempt, at_ms, count), _ROW_BYTES)
+        failure = None
+        for (_, partition), writer in self._writers.copy().items():
+            try:
+                if only in {None, partition}:
+                    writer.flush()
+            except (OSError, AccelError) as error:  # The sink may accept other tenants' files.
+                failure = error
+        with self._lock:  # The writers of deleted tenants would otherwise accumulate.
+            for key, writer in list(self._writers.items()):
+                if self._partitions.get(key[1].tenant, CLUSTER) != key[1] and writer.is_idle:
+                    del self._writers[key]
+        if failure is not None:
+            raise failure
+
+    def move_admin_events(self) -> None:
+        """Move the administrative events from the metastore to the audit log.
+
+        An event is deleted only after it has been written. If several gateways move an event, the
+        files contain it more than once, and readers omit the copies.
+
+        Raises:
+            OSError, AccelError: If the sink or the metastore fails.
+        """
+        with self._moving:
+            keys = [item.key for item in self._store.read(AUDIT_EVENTS, keys_only=True).items]
+            if not keys:
+                return
+            self.flush()  # While the sink fails, the events must not accumulate in memory.
+            prefixes = keys_under((Tenant.KIND,)), key_of(META_PATH)
+            view = view_of(*map(self._store.read, prefixes))
+            self._moved.intersection_update(keys)
+            for key in keys:
+                if key not in self._moved and (item := self._store.get(key)):
+                    self._add_admin_event(view, item.value, item.create_revision)
+                    self._moved.add(key)
+            self.flush()
+            for first in range(0, len(keys), MAX_TRANSACTION_OPS):
+                deletions = tuple(map(DeleteOp, keys[first : first + MAX_TRANSACTION_OPS]))
+                self._store.commit(Transaction(ops=deletions, idempotent=True))
+
+    def _add_admin_event(self, view: ClusterView, encoded: bytes, revision: int) -> None:
+        try:
+            event = decode(encoded, AdminEvent)
+        except InvariantViolated as error:
+            log.error("An administrative event is left out of the audit log: %s", error)
+            lost = 1
+        else:
+            lost = event.lost
+            for tenant, row in admin_rows(event):
+                self._add(
+                    AUDIT, partition_of(view, tenant, revision) if tenant else CLUSTER, row, 0
+                )
+        if lost:
+            with self._lock:
+                self._count_loss(CLUSTER, AUDIT, lost)
+
+    def _keep_flushing(self) -> None:
+        is_last = False
+        while not is_last:
+            self._wake.wait(self._settings.flush_seconds)
+            self._wake.clear()
+            is_last = self._closing.is_set()
+            self._flushing_since = time.monotonic()
+            self._attempt("write", self.flush)
+            self._flushing_since = None
+
+    def _keep_up(self) -> None:
+        sink, next_retention = self.sink, 0.0
+        assert sink is not None
+        while not self._closing.wait(self._settings.flush_seconds):
+            writing = (one.gateway for one in self.view().records(Gateway) if one.writes_log)
+            if min(writing, default="") == self._gateway:
+                self._attempt("add administrative changes to", self.move_admin_events)
+            else:
+                self._errors.pop("add administrative changes to", None)
+            if time.monotonic() >= next_retention:
+                retention = partial(apply_retention, sink, self._settings, day_of(_now_ms()))
+                is_done = self._attempt("delete old files of", retention)
+                pause = _RETENTION_SECONDS if is_done else 10 * self._settings.flush_seconds
+                next_retention = time.monotonic() + pause
+
+    def _attempt(self, task: str, work: Callable[[], None]) -> bool:
+        """Run `work` and return whether it succeeded. A failure is noted for `problem`."""
+        try:
+            work()
+        except StoreError as error:  # The status reports an outage of the metastore separately.
+            log.debug("Cannot %s the log: %s", task, error)
+        except Exception as error:  # The thread must continue.
+            if task not in self._errors:
+                is_bug = not isinstance(error, OSError | AccelError)
+                log.warning("Cannot %s the log: %s", task, error, exc_info=is_bug)
+            self._errors[task] = str(error)[:300].rstrip(".")
+        else:
+            self._errors.pop(task, None)
+            return True
+        return False
+
+    # Reporting
+
+    def problem(self) -> str:
+        """Return what is wrong with the log, as the predicate of a sentence, or ""."""
+        errors, since, now = self._errors.copy(), self._flushing_since, time.monotonic()
+        problems = [f"cannot {task} the log: {error}" for task, error in errors.items()][:1]
+        if since is not None and now - since > _HANG_SECONDS:
+            problems = [f"has been writing the log for more than {_HANG_SECONDS:g} s"]
+        if now - self._lost_at < _REPORT_SECONDS:
+            with self._lock:
+                problems.append(f"has lost {self._lost.total():,} of the log's rows")
+        return ", and ".join(problems)
+
+    def collect(self) -> Iterator[Metric]:
+        lost = CounterMetricFamily(
+            "accel_gateway_log_lost_rows",
+            "Number of rows of the query log and the audit log that were discarded",
+            labels=("tenant", "table"),
+        )
+        buffered = GaugeMetricFamily(
+            "accel_gateway_log_buffered_bytes",
+            "Estimated size of the rows of the log that wait in the gateway's buffer",
+            labels=("tenant", "table"),
+        )
+        sizes = Counter[tuple[str, str]]()
+        with self._lock:
+            for (table, partition), writer in self._writers.items():
+                sizes[partition.tenant, table] += writer.buffered_bytes
+            for labels in sorted(sizes.keys() | self._lost.keys()):
+                lost.add_metric(labels, self._lost[labels])
+                buffered.add_metric(labels, sizes[labels])
+        yield from (lost, buffered)
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

@@ -1,0 +1,55 @@
+"""Records the logins of all protocols in the audit log."""
+
+from __future__ import annotations
+
+from typing import Final
+from urllib.parse import unquote
+
+from accel_dask.errors import AccelError
+from accel_dask.model.principal import Principal
+from accel_dask.model.tenant import User, user_path
+from flightsql_gateway.observability.query_log.log import QueryLog
+from flightsql_gateway.observability.query_log.rows import LoginAttempt
+
+_MAX_CONNECTIONS: Final = 16_384
+
+
+class LoginAudit:
+    """Receives the outcome of each login. Thread-safe. Without a log, it does nothing.
+
+    A peer is the client's IP address, or empty if the protocol's library does not report it.
+    """
+
+    def __init__(self, log: QueryLog | None = None) -> None:
+        self._log = log if log is not None and log.sink is not None else None
+        self._connections: set[tuple[str, str, str]] = set()
+
+    def succeeded(self, principal: Principal, protocol: str, peer: str) -> None:
+        self._add("login", principal, protocol, peer)
+
+    def failed(self, credential: object, protocol: str, peer: str, error: AccelError) -> None:
+        """Record a failed login.
+
+        The name in the attribute `user` of `credential` is stored only if such a user exists. Any
+        other name may be a password that was typed into the wrong field.
+        """
+        if self._log is not None:
+            user = getattr(credential, "user", "")
+            known = self._log.view().find(User, user_path(user)) if user else None
+            attempt = LoginAttempt("login", error.code, known.name if known else "", protocol, peer)
+            self._log.add_login(known.tenant if known else None, attempt)
+
+    def called(self, principal: Principal, grpc_peer: str) -> None:
+        """Record a Flight SQL call if it is the user's first on the connection from `grpc_peer`."""
+        key = principal.tenant, principal.user, grpc_peer
+        if self._log is not None and key not in self._connections:
+            if len(self._connections) >= _MAX_CONNECTIONS:
+                self._connections.clear()
+            self._connections.add(key)
+            address = unquote(grpc_peer).partition(":")[2].rpartition(":")[0].strip("[]")
+            self._add("connect", principal, "flight_sql", address)
+
+    def _add(self, event: str, principal: Principal, protocol: str, peer: str) -> None:
+        if self._log is not None:
+            attempt = LoginAttempt(event, "OK", principal.user, protocol, peer)
+            self._log.add_login(principal.tenant, attempt)
