@@ -8,21 +8,14 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 
-from accel_dask.admin.changes import (
-    Check,
-    Decided,
-    FieldError,
-    change,
-    check_name,
-    delete_record,
-    failures,
-)
+from accel_dask.admin.access import change_access, check_table_name, table_deletion
+from accel_dask.admin.changes import Check, Decided, FieldError, change, check_name, failures
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.connectors.declaration import check_source
 from accel_dask.connectors.registry import capabilities_of
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
-from accel_dask.metastore.records import read_view
+from accel_dask.model.access.roles import SqlView
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import UnchangedUnder, unchanged
 from accel_dask.model.datasets import row_filter

@@ -23,6 +23,8 @@ from accel_dask.admin.changes import (
 from accel_dask.errors import CommitConflict, ConfigError
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import read_view
+from accel_dask.model.access.providers import JWT_USER, SEPARATOR, IdentityProvider, provider_path
+from accel_dask.model.access.roles import BUILT_IN_ROLES, Role, SqlView, role_path, view_path
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import unchanged
 from accel_dask.model.datasets.dataset import Dataset, dataset_path

@@ -13,6 +13,7 @@ from accel_dask.wire.flight_errors import to_flight
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.authentication.credentials import AuthorizationHeader, Login
 from flightsql_gateway.observability.query_log.logins import LoginAudit
+from flightsql_gateway.pipeline.requests.options import AS_USER
 from flightsql_gateway.protocols.flight_sql.refusals import without_repetition
 from flightsql_gateway.protocols.flight_sql.thread_state import pin_thread_state
 
