@@ -82,6 +82,14 @@ _DAYS: Final = {
     "hour": 1 / 24, "minute": 1 / 1440, "second": 1 / 86400,
 }  # fmt: skip
 _PARTS: Final = (exp.Year, exp.Quarter, exp.Month, exp.Day, exp.DayOfMonth)
+_PART_DECIMAL: Final = "DECIMAL(18, 0)"
+"""The type to which the translation of PostgreSQL's `extract` casts a part of a date."""
+_ZONE_CHANGES: Final = {"TIMESTAMP": _ZONED, _ZONED: "TIMESTAMP"}
+_MAX_UNIX_TIME: Final = 7e9
+_INFINITY: Final = (
+    "CASE WHEN ISINF(DATE_TRUNC('DECADE', {0})) "
+    "THEN CAST(CAST(DATE_TRUNC('CENTURY', {0}) AS TEXT) AS DOUBLE) END"
+)
 _zones = cache(available_timezones)
 
 
@@ -134,6 +142,7 @@ class Conditions:
             trusts_constants: Whether to assume that no constant expression for a time fails. This
                 is appropriate for an operator's SQL, but not for a user's.
         """
+        self._types: dict[int, str] = {}
         self._names = names
         self._bindings = names.bindings
         self._is_safe = is_safe
@@ -196,6 +205,8 @@ class Conditions:
         return bool(self._type(column))
 
     def _is_safe_predicate(self, node: exp.Expr) -> bool:
+        if isinstance(node, exp.Escape) and _has_valid_escapes(node):
+            node = node.this
         left, right = node.args.get("this"), node.args.get("expression")
         match node:
             case exp.Is() if isinstance(right, exp.Null):
@@ -254,6 +265,37 @@ class Conditions:
 
     def _type(self, node: exp.Expr) -> str:
         """Return the type of a value that is computed from a column without failing, or ''."""
+        if id(node) not in self._types:  # Nested conditions would otherwise take exponential time.
+            self._types[id(node)] = self._choice_type(node) or self._call_type(node)
+        return self._types[id(node)]
+
+    def _choice_type(self, node: exp.Expr) -> str:
+        """Return the type of a COALESCE or CASE that neither fails nor casts a value, or ''."""
+        if isinstance(node, exp.Coalesce):
+            values = [node.this, *node.expressions]
+        elif (time := _infinity_of(node)) is not None:
+            return "DOUBLE" if self._type(time) in _TIMES else ""
+        elif isinstance(node, exp.Case) and has_only(node, "ifs", "default"):
+            branches = node.args["ifs"]
+            if not all(self.is_leakproof(branch.this) for branch in branches):
+                return ""
+            values = [*(branch.args["true"] for branch in branches), node.args.get("default")]
+        else:
+            return ""
+        values = [one for one in values if one is not None and not isinstance(one, exp.Null)]
+        kinds = set(map(self._type, values)) - {""}
+        constants = [value for value in values if not self._type(value)]
+        if len(kinds) > 1:
+            return ""
+        if all(map(self._text, constants)) and kinds <= {_TEXT}:
+            return _TEXT if values else ""
+        kind = kinds.pop() if kinds else "INTEGER"
+        are_small = all(_is_small(one.this if _is_integer_cast(one) else one) for one in constants)
+        return kind if are_small and all(self._is_comparable(kind, c) for c in constants) else ""
+
+    def _call_type(self, node: exp.Expr) -> str:
+        if (call := _time_call(node) or _text_call(node)) is not None:
+            return call[1].get(self._type(call[0]), "")
         if isinstance(node, exp.Column):
             column = self._column(node)
             return self._plain_type(column) if column is not None else ""
@@ -320,7 +362,9 @@ class Conditions:
                 return self._constant(node.this)
             case exp.Collate():
                 return self._text(node.this)
-            case exp.Lower() | exp.Upper() if has_only(node, "this"):
+            case exp.Lower() | exp.Upper() | exp.Replace() if has_only(node, "this") or _text_call(
+                node
+            ):
                 return self._text(node.this)
             case exp.Cast() if has_only(node, "this", "to"):
                 return self._cast(node)
@@ -341,13 +385,14 @@ class Conditions:
             return self._text(node.this)
         if target is exp.DType.DOUBLE:
             return Constant("number") if constant.kind == "number" else None
-        is_integer = target in {exp.DType.SMALLINT, exp.DType.INT, exp.DType.BIGINT}
-        return Constant("number") if is_integer and _is_small(node.this) else None
+        return Constant("number") if _is_integer_cast(node) and _is_small(node.this) else None
 
     def _time(self, node: exp.Expr) -> Constant | None:
         """Classify arithmetic on a constant time, a truncation or a change of time zone."""
         argument, days = node.args.get("this"), None
         match node:
+            case exp.UnixToTime() if has_only(node, "this") and _is_unix_time(node.this):
+                return Constant("time")
             case exp.Add() | exp.Sub():
                 days = _days_of(node.expression)
             case exp.DateTrunc() | exp.TimestampTrunc() if has_only(node, "this", "unit"):
@@ -395,10 +440,85 @@ def _type_after_cast(kind: str, target: exp.DType, *, is_time: bool) -> str:
         return _TIME_CASTS.get(target, "")
     if target is exp.DType.DOUBLE and (kind in INTEGERS | FLOATS or _DECIMAL.fullmatch(kind)):
         return "DOUBLE"
-    if target is exp.DType.BIGINT and kind in INTEGERS - {"UBIGINT"}:
+    if target is exp.DType.BIGINT and kind in (INTEGERS | {"BOOLEAN"}) - {"UBIGINT"}:
         return "BIGINT"
     is_text = kind == _TEXT or kind.startswith("ENUM(")
     return _TEXT if is_text and target in {exp.DType.VARCHAR, exp.DType.TEXT} else ""
+
+
+_Call = tuple[exp.Expr, Mapping[str, str]]
+"""The one argument of a call that depends on rows, and the result type for each of its types."""
+
+
+def _time_call(node: exp.Expr) -> _Call | None:
+    """Recognize `date_part` and changes of the time zone."""
+    if isinstance(node, exp.AtTimeZone):
+        return (node.this, _ZONE_CHANGES) if _zone_days(node.args["zone"]) else None
+    if isinstance(node, exp.Cast) and node.to.sql() == _PART_DECIMAL:
+        part = _time_call(node.this)
+        is_part = part is not None and part[1] is not _ZONE_CHANGES
+        return (node.this, {"BIGINT": _PART_DECIMAL}) if is_part else None
+    if not isinstance(node, exp.Anonymous) or len(node.expressions) != 2:
+        return None
+    name, (first, time) = folded(node.name), node.expressions
+    if name == "date_part" and first.is_string and first.name.lower() in _DAYS:
+        return time, dict.fromkeys(_TIMES, "BIGINT")
+    return (time, _ZONE_CHANGES) if name == "timezone" and _zone_days(first) else None
+
+
+def _text_call(node: exp.Expr) -> _Call | None:
+    """Recognize the functions of a string that cannot fail, and never make the string longer."""
+    others = [part for part in node.iter_expressions() if part.arg_key != "this"]
+    match node:
+        case exp.Length() if not others:
+            return node.this, {_TEXT: "BIGINT"}
+        case exp.Anonymous() if folded(node.name) == "octet_length" and len(others) == 1:
+            return (others[0].this, {_TEXT: "BIGINT"}) if type(others[0]) is exp.Encode else None
+        case exp.Left() | exp.Right() | exp.Substring() if all(map(_is_small, others)):
+            return node.this, {_TEXT: _TEXT}
+        case exp.Replace() if len(others) == 2 and all(part.is_string for part in others):
+            old, new = (len(node.text(key).encode()) for key in ("expression", "replacement"))
+            return (node.this, {_TEXT: _TEXT}) if new <= old else None
+        case _:
+            return None
+
+
+def _infinity_of(node: exp.Expr) -> exp.Expr | None:
+    """Return the column whose infinite values `node` converts to DOUBLE, if it does only that.
+
+    This CASE is part of the translation of PostgreSQL's `extract(year FROM column)`.
+    """
+    if not isinstance(node, exp.Case) or not isinstance(node.args["ifs"][0].this, exp.IsInf):
+        return None
+    columns = list(node.find_all(exp.Column))
+    if len(columns) != 2:
+        return None
+    expected = _INFINITY.format(columns[0].sql("duckdb"))
+    return columns[0] if node.sql("duckdb") == expected else None
+
+
+def _has_valid_escapes(node: exp.Escape) -> bool:
+    """Return whether the pattern of `LIKE ... ESCAPE` cannot end in the escape character."""
+    pattern, escape = node.this.args.get("expression"), node.expression
+    if pattern is None or not escape.is_string or escape.name != "\\":
+        return False
+    if pattern.is_string:
+        return not pattern.name.endswith("\\")
+    is_constant = pattern.find(exp.Column, exp.Placeholder, exp.Query) is None
+    return is_constant and all("\\" not in one.name for one in pattern.find_all(exp.Literal))
+
+
+def _is_unix_time(node: exp.Expr) -> bool:
+    """Return whether `node` is a literal number of seconds that gives a time within `_YEARS`."""
+    if type(node) is exp.Cast and node.to.this is exp.DType.DOUBLE:
+        node = node.this
+    is_number = isinstance(node, exp.Literal) and _NUMBER.fullmatch(node.name)
+    return bool(is_number) and float(node.name) < _MAX_UNIX_TIME
+
+
+def _is_integer_cast(node: exp.Expr) -> bool:
+    targets = (exp.DType.SMALLINT, exp.DType.INT, exp.DType.BIGINT)
+    return isinstance(node, exp.Cast) and node.to.this in targets
 
 
 def _is_small(node: exp.Expr) -> bool:

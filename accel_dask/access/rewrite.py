@@ -35,8 +35,11 @@ from accel_dask.query_planner.physical import (
 )
 from accel_dask.query_planner.plan import Edit, ParsedQuery
 
-_SOURCE: Final = "accel_source"
-"""The alias of the table inside a generated subquery."""
+_SOURCE: Final = "policy_source"
+"""The alias of the table inside a generated subquery.
+
+It must not start with `accel_`, because the planner does not distribute such a statement.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -279,6 +279,27 @@ MAY_FAIL = [
     "code = id",
     "code = ?",
     "id + 1 = 5",
+    "coalesce(code, 5) = 5",
+    "coalesce(code, id) IS NULL",
+    "coalesce(id, 'x') = 5",
+    "coalesce(id, 5::VARCHAR) = 5",
+    "coalesce(id, 5::DOUBLE)::BIGINT = 5",
+    "coalesce(day, 'x') IS NULL",
+    "coalesce(code, 'x') = 5",
+    "CASE WHEN code = 5 THEN 1 END = 1",
+    "CASE code WHEN true THEN 1 END = 1",
+    "CASE WHEN id = 5 THEN code ELSE 1 END = 1",
+    "CASE WHEN isinf(date_trunc('decade', day)) THEN CAST(code AS DOUBLE) END = 1",
+    "substring(code, 99999999999) = 'x'",
+    "left(code, id) = 'x'",
+    "replace(code, 'a', 'aa') = 'x'",
+    "CAST(id AS DECIMAL(18, 0)) = 1",
+    r"code LIKE 'a\' ESCAPE '\'",
+    r"code LIKE replace('\a', 'a', '') ESCAPE '\'",
+    r"code LIKE region ESCAPE '\'",
+    "day < to_timestamp(99999999999999999)",
+    "timezone(code, day::TIMESTAMP) IS NULL",
+    "CASE WHEN " * 20 + "code = 5" + " THEN 1 END = 1" * 20,
     "id = 'x'",
     "day = '2026-02-30'",
     "day < DATE '2026-01-01' + INTERVAL 99999999 YEAR",
@@ -320,7 +341,7 @@ def test_barrier_is_used_if_a_failing_expression_could_be_moved(statement: str) 
 def test_leakproof_conditions_are_copied_below_the_barrier() -> None:
     statement = "SELECT 1 FROM orders WHERE id < 9 AND code::INTEGER = 1"
     below = rewritten(statement, schema_for(on_orders(where=EU))).split("OFFSET 0")[0]
-    assert below.endswith("""= 'EU') AND (accel_source."id" < 9) """)
+    assert below.endswith("""= 'EU') AND (policy_source."id" < 9) """)
 
 
 @pytest.mark.parametrize(
