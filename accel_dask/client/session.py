@@ -244,7 +244,7 @@ class Session:
     # Datasets and frames
 
     def tables(self) -> list[str]:
-        """Return the sorted names of the datasets that can be queried.
+        """Return the sorted names of the datasets and views that can be queried.
 
         Examples:
             >>> session.tables()
@@ -253,7 +253,7 @@ class Session:
         return self._transport.names()
 
     def table(self, name: str) -> DataFrame:
-        """Return the dataset `name` as a lazy frame.
+        """Return the dataset or view `name` as a lazy frame.
 
         The frame's columns are fetched from the gateway once, and the frame can be reused for many
         queries.
@@ -452,7 +452,8 @@ class Session:
 
         An input is a dataset or a SQL query. The frame's SQL depends on the column types, and a new
         epoch may change those types. The schema is therefore fetched again whenever the epoch has
-        changed since the last check. Added columns are ignored.
+        changed since the last check. A view has no epoch, so its schema is fetched after every
+        query. Added columns are ignored.
 
         Raises:
             SchemaChanged: If a column was removed or changed.
@@ -461,7 +462,7 @@ class Session:
         for source in compiled.sources:
             is_table = isinstance(source, Scan)
             name = source.table if isinstance(source, Scan) else source.sql
-            at = epochs.get(name) if is_table else provenance.epochs
+            at = epochs.get(name, provenance.query_id) if is_table else provenance.epochs
             if not at:
                 continue
             seen = self._seen.get((is_table, name))

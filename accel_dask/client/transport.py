@@ -166,9 +166,13 @@ class FlightTransport:
         descriptor = flight.FlightDescriptor.for_command(_command("CommandStatementQuery", sql))
         return self._retried(lambda: self._client.get_schema(descriptor, self._pinned(pins)).schema)
 
-    def names(self) -> list[str]:
-        """Return the sorted names of the datasets that can be queried."""
-        ticket = flight.Ticket(_wrapped("CommandGetTables", b""))
+    def names(self, kind: str = "") -> list[str]:
+        """Return the sorted names of the datasets and views that can be queried.
+
+        If `kind` is `table` or `view`, return only the names of that kind.
+        """
+        table_types = b"\x22" + _varint(len(kind)) + kind.encode() if kind else b""
+        ticket = flight.Ticket(_wrapped("CommandGetTables", table_types))
         table = self._retried(
             lambda: self._client.do_get(ticket, self._options({}, _CONNECT_SECONDS)).read_all()
         )

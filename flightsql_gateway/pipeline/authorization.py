@@ -7,6 +7,7 @@ sees only the rewritten statement. See `accel_dask/access/rewrite.py`.
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -151,6 +152,7 @@ class AuthorizationStage:
                 mapping
             ):
                 raise EpochRetired("A row policy must read the latest epoch of a pinned dataset.")
+        _check_view_versions(known.relations, pins, pinned)
         if principal.is_restricted and options.limits:
             limits = (limit for limit in options.limits if not limit[0].startswith(_PROBING_LIMITS))
             options = replace(options, limits=tuple(limits))
@@ -194,6 +196,21 @@ class AuthorizationStage:
             visible = _visible_table(self._schema(principal, snapshot.schema), table)
             snapshot.visible.put(roles, visible, _COLUMN_BYTES * len(visible.declared))
         return visible
+
+    def view_versions(self, principal: Principal, table: RoutingTable) -> dict[str, int]:
+        """Return a version for each of the user's views that reads a dataset hidden from the user.
+
+        The user cannot pin such a dataset, and pins the view to its version instead. A query on the
+        view then fails after a refresh, rather than silently reading the new epoch.
+        """
+        if not principal.is_restricted:
+            return {}
+        schema = self._schema(principal, self._snapshot(principal.tenant, table).schema)
+        return {
+            view.id.name: _version_of(view, table)
+            for _, view in sorted(schema.relations.items())
+            if view.is_view and any(folded(name) not in schema.names for name in view.datasets)
+        }
 
     def own_pins(self, principal: Principal, table: RoutingTable, pins: Pins) -> Pins:
         """Return `pins` without those that name a dataset which the user cannot see."""
@@ -303,6 +320,25 @@ def shards_denied(tables: Sequence[str]) -> PermissionDenied:
         f"The shards of {', '.join(tables)} cannot be read separately, because that requires full "
         "access to a dataset, and does not work for views. Run the query as a whole instead."
     )
+
+
+def _version_of(view: Relation, table: RoutingTable) -> int:
+    """Return a number that changes when one of the datasets of `view` is refreshed."""
+    routes = (table.datasets.get(DatasetId(view.id.tenant, name)) for name in sorted(view.datasets))
+    epochs = [route and (route.same_rows_as or route.epoch) for route in routes]
+    return zlib.crc32(repr(epochs).encode()) + 1
+
+
+def _check_view_versions(relations: Sequence[Relation], pins: Pins, table: RoutingTable) -> None:
+    """Raise `EpochRetired` if `pins` has an outdated version of a view in `relations`."""
+    views = {folded(view.id.name): view for view in relations if view.is_view} if pins else {}
+    for name, version in pins:
+        view = views.get(folded(name))
+        if view is not None and version != _version_of(view, table):
+            raise EpochRetired(
+                f"The data of view {view.id.name} has been refreshed since the snapshot was taken. "
+                "Take a new snapshot and retry the query."
+            )
 
 
 def _roles_of(principal: Principal) -> tuple[str, ...] | None:

@@ -305,7 +305,7 @@ def test_table_schema_matches_query_schema(connection: Any) -> None:
         assert cursor.fetch_arrow_table().schema.equals(schema)
     with pytest.raises(dbapi.Error):
         connection.adbc_get_table_schema("secrets")
-    assert connection.adbc_get_table_types() == ["table"]
+    assert connection.adbc_get_table_types() == ["table", "view"]
 
 
 def test_current_catalog_and_schema(connection: Any) -> None:

@@ -37,7 +37,7 @@ from accel_dask.client.lowering.nodes import (
 from accel_dask.client.lowering.view import View, refuse_finished
 from accel_dask.client.results.provenance import published_epoch
 from accel_dask.client.unsupported import refuse
-from accel_dask.errors import EpochRetired, UnsupportedOperation
+from accel_dask.errors import EpochRetired, PermissionDenied, UnsupportedOperation
 from accel_dask.model.serving.shard_ref import ShardRef
 
 if TYPE_CHECKING:
@@ -64,7 +64,13 @@ def to_dask_dataframe(frame: Lazy, *, dtype_backend: str = "numpy") -> Any:
     session = frame._session
     compiled = compiled_of(view)
     pins = session._pins_of(compiled)
-    listing = session._transport.action("accel.shards", {"sql": compiled.sql}, pins)
+    try:
+        listing = session._transport.action("accel.shards", {"sql": compiled.sql}, pins)
+    except PermissionDenied as error:
+        raise PermissionDenied(
+            "to_dask_dataframe requires full access to a dataset, and does not work for views. "
+            "Compute the whole result in one task with dask.delayed(frame) instead."
+        ) from error
     _check_pin(pins or {}, listing)
     view, shards, divisions = _divided(view, listing["shards"])
     reading = ShardReader(

@@ -169,10 +169,15 @@ class Connection:
     def table_names(self) -> list[str]:
         """Return the sorted names of the tenant's datasets."""
         with self._gateway() as gateway:
-            return gateway.names()
+            return gateway.names("table")
+
+    def view_names(self) -> list[str]:
+        """Return the sorted names of the tenant's views."""
+        with self._gateway() as gateway:
+            return gateway.names("view")
 
     def table_schema(self, name: str) -> pa.Schema | None:
-        """Return the schema of a dataset, or None if the dataset does not exist."""
+        """Return the schema of a dataset or view, or None if it does not exist."""
         with self._gateway() as gateway:
             return gateway.tables(name).get(name)
 

@@ -87,10 +87,19 @@ class AccelDialect(DefaultDialect):
     ) -> list[str]:
         return connection.connection.table_names() if self._is_own(schema) else []
 
+    def get_view_names(
+        self, connection: Connection, schema: str | None = None, **kw: Any
+    ) -> list[str]:
+        return connection.connection.view_names() if self._is_own(schema) else []
+
+    def get_view_definition(self, *args: Any, **kw: Any) -> str:
+        """Return an empty string, because the gateway does not reveal the definitions of views."""
+        return ""
+
     def has_table(
         self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
     ) -> bool:
-        return table_name in self.get_table_names(connection, schema)
+        return self._is_own(schema) and connection.connection.table_schema(table_name) is not None
 
     def get_columns(
         self, connection: Connection, table_name: str, schema: str | None = None, **kw: Any
@@ -117,7 +126,7 @@ class AccelDialect(DefaultDialect):
     def _none(self, *args: Any, **kw: Any) -> list[Any]:
         return []
 
-    get_view_names = get_materialized_view_names = get_sequence_names = _none
+    get_materialized_view_names = get_sequence_names = _none
     get_temp_table_names = get_temp_view_names = _none
     get_foreign_keys = get_indexes = get_unique_constraints = get_check_constraints = _none
 

@@ -22,11 +22,10 @@ from accel_dask.errors import (
 )
 from accel_dask.executor.catalog.messages import (
     MAX_RESULT_BYTES,
-    SYSTEM_DATABASE,
+    VIEW_SOURCE,
     CatalogRequest,
     Reply,
 )
-from accel_dask.executor.catalog.selections import selections
 from accel_dask.executor.engine.batches import plain_batch, plain_schema
 from accel_dask.executor.engine.engine import LOCK, SETTINGS
 from accel_dask.executor.engine.errors import is_duckdb_error, may_be_broken, translate
@@ -150,6 +149,11 @@ class CatalogDatabase:
         """
         plans = dict(self._engine.execute(f"EXPLAIN (FORMAT json) {sql}", values).fetchall())
         for function, table in _scans(json.loads(plans["logical_plan"])):
+            if function == VIEW_SOURCE:
+                raise UnsupportedQuery(
+                    "A statement cannot read both table metadata and the rows of a view. Use "
+                    "two separate statements."
+                )
             if not _TABLE_FUNCTIONS.fullmatch(function):
                 raise UnsupportedQuery(
                     f"{function}() is not supported in catalog queries. Use information_schema "

@@ -9,8 +9,12 @@ from accel_dask.model.system_tables import Selection
 
 MAX_RESULT_BYTES: Final = 32 * 1024 * 1024
 """The maximum size of a result's Arrow buffers. The gateway buffers the entire result."""
-SYSTEM_DATABASE: Final = "system_tables"
-"""The database that contains the system tables. DuckDB reserves the name `system`."""
+VIEW_SOURCE: Final = "repeat_row"
+"""The table function that stands in for the definition of a view in the catalog process.
+
+The function appears in the plan of any statement that reads the view, which is then rejected. An
+empty table would serve the same purpose, but catalog queries would list it.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -105,6 +105,11 @@ _FIXED: Final[dict[str, list[Row]]] = {
         "xa": "NO", "savepoints": "NO",
     }],
 }  # fmt: skip
+_BASE_TABLE: Final[Row] = {
+    "table_type": "BASE TABLE", "engine": "MEMORY", "version": 10, "row_format": "Dynamic",
+    "table_collation": COLLATION, "create_options": "", "table_comment": "",
+}  # fmt: skip
+_VIEW: Final[Row] = {"table_type": "VIEW", "table_comment": "VIEW"}
 
 
 def metadata_table(name: str, session_rows: Iterable[Row]) -> Relation:
@@ -117,7 +122,7 @@ def metadata_table(name: str, session_rows: Iterable[Row]) -> Relation:
             f"Table {name[:64]!r} does not exist in information_schema. Available tables: "
             f"{', '.join(_TABLES)}."
         )
-    if name in {"schemata", "tables", "columns"}:
+    if name in {"schemata", "tables", "columns", "views"}:
         return Relation(f"{_SCHEMA}.{quoted(name)}", _TABLES[name])
     return Relation(f"({_select(name, _FIXED.get(name, session_rows))})", _TABLES[name])
 
@@ -165,13 +170,22 @@ def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[
         "default_collation_name": COLLATION, "default_encryption": "NO",
     }  # fmt: skip
     yield f"CREATE SCHEMA {_SCHEMA}"
-    for name, rows in (("schemata", [schema]), ("tables", []), ("columns", [])):
+    # The definition of a view is omitted, because it can name hidden tables.
+    views: list[Row] = [
+        {
+            "table_catalog": "def", "table_schema": tenant, "table_name": route.dataset_id.name,
+            "view_definition": "", "check_option": "NONE", "is_updatable": "NO",
+            "security_type": "DEFINER",
+        }
+        for route in routes
+        if route.is_view
+    ]  # fmt: skip
+    for name, rows in (("schemata", [schema]), ("tables", []), ("columns", []), ("views", views)):
         yield f"CREATE TABLE {_SCHEMA}.{quoted(name)} AS {_select(name, rows)}"
     tables: list[Row] = [
         {
             "table_catalog": "def", "table_schema": tenant, "table_name": route.dataset_id.name,
-            "table_type": "BASE TABLE", "engine": "MEMORY", "version": 10, "row_format": "Dynamic",
-            "table_collation": COLLATION, "create_options": "", "table_comment": "",
+            **(_VIEW if route.is_view else _BASE_TABLE),
         }
         for route in routes
     ]  # fmt: skip

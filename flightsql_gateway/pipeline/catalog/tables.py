@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from accel_dask.executor.catalog.messages import VIEW_SOURCE
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackReason
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import TenantId
@@ -32,7 +33,7 @@ def visible_routes(table: RoutingTable, tenant: TenantId) -> list[DatasetRoute]:
 
 
 def declarations(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
-    """Yield SQL statements that create an empty table for each dataset in `routes`.
+    """Yield SQL statements that create an empty table or view for each of `routes`.
 
     The tables are created in the schema `accel.<tenant>`, which becomes the current schema.
     """
@@ -49,8 +50,12 @@ def declarations(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[s
         "SELECT * REPLACE (NULL::BIGINT AS estimated_size) FROM system.main.duckdb_tables()"
     )
     for route in routes:
-        columns = ", ".join(map(_definition, route.columns))
-        yield f"CREATE TABLE {quoted(route.dataset_id.name)} ({columns})"
+        name = quoted(route.dataset_id.name)
+        if route.is_view:
+            items = ", ".join(f"NULL::{one.type} AS {quoted(one.name)}" for one in route.columns)
+            yield f"CREATE VIEW {name} AS SELECT {items} FROM {VIEW_SOURCE}(0, num_rows := 0)"  # noqa: S608 - quoted names
+        else:
+            yield f"CREATE TABLE {name} ({', '.join(map(_definition, route.columns))})"
 
 
 def _definition(column: Column) -> str:

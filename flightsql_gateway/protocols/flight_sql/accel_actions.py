@@ -62,13 +62,20 @@ def history(body: bytes, call: FlightCall) -> bytes:
 
 
 def datasets(body: bytes, call: FlightCall) -> bytes:
-    """Return the tenant's datasets and the epoch that each serves. The request body is ignored."""
+    """Return the tenant's datasets and the epoch that each serves. The request body is ignored.
+
+    A view on datasets that the user cannot see is listed too, with a version as its epoch.
+    """
     del body
     visible = call.pipeline.access.visible(call.principal, call.table).datasets
     listed = [
         {"dataset": route.dataset_id.name, "epoch": route.epoch, "same_rows_as": route.same_rows_as}
         for route in call.table.datasets_of(call.principal.tenant)
         if route.dataset_id in visible
+    ]
+    listed += [
+        {"dataset": view, "epoch": version, "same_rows_as": None}
+        for view, version in call.pipeline.access.view_versions(call.principal, call.table).items()
     ]
     return json.dumps(listed).encode()
 

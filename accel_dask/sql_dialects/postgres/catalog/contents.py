@@ -45,6 +45,7 @@ class _Table(NamedTuple):
     name: str
     columns: Mapping[str, PgType]
     required: frozenset[str] = frozenset()
+    is_view: bool = False
 
 
 def catalog_setup(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[str]:
@@ -147,11 +148,19 @@ def _type_rows() -> Iterator[tuple[str, Row]]:
 
 
 def _table_rows(table: _Table, tenant: str, schema_oid: int) -> Iterator[tuple[str, Row]]:
-    is_view = schema_oid == INFORMATION_SCHEMA
+    is_view = table.is_view or schema_oid == INFORMATION_SCHEMA
     place = {"table_catalog": CATALOG, "table_schema": table.schema, "table_name": table.name}
-    if not is_view:
+    if schema_oid != INFORMATION_SCHEMA:
         schemas = [tenant, "public"] if table.schema == tenant else [table.schema]
         yield _lookup_row("regclass", table.oid, table.name, schemas)
+    if table.is_view:  # The definition is omitted, because it can name hidden tables.
+        yield "pg_views", {"schemaname": table.schema, "viewname": table.name, "viewowner": tenant}
+        yield "information_schema.views", {
+            **place, "check_option": "NONE", "is_updatable": "NO", "is_insertable_into": "NO",
+            "is_trigger_updatable": "NO", "is_trigger_deletable": "NO",
+            "is_trigger_insertable_into": "NO",
+        }
+    elif not is_view:
         yield "pg_tables", {
             "schemaname": table.schema, "tablename": table.name, "tableowner": tenant,
         }
@@ -216,7 +225,7 @@ def _tables(tenant: str, routes: Sequence[DatasetRoute]) -> Iterator[_Table]:
         required = (
             one.name for one in route.columns if not one.nullable and one.type not in FLOATS
         )
-        yield _Table(oid, tenant, name, columns, frozenset(required))
+        yield _Table(oid, tenant, name, columns, frozenset(required), route.is_view)
 
 
 def _lookup_row(
@@ -240,7 +249,7 @@ def _spellings(name: str) -> list[str]:
 FILLED: Final = frozenset(
     name if "." in name else f"pg_catalog.{name}"
     for name, _ in [*_rows("", ()), ("pg_settings", {})]
-)
+) | {"pg_catalog.pg_views", "information_schema.views"}
 """The catalog tables that have rows. The others are empty, because datasets have no indexes,
 constraints, triggers or comments.
 """

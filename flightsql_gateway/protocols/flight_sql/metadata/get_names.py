@@ -1,6 +1,6 @@
 """CommandGetCatalogs, CommandGetDbSchemas and CommandGetTableTypes.
 
-There is one catalog and one table type. Each tenant sees one schema, which has the tenant's name.
+There is one catalog. Each tenant sees one schema, which has the tenant's name.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from accel_dask.query_planner.plan import CATALOG
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
-from flightsql_gateway.protocols.flight_sql.metadata.get_tables import TABLE_TYPE
+from flightsql_gateway.protocols.flight_sql.metadata.get_tables import TABLE_TYPES
 from flightsql_gateway.protocols.flight_sql.metadata.patterns import matches, optional
 
 _SCHEMAS: Final = {
@@ -31,8 +31,10 @@ def schema(command: Any) -> pa.Schema:
 
 
 def result(command: Any, call: FlightCall) -> pa.Table:
+    if type(command).DESCRIPTOR.name == "CommandGetTableTypes":
+        return pa.table([TABLE_TYPES], schema=schema(command))
     tenant = call.principal.tenant
-    row = {"catalog_name": CATALOG, "db_schema_name": tenant, "table_type": TABLE_TYPE}
+    row = {"catalog_name": CATALOG, "db_schema_name": tenant}
     is_match = type(command).DESCRIPTOR.name != "CommandGetDbSchemas" or (
         optional(command, "catalog") in (None, CATALOG)
         and matches(optional(command, "db_schema_filter_pattern"), tenant)

@@ -1,4 +1,4 @@
-"""CommandGetTables: the datasets that the tenant can query.
+"""CommandGetTables: the datasets and views that the user can query.
 
 A dataset is listed if it has a READY epoch, or if a fallback engine can run its queries.
 """
@@ -20,8 +20,8 @@ from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.protocols.flight_sql.call import FlightCall
 from flightsql_gateway.protocols.flight_sql.metadata.patterns import matches, optional
 
-TABLE_TYPE = "table"
-"""The type of every table. It is lowercase, because SQLAlchemy's ADBC dialect expects that."""
+TABLE, VIEW = TABLE_TYPES = "table", "view"
+"""The types of tables. They are lowercase, because SQLAlchemy's ADBC dialect expects that."""
 
 SORT_BY = "accel:sort_by"
 """The schema metadata key that lists the dataset's sort columns, separated by U+001F."""
@@ -78,18 +78,22 @@ def result(command: Any, call: FlightCall) -> pa.Table:
         "catalog_name": [CATALOG] * len(routes),
         "db_schema_name": [route.dataset_id.tenant for route in routes],
         "table_name": [route.dataset_id.name for route in routes],
-        "table_type": [TABLE_TYPE] * len(routes),
+        "table_type": [_type_of(route) for route in routes],
     }
     if command.include_schema:
         columns["table_schema"] = [_serialized(route) for route in routes]
     return pa.table(columns, schema=schema(command))
 
 
+def _type_of(route: DatasetRoute) -> str:
+    return VIEW if route.is_view else TABLE
+
+
 def _matches_filters(command: Any, route: DatasetRoute) -> bool:
     types = [name.lower() for name in command.table_types]
     return (
         optional(command, "catalog") in (None, CATALOG)
-        and (not types or TABLE_TYPE in types)
+        and (not types or _type_of(route) in types)
         and matches(optional(command, "db_schema_filter_pattern"), route.dataset_id.tenant)
         and matches(optional(command, "table_name_filter_pattern"), route.dataset_id.name)
     )
