@@ -220,6 +220,8 @@ class Conditions:
             case exp.In():
                 query = node.args.get("query")
                 return query is not None and self._compares(node.this, [query])
+            case _:
+                pass
         if left is None or right is None or not has_only(node, "this", "expression", "negate"):
             is_given = isinstance(node, exp.Boolean | exp.Null | exp.Exists)
             return is_given or self._type(node) == "BOOLEAN"
@@ -391,6 +393,10 @@ class Conditions:
         """Classify arithmetic on a constant time, a truncation or a change of time zone."""
         argument, days = node.args.get("this"), None
         match node:
+            case exp.Date() if argument is not None and has_only(node, "this"):
+                given = self._constant(argument)
+                is_time = given is not None and given.kind in {"iso", "time"}
+                return given._replace(kind="time") if given and is_time else None
             case exp.UnixToTime() if has_only(node, "this") and _is_unix_time(node.this):
                 return Constant("time")
             case exp.Add() | exp.Sub():
@@ -451,13 +457,14 @@ _Call = tuple[exp.Expr, Mapping[str, str]]
 
 
 def _time_call(node: exp.Expr) -> _Call | None:
-    """Recognize `date_part` and changes of the time zone."""
+    """Recognize `date`, `date_part` and changes of the time zone."""
+    if isinstance(node, exp.Date) and node.this and has_only(node, "this"):
+        return node.this, dict.fromkeys(_TIMES, "DATE")
     if isinstance(node, exp.AtTimeZone):
         return (node.this, _ZONE_CHANGES) if _zone_days(node.args["zone"]) else None
     if isinstance(node, exp.Cast) and node.to.sql() == _PART_DECIMAL:
         part = _time_call(node.this)
-        is_part = part is not None and part[1] is not _ZONE_CHANGES
-        return (node.this, {"BIGINT": _PART_DECIMAL}) if is_part else None
+        return (node.this, {"BIGINT": _PART_DECIMAL}) if part else None
     if not isinstance(node, exp.Anonymous) or len(node.expressions) != 2:
         return None
     name, (first, time) = folded(node.name), node.expressions

@@ -574,7 +574,7 @@ WITH_INTERVALS = (
 DASHBOARD_FILTERS = {
     "flight": (
         *COMMON, *WITH_INTERVALS, "year(day) = 2026", "day > today() - INTERVAL 3 DAY",
-        "contains(email, '7')",
+        "contains(email, '7')", "date(ts) >= date('2026-01-02')",
     ),
     "postgres": (
         *COMMON, *WITH_INTERVALS, "region = ANY (ARRAY['EU', 'US'])",

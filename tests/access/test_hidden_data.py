@@ -517,7 +517,13 @@ def assert_nothing_found(pair: Pair, probe: Callable[[Observer], None]) -> None:
     assert not mistakes, "\n".join(mistakes)
 
 
-@pytest.mark.parametrize("path", PATHS)
+SLOW_PATHS = ("PostgreSQL", "MySQL", "postgres catalog", "mysql catalog", "pins of hidden datasets")
+"""The paths that take longest. `test_enforcement.py` checks their common cases in every run."""
+
+
+@pytest.mark.parametrize(
+    "path", [pytest.param(path, marks=[pytest.mark.slow] * (path in SLOW_PATHS)) for path in PATHS]
+)
 def test_hidden_data_makes_no_difference(pair: Pair, path: str) -> None:
     assert_nothing_found(pair, PATHS[path])
 

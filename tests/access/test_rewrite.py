@@ -292,6 +292,8 @@ MAY_FAIL = [
     "CASE WHEN isinf(date_trunc('decade', day)) THEN CAST(code AS DOUBLE) END = 1",
     "substring(code, 99999999999) = 'x'",
     "left(code, id) = 'x'",
+    "date(code) = day",
+    "day = date('never')",
     "replace(code, 'a', 'aa') = 'x'",
     "CAST(id AS DECIMAL(18, 0)) = 1",
     r"code LIKE 'a\' ESCAPE '\'",

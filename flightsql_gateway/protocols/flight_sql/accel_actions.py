@@ -68,7 +68,7 @@ def datasets(body: bytes, call: FlightCall) -> bytes:
     """
     del body
     visible = call.pipeline.access.visible(call.principal, call.table).datasets
-    listed = [
+    listed: list[dict[str, object]] = [
         {"dataset": route.dataset_id.name, "epoch": route.epoch, "same_rows_as": route.same_rows_as}
         for route in call.table.datasets_of(call.principal.tenant)
         if route.dataset_id in visible
