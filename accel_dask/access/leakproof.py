@@ -85,6 +85,8 @@ _PARTS: Final = (exp.Year, exp.Quarter, exp.Month, exp.Day, exp.DayOfMonth)
 _PART_DECIMAL: Final = "DECIMAL(18, 0)"
 """The type to which the translation of PostgreSQL's `extract` casts a part of a date."""
 _ZONE_CHANGES: Final = {"TIMESTAMP": _ZONED, _ZONED: "TIMESTAMP"}
+_NATIVE_TIMES: Final = ("DATE", "TIMESTAMP", _ZONED)
+"""The types that date functions accept without a conversion, which could overflow."""
 _MAX_UNIX_TIME: Final = 7e9
 _INFINITY: Final = (
     "CASE WHEN ISINF(DATE_TRUNC('DECADE', {0})) "
@@ -276,7 +278,7 @@ class Conditions:
         if isinstance(node, exp.Coalesce):
             values = [node.this, *node.expressions]
         elif (time := _infinity_of(node)) is not None:
-            return "DOUBLE" if self._type(time) in _TIMES else ""
+            return "DOUBLE" if self._type(time) in _NATIVE_TIMES else ""
         elif isinstance(node, exp.Case) and has_only(node, "ifs", "default"):
             branches = node.args["ifs"]
             if not all(self.is_leakproof(branch.this) for branch in branches):
@@ -459,7 +461,7 @@ _Call = tuple[exp.Expr, Mapping[str, str]]
 def _time_call(node: exp.Expr) -> _Call | None:
     """Recognize `date`, `date_part` and changes of the time zone."""
     if isinstance(node, exp.Date) and node.this and has_only(node, "this"):
-        return node.this, dict.fromkeys(_TIMES, "DATE")
+        return node.this, dict.fromkeys(_NATIVE_TIMES, "DATE")
     if isinstance(node, exp.AtTimeZone):
         return (node.this, _ZONE_CHANGES) if _zone_days(node.args["zone"]) else None
     if isinstance(node, exp.Cast) and node.to.sql() == _PART_DECIMAL:
@@ -469,7 +471,7 @@ def _time_call(node: exp.Expr) -> _Call | None:
         return None
     name, (first, time) = folded(node.name), node.expressions
     if name == "date_part" and first.is_string and first.name.lower() in _DAYS:
-        return time, dict.fromkeys(_TIMES, "BIGINT")
+        return time, dict.fromkeys(_NATIVE_TIMES, "BIGINT")
     return (time, _ZONE_CHANGES) if name == "timezone" and _zone_days(first) else None
 
 

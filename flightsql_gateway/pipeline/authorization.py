@@ -6,8 +6,8 @@ sees only the rewritten statement. See `accel_dask/access/rewrite.py`.
 
 from __future__ import annotations
 
+import binascii
 import re
-import zlib
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -326,7 +326,7 @@ def _version_of(view: Relation, table: RoutingTable) -> int:
     """Return a number that changes when one of the datasets of `view` is refreshed."""
     routes = (table.datasets.get(DatasetId(view.id.tenant, name)) for name in sorted(view.datasets))
     epochs = [route and (route.same_rows_as or route.epoch) for route in routes]
-    return zlib.crc32(repr(epochs).encode()) + 1
+    return binascii.crc32(repr(epochs).encode()) + 1
 
 
 def _check_view_versions(relations: Sequence[Relation], pins: Pins, table: RoutingTable) -> None:

@@ -22,10 +22,12 @@ from accel_dask.errors import (
 )
 from accel_dask.executor.catalog.messages import (
     MAX_RESULT_BYTES,
+    SYSTEM_DATABASE,
     VIEW_SOURCE,
     CatalogRequest,
     Reply,
 )
+from accel_dask.executor.catalog.selections import selections
 from accel_dask.executor.engine.batches import plain_batch, plain_schema
 from accel_dask.executor.engine.engine import LOCK, SETTINGS
 from accel_dask.executor.engine.errors import is_duckdb_error, may_be_broken, translate

@@ -15,6 +15,8 @@ VIEW_SOURCE: Final = "repeat_row"
 The function appears in the plan of any statement that reads the view, which is then rejected. An
 empty table would serve the same purpose, but catalog queries would list it.
 """
+SYSTEM_DATABASE: Final = "system_tables"
+"""The database that contains the system tables. DuckDB reserves the name `system`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
