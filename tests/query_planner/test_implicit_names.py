@@ -123,6 +123,13 @@ def test_names_are_those_of_duckdb(worlds: list[SpreadWorld], sql: str) -> None:
         check(world, sql)
 
 
+def test_gathered_rows_have_a_name_that_the_statement_does_not_contain(
+    worlds: list[SpreadWorld],
+) -> None:
+    plan = worlds[1].plan("select median(id) as input_0 from t")
+    assert [source.name for source in plan.fragments[0].inputs] == ["input_1"]
+
+
 def test_renumbered_parameters_keep_their_numbers_in_names(worlds: list[SpreadWorld]) -> None:
     sql = "select to_json(x) from (select $2 + id, median(id) over () m from t where k = $1) x"
     for world in worlds:

@@ -12,6 +12,7 @@ transferred, and neither are rows that are known to fail the query's conditions.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import Final
@@ -22,7 +23,7 @@ from accel_dask.errors import ScanLimit, UnsupportedQuery
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, ShardId
-from accel_dask.model.names import folded, quoted
+from accel_dask.model.names import quoted
 from accel_dask.model.routing import DatasetRoute, ExecutorRoute
 from accel_dask.query_planner.bind.columns import UsedColumns, least_width
 from accel_dask.query_planner.bind.nodes import conjuncts_of, opaque_part, own_select
@@ -72,6 +73,7 @@ from accel_dask.query_planner.series import guard_edits
 _Reads = list[tuple[DatasetRoute, tuple[ShardId, ...]]]
 _Shares = list[tuple[tuple[ExecutorRoute, ...], tuple[ShardId, ...]]]
 
+_INPUT_NAME: Final = re.compile(r"input_[0-9]+")
 _MAX_OWN_PART_ROWS: Final = 20_000
 """Up to this LIMIT, the coordinator queries its own shards as if they were remote.
 
@@ -430,11 +432,10 @@ class _Splitter:
     def _free_input_name(self) -> str:
         """Return an unused name of the form `input_N` for a table of rows from other executors.
 
-        The name also differs from the names of the statement's CTEs.
+        The name occurs nowhere in the statement, which therefore cannot refer to that table.
         """
         taken = {source.name for source in self.inputs}
-        if "input_" in self._parsed.text.lower():
-            taken |= {folded(cte.alias) for cte in self._parsed.tree.find_all(exp.CTE)}
+        taken.update(_INPUT_NAME.findall(self._parsed.text.lower()))
         names = (f"input_{number}" for number in range(len(taken) + 1))
         return next(name for name in names if name not in taken)
 
