@@ -19,8 +19,9 @@ from flightsql_gateway.pipeline.planning import Planner
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 
-_SPACE: Final = r"(?:\s|--[^\n]*(?:\n|$)|/\*.*?\*/)"
-_EXPLAIN: Final = re.compile(rf"{_SPACE}*EXPLAIN\b{_SPACE}*(ANALYZE\b)?", re.IGNORECASE | re.DOTALL)
+_SPACE: Final = r"(?>\s|--[^\n]*(?:\n|$)|/\*.*?\*/)*+"
+"""Matches spaces and comments. Backtracking would take time exponential in their number."""
+_EXPLAIN: Final = re.compile(rf"{_SPACE}EXPLAIN\b{_SPACE}(ANALYZE\b)?", re.IGNORECASE | re.DOTALL)
 
 
 def evaluate_locally(
