@@ -52,7 +52,7 @@ def compile_grant(grant: Grant, table: Relation, lookup: Lookup) -> CompiledGran
         conditions=conditions,
         columns=columns,
         mappings=policy.mappings if policy else frozenset(),
-        aliases=policy.aliases if policy else frozenset(),
+        inner_names=policy.inner_names if policy else frozenset(),
         claims=holes.names_of("".join((*conditions, *columns.values())), holes.CLAIM),
     )
 
@@ -102,8 +102,8 @@ class _Expression:
         self._names = names_of(parsed, [table, *mappings])
         self._root: exp.Expr = parsed.tree.args["where"].this
         self.mappings = frozenset(mapping.id.name for mapping in mappings)
-        inner = [node for node in parsed.find_all(exp.Table, exp.TableAlias) if node is not own]
-        self.aliases = frozenset(folded(node.name) for node in inner)
+        sources = [one for one in self._names.bindings.sources.values() if one.node is not own]
+        self.inner_names = frozenset(name for one in sources for name in (one.name, *one.columns))
         self._checked_claims: list[exp.Expr] = []
         self._check()
         tables = (
@@ -152,7 +152,7 @@ class _Expression:
         if not bindings.is_complete or has_star or self._root.find(exp.Columns, exp.Lambda):
             raise InvalidQuery(
                 "The columns that the expression reads cannot be determined. Do not use *, "
-                "COLUMNS or lambda functions."
+                "COLUMNS, lambda functions, or a column as the unit of a date function."
             )
 
     def _column_edits(self) -> Iterator[Edit]:

@@ -150,6 +150,7 @@ class Conditions:
         self._is_safe = is_safe
         self._parameters = parameters
         self._trusts_constants = trusts_constants
+        self._on_groups: dict[int, bool] = {}
 
     def are_all_leakproof(self) -> bool:
         """Return whether nothing that an optimizer could evaluate before a filter can fail.
@@ -157,10 +158,7 @@ class Conditions:
         Select lists, groups and sort keys are computed after the filters of their SELECT. They move
         only if a condition refers to them, and such a condition is not leakproof.
         """
-        try:
-            return self._bindings.is_complete and all(map(self._allows, self._names.parsed.nodes))
-        except RecursionError:
-            return False
+        return self._bindings.is_complete and all(map(self._allows, self._names.parsed.nodes))
 
     def _allows(self, node: exp.Expr) -> bool:
         match node:
@@ -171,6 +169,12 @@ class Conditions:
                 return (on is None or self.is_leakproof(on)) and self._has_safe_keys(node)
             case exp.Pivot() | exp.Lateral():
                 return False
+            case exp.Intersect() | exp.Except():
+                # A condition on one side may be applied to the other side too.
+                output = self._names.columns_of(node)
+                return output.is_complete and all(map(self._plain_type, output.columns))
+            case exp.Column():
+                return not self._may_be_outer(node)
             case exp.Unnest() | exp.Values() | exp.Table():
                 # A correlated table function is evaluated once for each distinct input value.
                 arguments = node.this if isinstance(node, exp.Table) else node
@@ -181,6 +185,17 @@ class Conditions:
                 return scope is not None and (scope.outer is None or self._names.is_closed(node))
             case _:
                 return True
+
+    def _may_be_outer(self, column: exp.Column) -> bool:
+        """Return whether an unresolved name may be an outer column, as in `(SELECT -x AS x)`."""
+        known = self._bindings.columns.get(id(column))
+        if known is None or known[1].outer is None or known[1].type_of(column):
+            return False
+        name, sources = folded(column.parts[0].name), known[1].outer.sources()
+        return self._bindings.find(column) is None and any(
+            name == source.name or name in source.columns or not source.output.is_complete
+            for source in sources
+        )
 
     def _has_safe_keys(self, join: exp.Join) -> bool:
         keys, scope = join.args.get("using") or (), self._bindings.scopes.get(id(join.parent))
@@ -195,11 +210,17 @@ class Conditions:
 
     def is_leakproof(self, node: exp.Expr) -> bool:
         """Return whether the condition `node` cannot fail, whatever rows it is evaluated on."""
+        try:
+            return self._is_leakproof(node)
+        except RecursionError:
+            return False
+
+    def _is_leakproof(self, node: exp.Expr) -> bool:
         if isinstance(node, exp.And | exp.Or):
             parts = flat(node, type(node))
-            return parts[0] is not node and all(map(self.is_leakproof, parts))
+            return parts[0] is not node and all(map(self._is_leakproof, parts))
         if isinstance(node, exp.Paren | exp.Not):
-            return self.is_leakproof(node.this)
+            return self._is_leakproof(node.this)
         return self._is_safe_predicate(node) or self._is_on_groups(node)
 
     def is_plain(self, column: exp.Column) -> bool:
@@ -214,7 +235,7 @@ class Conditions:
             case exp.Is() if isinstance(right, exp.Null):
                 return bool(self._type(node.this) or self._constant(node.this))
             case exp.Is():
-                return isinstance(right, exp.Boolean) and self.is_leakproof(node.this)
+                return isinstance(right, exp.Boolean) and self._is_leakproof(node.this)
             case exp.Between():
                 return self._compares(node.this, [node.args["low"], node.args["high"]])
             case exp.In() if has_only(node, "this", "expressions"):
@@ -324,6 +345,12 @@ class Conditions:
 
         Such an expression cannot be evaluated before the filters have been applied.
         """
+        if id(node) not in self._on_groups:
+            self._on_groups[id(node)] = False  # An alias may refer to itself.
+            self._on_groups[id(node)] = self._reads_only_groups(node)
+        return self._on_groups[id(node)]
+
+    def _reads_only_groups(self, node: exp.Expr) -> bool:
         pending, is_found = [node], False
         while pending:
             part = pending.pop()
@@ -434,8 +461,9 @@ def _type_after(node: exp.Expr, kind: str) -> str:
             return kind
         case exp.Lower() | exp.Upper() | exp.Trim() if kind == _TEXT and has_only(node, "this"):
             return kind
-        case exp.Extract() if is_time and node.this.name.lower() in _DAYS:
-            return "BIGINT"
+        case exp.Extract() if is_time and isinstance(node.this, exp.Var | exp.Literal):
+            is_converted = kind in {"TIMESTAMP_S", "TIMESTAMP_MS"}  # That fails for extreme values.
+            return "BIGINT" if node.this.name.lower() in _DAYS and not is_converted else ""
         case exp.DateTrunc() | exp.TimestampTrunc() if is_time and has_only(node, "this", "unit"):
             return "TIMESTAMP" if node.text("unit").lower() in _DAYS else ""
         case exp.Cast() if not node.to.expressions:

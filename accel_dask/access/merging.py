@@ -8,6 +8,7 @@ and none of them could refer to something else afterwards.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -20,6 +21,7 @@ from accel_dask.model.names import folded, quoted
 from accel_dask.query_planner.bind.nodes import has_only, opaque_part, own_select
 from accel_dask.query_planner.bind.scopes import Names, SelectScope
 from accel_dask.query_planner.distribute.aggregates import is_aggregate
+from accel_dask.query_planner.gate.functions import KEYWORDS_BEFORE_PARENTHESIS
 from accel_dask.query_planner.gate.implicit_names import is_unnamed_field
 from accel_dask.query_planner.physical import SplicedText, table_edit
 from accel_dask.query_planner.plan import Edit, TableReference
@@ -30,6 +32,10 @@ _CLAUSES: Final = (
 )  # fmt: skip
 _COLUMNS_FIRST: Final = frozenset(["expressions", "joins", "where", "group"])
 """The clauses in which a column takes precedence over an alias of the same name."""
+_VALUE_WORD: Final = re.compile(r"\b(?:current_\w+|localtime(?:stamp)?|session_user)\b")
+"""Matches a word such as `current_date`, over which a column or an alias takes precedence."""
+_LAST_WORD: Final = re.compile(r"(\w+)\s*$")
+_STRING: Final = re.compile(r"'[^']*'")
 
 
 class Table:
@@ -92,14 +98,10 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
     if select is None or _where_offset(select, text) is None:
         return None
     alias = table.reference.node.alias_or_name
-    if selection.is_join and select.args.get("joins"):
+    if _may_capture(table, select) or (selection.is_join and not _is_alone(table, select, text)):
         return None
     values = [] if table.has_source_columns else _values(table, select, text)
-    if values is None:
-        return None
-    if table.relation.mappings and (
-        values or any(folded(alias) in grant.aliases for grant in table.relation.grants)
-    ):
+    if values is None or (values and table.relation.mappings):  # A value may contain the policy.
         return None
 
     def aliased(sql: str) -> str:
@@ -121,12 +123,32 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
     return Merge(tuple(edits), tuple(renaming), tuple(map(aliased, selection.conditions)))
 
 
+def _may_capture(table: Table, select: exp.Select) -> bool:
+    """Return whether a name in the table's definition could refer to something of the user's."""
+    alias, selection = folded(table.reference.node.alias_or_name), table.selection
+    if any(alias in grant.inner_names for grant in table.relation.grants):
+        return True
+    sql = " ".join((selection.source, *selection.conditions, *selection.values.values()))
+    scope = table.names.bindings.scopes[id(select)]
+    return any(map(scope.may_have, _VALUE_WORD.findall(folded(sql))))
+
+
+def _is_alone(table: Table, select: exp.Select, text: SplicedText) -> bool:
+    """Return whether FROM consists of the table's name, and at most an alias that follows it."""
+    span = text.span(select.args["from_"])
+    assert span is not None
+    before = text.text[span[0] : table.reference.start]
+    return not select.args.get("joins") and folded(before.strip()) == "from"
+
+
 def _values(
     table: Table, select: exp.Select, text: SplicedText
 ) -> list[tuple[exp.Column, Edit]] | None:
     """Return the edit for each column that is not the source's own, or None to prevent a merge."""
     bindings = table.names.bindings
     if id(table.reference.node) in bindings.whole or opaque_part(select):
+        return None
+    if any(id(key) not in bindings.item_names for key in _outer_sort_keys(select)):
         return None
     values, pending = [], [part for part in select.iter_expressions() if part.arg_key != "with_"]
     while pending:
@@ -138,6 +160,8 @@ def _values(
                 table.value_edit(node, text) if folded(node.name) in table.changed_names else None
             )
             if edit is not None and _can_replace(node, select, table.names):
+                if _looks_like_call(edit, text) or not _keeps_groups(edit, select, table.names):
+                    return None
                 values.append((node, edit))
                 continue
         if not _keeps_meaning(node, table):
@@ -146,13 +170,49 @@ def _values(
     return values
 
 
+def _outer_sort_keys(select: exp.Select) -> Iterator[exp.Expr]:
+    """Yield the sort keys that are outside `select`, but which DuckDB may resolve inside it.
+
+    An example is `x` in `(SELECT y FROM t) ORDER BY x`.
+    """
+    node = select.parent
+    while node is not None and not isinstance(node, exp.Select):
+        # In a function's argument, the parser makes ORDER BY the parent of the query.
+        order = node if isinstance(node, exp.Order) else node.args.get("order")
+        if order is not None:
+            yield from (ordered.this for ordered in order.expressions)
+        node = node.parent
+
+
 def _can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
     if column.find_ancestor(exp.Query) is not select or is_unnamed_field(column):
         return False
     scope, clause = SelectScope(select, names), [column, *_ancestors(column, select)]
+    if len(clause) > 1 and all(isinstance(node, exp.Paren) for node in clause[1:]):
+        return False  # The result column would lose its name.
     if column.table or folded(column.name) not in scope.aliases or scope.is_own_alias(column):
         return True
     return clause[-1].arg_key in _COLUMNS_FIRST or any(map(is_aggregate, clause))
+
+
+def _looks_like_call(edit: Edit, text: SplicedText) -> bool:
+    """Return whether the gate would take the edit for a call, as in `AT TIME ZONE (a || b)`."""
+    word = _LAST_WORD.search(text.text, max(edit.start - 20, 0), edit.start)
+    is_name = word is not None and folded(word[1]) not in KEYWORDS_BEFORE_PARENTHESIS
+    return is_name and edit.replacement.startswith("(")
+
+
+def _keeps_groups(edit: Edit, select: exp.Select, names: Names) -> bool:
+    """Return whether `select` forms the same groups after `edit` has replaced a column."""
+    group = select.args.get("group")
+    if group is not None and group.find(exp.Rollup, exp.Cube, exp.GroupingSets):
+        return False  # DuckDB takes equal expressions for one key, and sets them to NULL together.
+    if '."' in _STRING.sub("", edit.replacement):  # It reads a column, which is always qualified.
+        return True
+    # GROUP BY ALL skips a constant. An aggregate of constants and outer columns would belong to the
+    # outer query.
+    is_by_all = group is not None and bool(group.args.get("all"))
+    return not is_by_all and names.bindings.scopes[id(select)].outer is None
 
 
 def _ancestors(node: exp.Expr, select: exp.Select) -> Iterator[exp.Expr]:
@@ -191,8 +251,10 @@ def _where_offset(select: exp.Select, text: SplicedText) -> tuple[int, int] | No
         span = text.span(where)
         return (span[0] + len("WHERE"), span[1]) if span else None
     last = text.span(select.args["joins"][-1]) if select.args.get("joins") else source
-    is_from_first = text.start_of(select) in {None, source[0]}
-    return None if last is None or is_from_first else (last[1], last[1])
+    if last is None or text.start_of(select) in {None, source[0]}:  # FROM may precede SELECT.
+        return None
+    has_trailing_comma = text.text[last[1] :].lstrip().startswith(",")
+    return None if has_trailing_comma else (last[1], last[1])
 
 
 def where_edits(select: exp.Select, conditions: Sequence[str], text: SplicedText) -> list[Edit]:

@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import Final
 
 from accel_dask.access import holes
+from accel_dask.access.unparsed import has_unparsed_columns
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, EpochNumber, TenantId
 from accel_dask.model.names import folded, quoted
@@ -62,8 +63,8 @@ class CompiledGrant:
     """The SQL of each granted column by lowercase name, which is either its hole or a mask."""
     mappings: frozenset[str]
     """The datasets that the policy's subqueries read."""
-    aliases: frozenset[str]
-    """The lowercase names of the tables and aliases in the policy's subqueries."""
+    inner_names: frozenset[str]
+    """The lowercase names in the policy's subqueries that would hide a table of the same name."""
     claims: frozenset[str]
     """The uses of claims; see `claim_use`."""
 
@@ -114,7 +115,8 @@ class Relation:
 
     def restricted_to(self, grants: Sequence[CompiledGrant]) -> Relation:
         """Return the part of this relation that at least one of `grants` includes."""
-        hides_rows = self.is_view or all(grant.conditions for grant in grants)
+        # A grant without a policy includes no rows either, if its mask needs a missing claim.
+        hides_rows = self.is_view or all(grant.conditions or grant.claims for grant in grants)
         columns, cast, safe = [], set(), set(self.safe)
         for column in self.columns:
             name = folded(column.name)
@@ -220,9 +222,16 @@ def parse_definition(sql: str, tenant: TenantId) -> ParsedQuery:
 
 
 def names_of(parsed: ParsedQuery, relations: Sequence[Relation]) -> Names:
-    """Resolve the names of `parsed`, given the relation of each of its tables."""
+    """Resolve the names of `parsed`, given the relation of each of its tables.
+
+    The bindings are complete only if they have every column reference that DuckDB will find.
+    """
     scans = tuple(
         Scan(reference=reference, route=relation.route, shards=())
         for reference, relation in zip(parsed.tables, relations, strict=True)
     )
-    return Names(QueryDraft(sql=parsed.text, parsed=parsed, scans=scans))
+    names = Names(QueryDraft(sql=parsed.text, parsed=parsed, scans=scans))
+    columns = {name for one in relations for name in (*one.base.names, *one.base.values)}
+    if has_unparsed_columns(parsed, columns):
+        names.bindings = names.bindings._replace(is_complete=False)
+    return names

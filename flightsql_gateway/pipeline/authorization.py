@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import binascii
 import re
+import threading
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -20,7 +21,13 @@ from accel_dask.access.leakproof import NULL, PARAMETERS, Constant, literal_clas
 from accel_dask.access.relations import Relation
 from accel_dask.access.rewrite import Rewritten, rewrite
 from accel_dask.access.schema import DatasetColumns, FullSchema, Schema
-from accel_dask.errors import EpochRetired, PermissionDenied, QueryError, StaleEpoch
+from accel_dask.errors import (
+    EpochRetired,
+    InvariantViolated,
+    PermissionDenied,
+    QueryError,
+    StaleEpoch,
+)
 from accel_dask.model.access.roles import TenantAccess
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
@@ -35,7 +42,6 @@ from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 from accel_dask.sql_text.forms import DUCKDB, Form
 from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.catalog.tables import visible_routes
-from flightsql_gateway.pipeline.constant_statements import constants
 from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.requests.query import Authorization, Query
 from flightsql_gateway.pipeline.requests.turns import Turn, Turns
@@ -96,6 +102,8 @@ class _TenantCaches:
     forms: BoundedCache[Hashable, _KnownForm]
     statements: BoundedCache[Hashable, Rewritten]
     full_schemas: list[FullSchema] = field(default_factory=list)
+    compiling: threading.Lock = field(default_factory=threading.Lock)
+    """Held while a full schema is built, so that concurrent queries do not repeat that work."""
     latest: _Snapshot | None = None
     view_names: tuple[TenantAccess, re.Pattern[str]] | None = None
 
@@ -135,12 +143,7 @@ class AuthorizationStage:
         schema, form = self._schema(principal, full), DUCKDB.form(statement)
         parser = _Parser(statement, form, tenant, table)
         turn = self._turns.of(tenant, is_cancelled, len(statement))
-        try:
-            known = self._known_form(schema, parser, turn)
-        except QueryError:
-            if constants(query.sql, tenant, table.quota_of(tenant)) is None:
-                raise
-            return query  # The gateway evaluates it, although the gate would reject it.
+        known = self._known_form(schema, parser, turn)
         options = query.options if pins is query.options.pins else replace(query.options, pins=pins)
         if known.is_plain:
             authorization = Authorization(statement=query.sql, tables=known.tables)
@@ -239,11 +242,13 @@ class AuthorizationStage:
         ):
             return latest
         definitions, columns = table.access_of(tenant), _columns_of(table, tenant)
-        schemas = [schema for schema in caches.full_schemas if schema.definitions is definitions]
-        schema = next((schema for schema in schemas if schema.columns == columns), None)
-        if schema is None:
-            schema = FullSchema(tenant, definitions, columns)
-            caches.full_schemas = [schema, *schemas][:_MAX_SCHEMAS]
+        with caches.compiling:
+            schemas = [one for one in caches.full_schemas if one.definitions is definitions]
+            schema = next((one for one in schemas if one.columns == columns), None)
+            schema = schema or FullSchema(tenant, definitions, columns)
+            # The most recently used come first, so that older epochs do not evict the current one.
+            others = (one for one in schemas if one is not schema)
+            caches.full_schemas = [schema, *others][:_MAX_SCHEMAS]
         latest = caches.latest = _Snapshot(table, schema, BoundedCache(self._budget))
         return latest
 
@@ -394,7 +399,10 @@ def _check_unchanged(
     plan: QueryPlan,
 ) -> None:
     """Raise an error unless `plan` has the columns that the rewrite and translation assumed."""
+    named = {name for one in relations for name in (*one.datasets, *one.mappings)}
     for route in plan.routes:
+        if route.dataset_id.name not in named:
+            raise InvariantViolated("A query reads a dataset that was not authorized.")
         before = assumed.get(route.dataset_id.name) or ()
         if route.columns != before and _signature(route.columns) != _signature(before):
             raise StaleEpoch("The columns of a table have just changed. Run the query again.")
@@ -402,5 +410,6 @@ def _check_unchanged(
         verify(replace(plan, routes=tuple(relation.route for relation in relations)))
 
 
-def _signature(columns: Sequence[Column]) -> list[tuple[str, str]]:
-    return [(column.name, without_enums(column.type)) for column in columns]
+def _signature(columns: Sequence[Column]) -> list[tuple[str, str, bool]]:
+    """Return the names and types of `columns`, without the labels of ENUM types."""
+    return [(one.name, without_enums(one.type), "ENUM(" in one.type) for one in columns]

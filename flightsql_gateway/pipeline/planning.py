@@ -15,6 +15,7 @@ from accel_dask.errors import (
     QueryCancelled,
     QueryError,
     ScanLimit,
+    UnsupportedQuery,
 )
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
@@ -25,6 +26,7 @@ from accel_dask.query_planner.pipeline import plan_query, result_lineage, shards
 from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryPlan, Scan
 from accel_dask.sql_text.cache import CacheBudget
 from flightsql_gateway.observability.heat import HeatCounter
+from flightsql_gateway.pipeline.catalog.recognize import flavor_of
 from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.requests.limits import RequestedLimits, lowered
 from flightsql_gateway.pipeline.requests.query import Query
@@ -113,6 +115,8 @@ class Planner:
         if record is not None:
             record.plan_ms += (time.monotonic() - started) * 1000
             record.plan = plan
+        if query.is_protected and query.verify is not None:
+            query.verify(plan)  # Otherwise an error could quote a column that has just been added.
         if wanted:
             check_wanted(plan, wanted)
         if transaction is not None and not transaction.pin(plan, table, apart=wanted):
@@ -232,6 +236,8 @@ class Planner:
 
     def _authorized_context(self, query: Query, table: RoutingTable | None = None) -> PlanContext:
         if query.principal.is_restricted and query.authorization is None:
+            if flavor_of(query) is not None:
+                raise UnsupportedQuery("A catalog query has no plan. Send it as a statement.")
             raise InvariantViolated("A restricted user's query reached the planner unauthorized.")
         return self._context(query.principal, query.options.limits, table)
 

@@ -52,6 +52,7 @@ VIEWS = {
     "limited": "SELECT * FROM orders ORDER BY id LIMIT 40",
 }
 EU = "region = 'EU'"
+OWN = "login = claim('sub')"
 NO_EMAIL = (Mask(column="email", expression="null"),)
 SHORT_EMAIL = (Mask(column="Email", expression="left(email, 2) || s.x"),)
 TEXT_KIND = "kind::VARCHAR AS kind"
@@ -93,6 +94,15 @@ CASES = {
     "missing claim": Case((on_orders(where="claim('other') IS NULL"),), rows("false")),
     "mapping": Case(
         (on_orders(where="region IN (SELECT m.region FROM members m WHERE login = claim('sub'))"),),
+        rows(EU),
+    ),
+    "correlated mapping": Case(
+        (on_orders(where=f"EXISTS (FROM members m WHERE {OWN} AND m.region = orders.region)"),),
+        rows(EU),
+    ),
+    "clock": Case((on_orders(where="day > current_date + 90000 OR id = 0"),), rows("id = 0")),
+    "mask with a missing claim": Case(
+        (on_orders(where=EU), on_orders(masks=(Mask(column="email", expression="claim('x')"),))),
         rows(EU),
     ),
     "failing policy": Case((on_orders(where="code::INTEGER >= 0"),), rows("code <> 'hidden'")),
@@ -150,6 +160,21 @@ STATEMENTS = [
     "SELECT column_name, min, max, count FROM (SUMMARIZE t) WHERE column_name IN ('id', 'Email')",
     "PIVOT (SELECT region, id FROM t) ON region IN ('EU', 'US') USING count(id)",
     "SELECT emai FROM t",
+    "SELECT id FROM t,",
+    "SELECT array((SELECT id FROM t) ORDER BY email DESC, id LIMIT 1) AS a",
+    "SELECT day::TIMESTAMP AT TIME ZONE email AS z FROM t WHERE id < 0",
+    "(SELECT id FROM t) ORDER BY email DESC, id LIMIT 3",
+    "SELECT id FROM t UNION SELECT 0 FROM t ORDER BY id LIMIT 3",
+    "SELECT upper(email) FROM t UNION SELECT 'a' ORDER BY upper(email)",
+    "SELECT id FROM x: t",
+    "SELECT id FROM t AS login",
+    "SELECT (EMAIL) FROM t",
+    "SELECT id FROM t, (SELECT DATE '1000-01-01' AS \"current_date\")",
+    "SELECT id, DATE '1000-01-01' AS \"current_date\" FROM t",
+    "SELECT email, kind, count(*) FROM t WHERE id < 0 GROUP BY ALL",
+    "SELECT kind, 'a'::VARCHAR AS a FROM t GROUP BY CUBE (kind)",
+    "SELECT (SELECT max(email || c.name) FROM t) AS m FROM customers c",
+    "SELECT TRY(date_trunc(email, day)) AS d FROM t",
 ]
 ANN = Principal("ann", ACME, claims=(("customer", ("1",)), ("regions", ("EU", "x'y"))))
 
@@ -235,6 +260,37 @@ def test_error_for_an_unknown_column_suggests_no_hidden_column(
 
 
 @pytest.mark.parametrize(
+    "expression",
+    [
+        "date_trunc(email, day)",
+        'date_diff("Email", day, day)',
+        "date_trunc(orders, day)",
+        "date_trunc(emai, day)",
+        "decode('a'::BLOB, email || '')",
+        "decode('a'::BLOB, COLUMNS('Email'))",
+        "decode('a'::BLOB, (SELECT DISTINCT ON (1) email))",
+    ],
+)
+def test_column_that_the_parser_drops_is_not_read_from_the_source(expression: str) -> None:
+    sql = rewritten(f"SELECT {expression} AS x FROM orders", schema_for(on_orders(masks=NO_EMAIL)))
+    assert "accel_source" in sql
+
+
+def test_cte_cannot_read_a_column_of_the_select_that_uses_it(
+    database: duckdb.DuckDBPyConnection,
+) -> None:
+    statement = "WITH c AS NOT MATERIALIZED (SELECT email AS e) SELECT e FROM orders, c"
+    sql = rewritten(statement, schema_for(on_orders(masks=NO_EMAIL)))
+    assert outcome(database, sql) is duckdb.BinderException
+
+
+def test_table_named_like_a_column_of_the_mapping_is_not_merged() -> None:
+    schema = schema_for(*CASES["correlated mapping"].grants)
+    assert "accel_source" not in rewritten("SELECT id FROM orders AS o", schema)
+    assert "accel_source" in rewritten("SELECT id FROM orders AS login", schema)
+
+
+@pytest.mark.parametrize(
     ("grant", "statement", "expected"),
     [
         (
@@ -271,6 +327,7 @@ LEAKPROOF = [
     "customer IN (SELECT customer FROM customers WHERE name = 'c1')",
     "true GROUP BY region HAVING sum(code::INTEGER) > 5",
     "id = ?",
+    "extract(day FROM day) = 1 AND day::TIMESTAMP > DATE '2026-01-01' ORDER BY day DESC NULLS LAST",
 ]
 MAY_FAIL = [
     "code::INTEGER = 5",
@@ -309,6 +366,11 @@ MAY_FAIL = [
     "amount = 0.0000000000000000000000000000001",
     "CAST('x' AS INTEGER) = 1",
     "date_part('no such part', day) = 1",
+    "date_part('day' || code, day) = 1",
+    "date_trunc(day, day) = DATE '2026-01-01'",
+    "EXISTS (SELECT code::INTEGER AS code)",
+    "true INTERSECT SELECT code::INTEGER FROM orders",
+    "true GROUP BY ALL HAVING x",
     "code LIKE 'a' ESCAPE 'too long'",
     "code IN (SELECT customer FROM customers)",
     "EXISTS (SELECT 1 FROM customers c WHERE c.customer = orders.customer)",
@@ -338,6 +400,15 @@ def test_barrier_is_used_exactly_if_a_condition_may_fail(condition: str) -> None
 def test_barrier_is_used_if_a_failing_expression_could_be_moved(statement: str) -> None:
     schema = schema_for(on_orders(where=EU), Grant(table="renamed"))
     assert "OFFSET 0" in rewritten(statement, schema)
+
+
+def test_deep_or_repetitive_condition_is_classified() -> None:
+    schema = schema_for(on_orders(where=EU))
+    deep = f"FROM orders WHERE code::INTEGER = 1 AND day > DATE '2026-01-01'{' + 1' * 560}"
+    assert "OFFSET 0" in rewritten(deep, schema)
+    doubled = ", ".join(f"a{n} + a{n} AS a{n + 1}" for n in range(60))
+    statement = f"SELECT count(*) AS a0, {doubled} FROM orders HAVING a60 > 0"
+    assert "OFFSET 0" not in rewritten(statement, schema)
 
 
 def test_leakproof_conditions_are_copied_below_the_barrier() -> None:
