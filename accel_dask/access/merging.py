@@ -150,7 +150,8 @@ def _values(
         return None
     if any(id(key) not in bindings.item_names for key in _outer_sort_keys(select)):
         return None
-    values, pending = [], [part for part in select.iter_expressions() if part.arg_key != "with_"]
+    values: list[tuple[exp.Column, Edit]] = []
+    pending: list[exp.Expr] = [one for one in select.iter_expressions() if one.arg_key != "with_"]
     while pending:
         node = pending.pop()
         if id(node) in bindings.item_names or node is table.reference.node:
