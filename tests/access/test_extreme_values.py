@@ -32,7 +32,7 @@ NUMBERS = {
 FAMILIES = {
     "numbers": (
         NUMBERS,
-        ["{}", "{}::DOUBLE", "{}::BIGINT"],
+        ["{}", "{}::DOUBLE", "{}::BIGINT", "coalesce({}, 9999::BIGINT)"],
         [
             "-1", "9" * 19, f"{'9' * 19}.{'9' * 18}", f"-0.{'0' * 17}1", "0.5", "9999::SMALLINT",
             "0.5::DOUBLE", "'1'",
@@ -47,7 +47,8 @@ FAMILIES = {
         [
             "{}", "{}::DATE", "{}::TIMESTAMP", "{}::TIMESTAMPTZ", "date_trunc('year', {})",
             "date_trunc('week', {})", "date_trunc('second', {})", "year({})",
-            "extract(week FROM {})", "extract(hour FROM {})",
+            "extract(week FROM {})", "extract(hour FROM {})", "date({})",
+            "date_part('hour', {})", "timezone('Asia/Tokyo', {})",
         ],
         [
             "1", "'0001-01-01'", "'2200-12-31T23:59:59.999999999+14:59'", "DATE '9999-12-31'",
@@ -58,7 +59,10 @@ FAMILIES = {
     ),
     "strings": (
         {"VARCHAR": ["", "\\", "%\\", "İ\U0010ffff"], "ENUM('a', 'b')": ["a", "b"]},
-        ["{}", "lower({})", "upper({})", "trim({})", "{}::VARCHAR", "({} COLLATE NOACCENT)"],
+        [
+            "{}", "lower({})", "upper({})", "trim({})", "{}::VARCHAR", "({} COLLATE NOACCENT)",
+            "substring({}, 9999, 9999)", "right({}, 0)", "replace({}, '%', '')", "length({})",
+        ],
         ["'x'", "'\\'", "'2026-01-01'", "lower('X')", "1", "NULL"],
     ),
 }  # fmt: skip
@@ -71,6 +75,7 @@ def conditions(operand: str, others: list[str], *, are_strings: bool) -> Iterato
         yield f"{operand} BETWEEN {other} AND {following}"
         if are_strings:
             yield f"{operand} ILIKE {other}"
+            yield f"{operand} LIKE {other} ESCAPE '\\'"
 
 
 def errors(database: duckdb.DuckDBPyConnection, candidates: list[str]) -> Iterator[tuple[str, str]]:
