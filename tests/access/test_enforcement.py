@@ -21,6 +21,7 @@ from accel_dask.errors import (
     EpochRetired,
     PermissionDenied,
     SchemaChanged,
+    StaleEpoch,
     UnknownTable,
     UnsupportedQuery,
 )
@@ -542,6 +543,29 @@ def test_notebook_client_notices_that_a_view_has_changed(site: AccessSite) -> No
         site.define_view("changing", "SELECT code AS x FROM orders")
         with pytest.raises(SchemaChanged):
             frame.x.max()
+
+
+def test_column_added_after_authorization_is_not_read(
+    site: AccessSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.serve("growing", [pa.table({"id": [1]})])
+    site.switch()
+    user, authorize = site.grantee(Grant(table="growing", columns=("id",))), Pipeline.authorize
+
+    def publishing(pipeline: Pipeline, query: Query, is_cancelled: Any) -> Query:
+        authorized = authorize(pipeline, query, is_cancelled)
+        site.serve("growing", [pa.table({"id": [1], "added": ["hidden"]})])
+        site.switch()
+        return authorized
+
+    monkeypatch.setattr(Pipeline, "authorize", publishing)
+    with pytest.raises(StaleEpoch):
+        site.table(user, "SELECT added::INTEGER FROM growing")
+
+
+def test_catalog_query_has_no_plan(site: AccessSite) -> None:
+    with pytest.raises(UnsupportedQuery):
+        site.connection(site.grantee()).action("accel.explain", {"sql": "SHOW TABLES"})
 
 
 # Dashboards need no barrier

@@ -273,7 +273,7 @@ def test_error_for_an_unknown_column_suggests_no_hidden_column(
 )
 def test_column_that_the_parser_drops_is_not_read_from_the_source(expression: str) -> None:
     sql = rewritten(f"SELECT {expression} AS x FROM orders", schema_for(on_orders(masks=NO_EMAIL)))
-    assert "accel_source" in sql
+    assert "policy_source" in sql
 
 
 def test_cte_cannot_read_a_column_of_the_select_that_uses_it(
@@ -286,8 +286,8 @@ def test_cte_cannot_read_a_column_of_the_select_that_uses_it(
 
 def test_table_named_like_a_column_of_the_mapping_is_not_merged() -> None:
     schema = schema_for(*CASES["correlated mapping"].grants)
-    assert "accel_source" not in rewritten("SELECT id FROM orders AS o", schema)
-    assert "accel_source" in rewritten("SELECT id FROM orders AS login", schema)
+    assert "policy_source" not in rewritten("SELECT id FROM orders AS o", schema)
+    assert "policy_source" in rewritten("SELECT id FROM orders AS login", schema)
 
 
 @pytest.mark.parametrize(
