@@ -180,7 +180,8 @@ def pipelined(connections: list[psycopg.Connection[Any]]) -> Callable[[], None]:
             connection.pgconn.send_query(TILE.encode())
         for connection in connections:
             result = connection.pgconn.get_result()
-            assert result is not None and result.ntuples == 7
+            assert result is not None
+            assert result.ntuples == 7
             assert connection.pgconn.get_result() is None
 
     return run
