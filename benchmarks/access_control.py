@@ -146,7 +146,7 @@ def compare_policy(cluster: LocalAccelCluster, token: str, stack: ExitStack) -> 
             )
             for policy, login in logins.items()
         ]
-        under_policy, by_hand = median_times(clients, 20 if name == "lookup" else 4)
+        under_policy, by_hand = median_times(clients, 4 if "scan" in name else 30)
         ratio = under_policy / by_hand
         is_met &= ratio <= POLICY_TARGET or "barrier" in name
         print(f"{name:22}{under_policy * 1000:8.2f} ms /{by_hand * 1000:7.2f} ms = {ratio:.2f} x")
@@ -164,7 +164,7 @@ def serve_customers(cluster: LocalAccelCluster, token: str, customers: int) -> b
             print(f"{customer + 1:,} customers: the gateway has grown by {grown / MIB:.0f} MiB")
     with flight_sql(cluster, ACME, token) as connection, connection.cursor() as cursor:
         cursor.execute(
-            "SELECT count(*) FROM system.queries WHERE reuse = 'rollup' AND sql = ?", [TILE]
+            "SELECT count(*) FROM system.queries WHERE reuse = 'rollup' AND query_text = ?", [TILE]
         )
         (from_rollup,) = cursor.fetchall()[0]
     budget = QUOTA.result_cache_bytes + cluster.settings.gateway.cache_bytes_per_tenant

@@ -103,6 +103,8 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
     values = [] if table.has_source_columns else _values(table, select, text)
     if values is None or (values and table.relation.mappings):  # A value may contain the policy.
         return None
+    if table.relation.grants and _has_stray_name(table, [edit for _, edit in values], text):
+        return None
 
     def aliased(sql: str) -> str:
         return holes.filled(sql, holes.ALIAS, lambda _: quoted(alias))
@@ -121,6 +123,35 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
             Edit(start=edit.start, end=edit.end, replacement=sql)
         )
     return Merge(tuple(edits), tuple(renaming), tuple(map(aliased, selection.conditions)))
+
+
+def _has_stray_name(table: Table, edits: Sequence[Edit], text: SplicedText) -> bool:
+    """Return whether a token outside `edits` could name a hidden column, or the whole row.
+
+    The other checks rely on the syntax tree, and DuckDB's grammar and scopes differ from it in
+    places. This check reads the tokens of the whole statement, and is therefore independent.
+    """
+    if not table.changed_names:
+        return False
+    parsed, reference = text.parsed, table.reference
+    alias = folded(reference.node.alias_or_name)
+    harmless = [
+        *(node.args["alias"] for node in parsed.find_all(exp.Alias)),
+        *(node.this for node in parsed.find_all(exp.TableAlias) if node.this is not None),
+        *(c.this for c in parsed.find_all(exp.Column) if id(c) in table.names.bindings.item_names),
+    ]
+    skipped = {text.name_span(name) for name in harmless}
+    replaced = [(one.start, one.end) for one in (*edits, *parsed.tables)]
+    for start, end in parsed.token_spans:
+        token, following = parsed.text[start:end], parsed.text[end : end + 2].lstrip()[:1]
+        name = folded(token[1:-1].replace('""', '"') if token[0] == '"' else token)
+        is_column = name in table.changed_names and following != "("
+        is_suspect = is_column or (name == alias and following != ".")
+        if not is_suspect or (start, end) in skipped:
+            continue
+        if not any(first <= start < last for first, last in replaced):
+            return True
+    return False
 
 
 def _may_capture(table: Table, select: exp.Select) -> bool:

@@ -72,6 +72,7 @@ def compile_view(
         for table in expanded.tables
     ]
     names = names_of(expanded, sources)
+    _check_outer_columns(names)
     copied = dict(_copied_columns(names))
     columns = tuple(
         replace(copied[at], name=name, nullable=True)
@@ -89,6 +90,20 @@ def compile_view(
         datasets=frozenset(read),
         is_view=True,
     )
+
+
+def _check_outer_columns(names: Names) -> None:
+    """Reject a subquery that refers to a column of an outer query without naming its table.
+
+    Otherwise `a IN (SELECT a FROM m)` would be true for every row as soon as `m` lost its column.
+    """
+    for column, scope in names.bindings.columns.values():
+        is_own = column.table or not scope.members or scope.key_of(column) is not None
+        if not is_own and (key := scope.find(column)) is not None:
+            raise InvalidQuery(
+                f"The tables of a subquery have no column {column.name!r}. To refer to the outer "
+                f"query's column, write {key[0].name}.{column.name}."
+            )
 
 
 def _copied_columns(names: Names) -> Iterator[tuple[int, Column]]:

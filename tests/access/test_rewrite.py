@@ -159,7 +159,7 @@ STATEMENTS = [
     "SELECT count(*) FROM t USING SAMPLE 3 ROWS",
     "SELECT column_name, min, max, count FROM (SUMMARIZE t) WHERE column_name IN ('id', 'Email')",
     "PIVOT (SELECT region, id FROM t) ON region IN ('EU', 'US') USING count(id)",
-    "SELECT emai FROM t",
+    "SELECT emails FROM t",
     "SELECT id FROM t,",
     "SELECT array((SELECT id FROM t) ORDER BY email DESC, id LIMIT 1) AS a",
     "SELECT day::TIMESTAMP AT TIME ZONE email AS z FROM t WHERE id < 0",
@@ -247,13 +247,13 @@ def test_statements_see_exactly_the_visible_data(
         sql, expected = rewritten(statement, renamed), outcome(database, statement)
         parse_definition(sql, ACME)
         assert outcome(database, sql) == expected, (statement, sql)
-        assert name != "policy" or isinstance(expected, tuple) or "emai " in statement, statement
+        assert name != "policy" or isinstance(expected, tuple) or "emails " in statement, statement
 
 
 def test_error_for_an_unknown_column_suggests_no_hidden_column(
     database: duckdb.DuckDBPyConnection,
 ) -> None:
-    sql = rewritten("SELECT emai FROM orders", schema_for(*CASES["columns"].grants))
+    sql = rewritten("SELECT emails FROM orders", schema_for(*CASES["columns"].grants))
     with pytest.raises(duckdb.BinderException) as raised:
         database.sql(sql)
     assert "Email" not in str(raised.value).split("LINE")[0]
@@ -411,6 +411,24 @@ def test_deep_or_repetitive_condition_is_classified() -> None:
     assert "OFFSET 0" not in rewritten(statement, schema)
 
 
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT id FROM orders WHERE email = 'x'",
+        'SELECT "Email".upper() AS e FROM orders',
+        "SELECT to_json(o) AS j FROM orders o",
+        "(SELECT id FROM orders) ORDER BY email",
+    ],
+)
+def test_tokens_alone_prevent_a_merge_that_exposes_a_masked_column(
+    statement: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    schema = schema_for(on_orders(masks=NO_EMAIL))
+    monkeypatch.setattr("accel_dask.access.merging._values", lambda *_: [])
+    assert "policy_source" in rewritten(statement, schema)
+    assert "policy_source" not in rewritten("SELECT o.id AS email FROM orders o", schema)
+
+
 def test_leakproof_conditions_are_copied_below_the_barrier() -> None:
     statement = "SELECT 1 FROM orders WHERE id < 9 AND code::INTEGER = 1"
     below = rewritten(statement, schema_for(on_orders(where=EU))).split("OFFSET 0")[0]
@@ -466,6 +484,7 @@ def test_grant_that_no_longer_fits_the_columns_denies_access() -> None:
         definitions(on_orders(columns=("id",), masks=NO_EMAIL)),
         definitions(on_orders(masks=(Mask(column="id", expression="(SELECT 1)"),))),
         definitions(v="FROM v"),
+        definitions(v="FROM orders WHERE id IN (SELECT id FROM members)"),
         definitions(v="SELECT no_such FROM orders"),
         definitions(v="SELECT id, id FROM orders"),
         definitions(v="SELECT ? FROM orders"),
