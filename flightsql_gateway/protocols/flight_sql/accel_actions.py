@@ -8,6 +8,7 @@ from typing import Any
 
 from accel_dask.errors import InvalidQuery, PermissionDenied
 from accel_dask.model.codec import encode
+from accel_dask.model.principal import Principal
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.local import explanation
 from flightsql_gateway.pipeline.requests.request import Request
@@ -28,9 +29,15 @@ def receipts(body: bytes, call: FlightCall) -> bytes:
     selected = [
         receipt.redacted() if principal.is_restricted else receipt
         for receipt in _selected_receipts(read_body(body), call)
-        if receipt is not None and (principal.is_admin or receipt.user == principal.user)
+        if receipt is not None and _may_see(principal, receipt)
     ]
     return encode(selected)
+
+
+def _may_see(principal: Principal, receipt: Receipt) -> bool:
+    # A statement that an administrator ran as the user may contain values that are hidden from it.
+    is_own = receipt.user == principal.user and receipt.impersonator in {"", principal.impersonator}
+    return is_own or principal.is_admin
 
 
 def _selected_receipts(fields: dict[str, Any], call: FlightCall) -> Sequence[Receipt | None]:
