@@ -114,6 +114,7 @@ class Pipeline:
         self.fallback: Final = parts.fallback
         self.transactions: Final = Transactions(routing)
         self.user_rates: Final = UserRates(tenants)
+        self.step_rates: Final = UserRates(tenants, counts_steps=True)
         self.named_calls: Final = NamedQueries()
         self._descriptions = Descriptions(
             self.planner, self.results, self.run, tenants, budget.split(8)
@@ -165,10 +166,19 @@ class Pipeline:
             AccelError: If the statement is invalid or not supported.
         """
         try:
+            self.count_step(request.principal)
             return self.translation.translate(request, is_cancelled)
         except AccelError as error:
             self.record_error(request.principal, request.dialect.name, request.text, error)
             raise
+
+    def count_step(self, principal: Principal) -> None:
+        """Count the parsing or translation of a statement against its user's rate limit.
+
+        Raises:
+            ResourceExhausted: If the user exceeds the limit; see `STEPS_PER_STATEMENT`.
+        """
+        self.step_rates.admit(principal, self.routing.current())
 
     def authorize(self, query: Query, is_cancelled: Callable[[], bool]) -> Query:
         """Return `query` with its views expanded and its user's grants applied.

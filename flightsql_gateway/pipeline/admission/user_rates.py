@@ -23,14 +23,27 @@ BURST_SECONDS: Final = 5.0
 """A user who has been idle may run this many seconds' worth of statements at once."""
 MAX_USERS: Final = 20_000
 """The number of users to track for each tenant. The least recently active one is forgotten."""
+STEPS_PER_STATEMENT: Final = 8
+"""How many times a user may have a statement parsed or translated for each one that may run.
+
+This bounds the statements that never run, because they are only prepared or are invalid. Drivers
+need up to this many steps for one query, including its BEGIN and COMMIT.
+"""
 
 
 class UserRates:
     """Counts statements against `IdentityProvider.statements_per_second`. Thread-safe."""
 
     def __init__(
-        self, tenants: TenantStates | None = None, clock: Callable[[], float] = time.monotonic
+        self,
+        tenants: TenantStates | None = None,
+        clock: Callable[[], float] = time.monotonic,
+        *,
+        counts_steps: bool = False,
     ) -> None:
+        """Create a limit on the statements that run, or on the steps that prepare statements."""
+        self._factor = STEPS_PER_STATEMENT if counts_steps else 1
+        self._unit = "requests to parse or prepare statements" if counts_steps else "statements"
         self._clock = clock
         self._lock = threading.Lock()
         self._used_until = TenantLocal[OrderedDict[str, float]](tenants, lambda _: OrderedDict())
@@ -48,9 +61,9 @@ class UserRates:
         provider = table.providers.of_user(principal.tenant, user)
         if provider is not None and (wait := self._count(provider, user)) > 0:
             raise ResourceExhausted(
-                f"User {user} exceeds the limit of {provider.statements_per_second} statements per "
-                "second (statements_per_second). Send fewer statements, and retry after "
-                f"{math.ceil(wait * 1000)} ms."
+                f"User {user} exceeds the limit of {provider.statements_per_second * self._factor} "
+                f"{self._unit} per second (statements_per_second). Send fewer statements, and "
+                f"retry after {math.ceil(wait * 1000)} ms."
             )
 
     def _count(self, provider: IdentityProvider, user: str) -> float:
@@ -60,7 +73,7 @@ class UserRates:
         users, now = self._used_until[provider.tenant], self._clock()
         with self._lock:
             before = max(users.pop(user, now), now)
-            after = before + 1 / provider.statements_per_second
+            after = before + 1 / (provider.statements_per_second * self._factor)
             wait = after - now - BURST_SECONDS
             users[user] = before if wait > 0 else after
             if len(users) > MAX_USERS:

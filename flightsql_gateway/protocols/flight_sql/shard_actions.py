@@ -29,6 +29,7 @@ def shards(body: bytes, call: FlightCall) -> bytes:
     """
     sql = _string_field(body, "sql")
     with call.recording_errors(sql):
+        call.pipeline.count_step(call.principal)
         query = Query(sql=sql, principal=call.principal, options=call.options)
         query = call.pipeline.authorize(query, call.is_cancelled)
         if query.authorization is not None and query.authorization.is_rewritten:

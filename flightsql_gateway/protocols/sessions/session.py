@@ -58,6 +58,7 @@ class Session:
         self, is_cancelled: Callable[[], bool], text: str = ""
     ) -> TranslationContext:
         """Return the context for splitting SQL text and for evaluating session commands."""
+        self.pipeline.count_step(self.principal)
         return self.pipeline.translation.context(
             self.principal, (), self.transaction, is_cancelled, len(text)
         )
