@@ -103,8 +103,9 @@ def query(
             "accel-dask query 'SELECT ...'"
         )
     (sql,) = words
-    url = find_url(gateway, config)
     given = read_given_token(token, token_file)
+    # A given token must not be sent to a gateway that only a saved login names.
+    url = (gateway or connection.find_gateway(config)) if given else find_url(gateway, config)
     secret: Token
     if given and is_jwt(given):
         user, secret = JWT_USER, given

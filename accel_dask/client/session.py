@@ -62,7 +62,8 @@ def connect(url: str | None = None, *, user: str | None = None, token: Token | N
         url: The gateway, as `grpc://host:port` or `grpc+tls://host:port`. Defaults to `ACCEL_URL`.
         user: The user name. Defaults to `ACCEL_USER`. It is not needed with a JSON Web Token (JWT).
         token: The user's token, a JWT, or a function that returns a JWT. The function is called
-            again shortly before its token expires. Defaults to `ACCEL_TOKEN`.
+            again shortly before its token expires, and must return tokens of the same user.
+            Defaults to `ACCEL_TOKEN`.
         tls_ca_file: The CA certificate used to verify the gateway. It is needed only if this
             machine does not already trust that CA. Defaults to `ACCEL_TLS_CA_FILE`.
         **options: Initial values for the fields of `Options`.

@@ -237,6 +237,11 @@ class FlightTransport:
             token = source(rejected.removeprefix("Bearer "))
         else:
             token = source if isinstance(source, str) else source()
+        if not is_jwt(token):  # `name_of` would give all such users the same name.
+            raise ConfigError(
+                "The function passed as `token` did not return a JSON Web Token. Pass a user's own "
+                "token as a string, together with `user`."
+            )
         bearer = f"Bearer {token}"
         headers = [(b"authorization", bearer.encode())]
         try:

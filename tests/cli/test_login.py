@@ -83,6 +83,12 @@ def test_login_is_used_by_the_commands_and_the_client_until_logout(issuer: StubI
     assert (saved_logins(), issuer.forms[-1]["token"]) == ({}, "r")
 
 
+def test_given_token_is_not_sent_to_the_gateway_of_a_saved_login(issuer: StubIssuer) -> None:
+    save(issuer, 1800)
+    with pytest.raises(ConfigError, match="No local cluster"):
+        run("query", "--token", APP.token(aud="another cluster"), "SELECT 1")
+
+
 def test_polling_slows_down_on_request(issuer: StubIssuer) -> None:
     errors = [{"error": code} for code in ("authorization_pending", "slow_down")]
     issuer.responses += DEVICE | {"interval": 2}, *errors, {"access_token": APP.token()}
