@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 import pickle
-import socket
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import psycopg
 import pymysql
 import pytest
 from adbc_driver_flightsql import dbapi
+from certificates import Certificates
 from gateway_world import World, flights
 from pyarrow import flight
+from waiting import wait_until
 from web_tokens import Signer
 
 from accel_dask.client import connect
 from accel_dask.client.dask.task_login import TaskLogin, connected
 from accel_dask.client.transport import FlightTransport
 from accel_dask.config import GatewaySettings
-from accel_dask.errors import PermissionDenied, Unauthenticated
+from accel_dask.errors import ConfigError, PermissionDenied, Unauthenticated
 from accel_dask.metastore.records import delete_record, put_record
 from accel_dask.model.access.roles import Grant, Role
 from accel_dask.model.ids import TenantId
@@ -30,7 +32,6 @@ from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.tenant import Quota, User
 from flightsql_gateway.pipeline.admission import user_rates
-from flightsql_gateway.protocols.tcp.link import Link
 
 ACME = TenantId("acme")
 APP = Signer()
@@ -76,7 +77,7 @@ def port_of(world: World, protocol: WireProtocol) -> int:
     return int(world.app.urls[protocol].rpartition(":")[2])
 
 
-def postgres(world: World, token: str, user: str = "jwt") -> Any:
+def postgres(world: World, token: str, user: str = "jwt", **options: Any) -> Any:
     port = port_of(world, WireProtocol.POSTGRES)
     return psycopg.connect(
         host="127.0.0.1",
@@ -85,12 +86,15 @@ def postgres(world: World, token: str, user: str = "jwt") -> Any:
         password=token,
         autocommit=True,
         prepare_threshold=None,
+        **options,
     )
 
 
-def mysql(world: World, token: str, user: str = "jwt") -> Any:
+def mysql(world: World, token: str, user: str = "jwt", **options: Any) -> Any:
     port = port_of(world, WireProtocol.MYSQL)
-    return pymysql.connect(host="127.0.0.1", port=port, user=user, password=token, autocommit=True)
+    return pymysql.connect(
+        host="127.0.0.1", port=port, user=user, password=token, autocommit=True, **options
+    )
 
 
 def adbc(world: World, token: str, user: str = "jwt") -> Any:
@@ -134,13 +138,45 @@ def test_token_is_not_requested_over_an_unencrypted_network(
         client(world, APP.token())
 
 
-def test_connection_with_tls_is_confidential(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(socket.socket, "getpeername", lambda _: ("192.0.2.1", 1))
-    with socket.socket() as unconnected:
-        link = Link(unconnected, None)
-        assert not link.is_confidential
-        link._tls = object()  # type: ignore[assignment]
-        assert link.is_confidential
+@pytest.mark.needs("openssl")
+def test_token_is_accepted_from_the_network_over_tls(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flightsql_gateway.protocols.tcp.link.is_loopback", lambda _: False)
+    path = Certificates(tmp_path).path
+    files = {"tls_cert_file": path("server.pem"), "tls_key_file": path("server.key")}
+    settings = GatewaySettings(port=0, postgres=True, mysql=True, **files)
+    with closing(World(settings=settings)) as world:
+        world.tenant("acme")
+        write(world, APP.provider())
+        world.start()
+        token = APP.token(note="x" * 12_000)  # The message needs almost a whole TLS record.
+        for client, secure, plain in (
+            (
+                postgres,
+                {"sslmode": "verify-full", "sslrootcert": path("ca.pem")},
+                {"sslmode": "disable"},
+            ),
+            (mysql, {"ssl_ca": path("ca.pem"), "ssl_verify_cert": True}, {"ssl_disabled": True}),
+        ):
+            with client(world, token, **secure) as connection:
+                assert rows(connection, "SELECT current_user")[0][0].startswith("app:ann")
+            with pytest.raises(FAILURES, match="do not match"):
+                client(world, Signer().token(), **secure)
+            with pytest.raises(FAILURES, match="requires TLS"):
+                client(world, token, **plain)
+
+
+@every_client
+def test_subject_may_contain_quotes_and_other_scripts(world: World, client: Any) -> None:
+    subject = "Zoë O'Neil \\ `\"東京"
+    with client(world, APP.token(sub=subject)) as connection:
+        assert rows(connection) == [(100,)]
+        if client in (postgres, mysql):
+            name = rows(connection, "SELECT current_user")[0][0]
+            assert name.removesuffix("@%") == f"app:{subject}"
+        if client is mysql:
+            assert "Zoë O'Neil \\" in rows(connection, "SHOW GRANTS")[0][0]
 
 
 @every_client
@@ -217,6 +253,23 @@ def test_rate_limit_also_counts_stored_responses(
         assert rows(other) == [(100,)]
 
 
+@pytest.mark.parametrize("client", [postgres, mysql, adbc])
+@pytest.mark.parametrize("sql", ["SELECT * FROM missing", "SELECT FROM WHERE ("])
+def test_rate_limit_counts_statements_that_never_run(
+    world: World, client: Any, sql: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(user_rates, "BURST_SECONDS", 1)
+    monkeypatch.setattr(world.app.pipeline.step_rates, "_clock", lambda: 0.0)
+    write(world, APP.provider(statements_per_second=1))
+    is_limited = []
+    with client(world, APP.token(sub=f"{client.__name__} {sql}")) as connection:
+        for _ in range(user_rates.STEPS_PER_STATEMENT + 1):
+            with pytest.raises(FAILURES) as raised:
+                rows(connection, sql)
+            is_limited.append("parse or prepare" in str(raised.value))
+    assert (is_limited[0], is_limited[-1]) == (False, True)
+
+
 def test_subject_has_its_own_connection_limit(world: World) -> None:
     write(world, APP.provider(connections=1))
     token = APP.token(sub="limited")
@@ -258,6 +311,19 @@ def test_admin_runs_statements_as_another_user(world: World, principals: Any) ->
         assert principals() == Principal("acme", ACME, ("admin",))
 
 
+def test_user_does_not_see_what_an_admin_ran_as_that_user(world: World) -> None:
+    sql = f"{COUNT} WHERE id <> 4711"
+    with (
+        transport(world, "acme", "ben") as admin,
+        closing(FlightTransport(world.url, "ben", "secret-of-ben")) as ben,
+    ):
+        admin.value(sql)
+        wait_until(lambda: sql in [one["sql"] for one in admin.action("accel.receipts", {})])
+        (receipt,) = (one for one in admin.action("accel.receipts", {}) if one["sql"] == sql)
+        assert ben.action("accel.receipts", {"query_id": receipt["query_id"]}) == []
+        assert sql not in [one["sql"] for one in ben.action("accel.receipts", {})]
+
+
 @pytest.mark.parametrize(
     ("user", "target"),
     [("ben", "acme"), ("ben", "ben"), ("acme", "rival"), ("acme", "app:ann"), ("acme", "")],
@@ -288,6 +354,11 @@ def test_client_calls_its_function_again_when_the_token_is_rejected_or_old(world
         assert (session.tables(), len(calls)) == (["flights"], 3)
     with pytest.raises(Unauthenticated):
         connect(world.url, token=APP.token())
+
+
+def test_function_must_return_a_jwt(world: World) -> None:
+    with pytest.raises(ConfigError):  # Dask would otherwise share results between such users.
+        connect(world.url, token=lambda: "secret-of-ben")
 
 
 def test_dask_tasks_of_different_claims_have_different_logins(world: World) -> None:
