@@ -141,7 +141,8 @@ def _has_stray_name(table: Table, edits: Sequence[Edit], text: SplicedText) -> b
         *(c.this for c in parsed.find_all(exp.Column) if id(c) in table.names.bindings.item_names),
     ]
     skipped = {text.name_span(name) for name in harmless}
-    replaced = [(one.start, one.end) for one in (*edits, *parsed.tables)]
+    replaced = [(edit.start, edit.end) for edit in edits]
+    replaced += [(one.start, one.end) for one in parsed.tables]
     for start, end in parsed.token_spans:
         token, following = parsed.text[start:end], parsed.text[end : end + 2].lstrip()[:1]
         name = folded(token[1:-1].replace('""', '"') if token[0] == '"' else token)

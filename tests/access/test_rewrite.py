@@ -265,7 +265,7 @@ def test_error_for_an_unknown_column_suggests_no_hidden_column(
         "date_trunc(email, day)",
         'date_diff("Email", day, day)',
         "date_trunc(orders, day)",
-        "date_trunc(emai, day)",
+        "date_trunc(emails, day)",
         "decode('a'::BLOB, email || '')",
         "decode('a'::BLOB, COLUMNS('Email'))",
         "decode('a'::BLOB, (SELECT DISTINCT ON (1) email))",

@@ -142,7 +142,7 @@ class QueryLog(Collector):
         if attempt.outcome == "OK":
             self._add(AUDIT, partition, login_row(attempt, now_ms), _ROW_BYTES)
             return
-        # Anybody can cause failures, so they are counted in a fixed number of rows.
+        # Any client can cause failures, so they are counted in a fixed number of rows.
         with self._lock:
             failures = self._failed_logins.setdefault(partition, {})
             if attempt not in failures and len(failures) >= MAX_FAILURE_ROWS:
