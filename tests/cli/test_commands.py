@@ -223,7 +223,7 @@ def test_rollup_rejects_unknown_column(run: Run, store: MemoryStore, tmp_path: P
 class ListingTransport:
     """A fake transport with one table."""
 
-    def __init__(self, *_: object) -> None: ...
+    def __init__(self, *_: object, **__: object) -> None: ...
 
     def names(self) -> list[str]:
         return sorted(self.tables())
@@ -289,7 +289,7 @@ def test_first_rows_adds_limit(sql: str, asked: str | None) -> None:
 class ResultTransport(ListingTransport):
     """A fake transport that rejects any statement with an added LIMIT."""
 
-    def __init__(self, *_: object) -> None:
+    def __init__(self, *_: object, **__: object) -> None:
         self.schema = pa.schema({"n": pa.int64(), "l": pa.list_(pa.int64())})
 
     def query(self, sql: str, **_: object) -> ResultTransport:
@@ -342,7 +342,7 @@ def test_long_values_are_truncated_except_in_csv(run: Run, monkeypatch: pytest.M
 class WideTransport(ResultTransport):
     """A fake transport whose result has many columns."""
 
-    def __init__(self, *_: object) -> None:
+    def __init__(self, *_: object, **__: object) -> None:
         self.schema = pa.schema({f"column_{number}": pa.int64() for number in range(16)})
 
     def batches(self) -> Iterator[pa.RecordBatch]:
@@ -363,7 +363,7 @@ def test_wide_rows_print_one_value_per_line(run: Run, monkeypatch: pytest.Monkey
 class NestedTransport(ResultTransport):
     """A fake transport whose result has a struct and a map."""
 
-    def __init__(self, *_: object) -> None:
+    def __init__(self, *_: object, **__: object) -> None:
         kinds = {"at": pa.date32(), "price": pa.decimal128(5, 2), "note": pa.string()}
         self.schema = pa.schema(
             {"s": pa.struct(kinds), "m": pa.map_(pa.list_(pa.int64()), pa.string())}
