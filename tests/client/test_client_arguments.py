@@ -117,6 +117,7 @@ INTERNAL = (
     "lowering",
     "dask.",
     "display",
+    "single_sign_on",
     "transport",
     "user_lines",
     "options",
