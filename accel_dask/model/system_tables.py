@@ -17,6 +17,8 @@ DAY: Final = "day"
 INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
+MARGIN_MS: Final = 60_000
+"""A selected period is extended by this much, because `now()` advances before a statement runs."""
 
 
 @dataclass(frozen=True, slots=True)

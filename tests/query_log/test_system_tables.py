@@ -237,6 +237,25 @@ def test_time_condition_limits_the_rows_that_are_read(
     assert count >= 5
 
 
+def test_statement_is_repeated_if_its_period_has_moved_while_it_ran(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log_query(world, "late", now_ms())
+    send, minutes = world.app._catalogs.send, [1]
+
+    def across_midnight(*arguments: Any) -> Any:
+        reply = send(*arguments)
+        if minutes == [1]:
+            minutes.append(2)
+            reply = replace(reply, selections=(replace(reply.selections[0], last_ms=0),))
+        return reply
+
+    monkeypatch.setattr(world.app._catalogs, "send", across_midnight)
+    monkeypatch.setattr(system_tables, "_minute", lambda: minutes[-1])
+    sql = "SELECT count(*) FROM system.queries WHERE day <= current_date AND user_name = 'late'"
+    assert run(world, sql) == [(1,)]
+
+
 def test_documented_questions_have_answers_after_a_restart(tmp_path: Path) -> None:
     page = (DOCS / "how-to" / "see-who-read-what.md").read_text()
     readers, slowest, changes = re.findall(r"```sql\n(.*?)```", page, re.DOTALL)

@@ -7,18 +7,26 @@ not know. It only reduces the amount of data. The gateway alone decides what a u
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import duckdb
 
-from accel_dask.model.system_tables import DAY, DAY_MS, SYSTEM_TABLES, Selection, SystemTable
+from accel_dask.model.system_tables import (
+    DAY,
+    DAY_MS,
+    INSTANT,
+    MARGIN_MS,
+    SYSTEM_TABLES,
+    Selection,
+    SystemTable,
+)
 
 Node = dict[str, Any]
 
-_MARGIN_MS: Final = 60_000
-"""A period is extended by this much, because `now()` advances before the statement runs."""
 _CLOCK_WORDS: Final = frozenset(["current_date", "current_timestamp", "localtimestamp"])
+_VOLATILE: Final = re.compile("random|uuid", re.IGNORECASE)
 _BOUNDS: Final = {
     "COMPARE_EQUAL": (True, True),
     "COMPARE_GREATERTHAN": (True, False),
@@ -125,11 +133,17 @@ def _period(
     for column, value, is_lower, is_upper in _comparisons(where):
         *qualifier, name = (part.lower() for part in column.get("column_names") or [""])
         is_time = name in {DAY, table.time_column} and qualifier in ([], [_alias(reference)])
-        if is_time and (at_ms := _evaluate(engine, value)) is not None:
-            start = at_ms - at_ms % DAY_MS if name == DAY else at_ms - _MARGIN_MS
-            end = (start + DAY_MS if name == DAY else at_ms) + _MARGIN_MS
-            first = max(first, start) if is_lower else first
-            last = min(last, end) if is_upper else last
+        if not is_time or (at_ms := _evaluate(engine, value, INSTANT)) is None:
+            continue
+        start, end = at_ms - MARGIN_MS, at_ms + MARGIN_MS
+        if name == DAY:
+            # A string with a UTC offset can denote another day if DuckDB converts it to a DATE.
+            if (date_ms := _evaluate(engine, value, "DATE")) is None:
+                continue
+            days = date_ms, at_ms - at_ms % DAY_MS
+            start, end = min(days), max(days) + DAY_MS + MARGIN_MS
+        first = max(first, start) if is_lower else first
+        last = min(last, end) if is_upper else last
     return first, last
 
 
@@ -149,8 +163,8 @@ def _comparisons(where: Node) -> Iterator[tuple[Node, Node, bool, bool]]:
             yield node["right"], node["left"], is_upper, is_lower
 
 
-def _evaluate(engine: duckdb.DuckDBPyConnection, value: Node) -> int | None:
-    """Return the time that a constant expression denotes in Unix milliseconds, or None."""
+def _evaluate(engine: duckdb.DuckDBPyConnection, value: Node, kind: str) -> int | None:
+    """Return a constant expression, cast to the type `kind`, in Unix milliseconds, or None."""
     for node in _nodes(value):
         column = ".".join(_column_path(node)).lower()
         if node.get("class") in {"SUBQUERY", "PARAMETER"} or column not in {
@@ -159,7 +173,9 @@ def _evaluate(engine: duckdb.DuckDBPyConnection, value: Node) -> int | None:
             *_CLOCK_WORDS,
         }:
             return None
-    tree = _parse(engine, "SELECT CAST(NULL AS TIMESTAMPTZ)")
+        if node.get("class") == "FUNCTION" and _VOLATILE.search(node["qualified_name"]["path"][-1]):
+            return None
+    tree = _parse(engine, f"SELECT CAST(NULL AS {kind})")
     tree["statements"][0]["node"]["select_list"][0]["child"] = value
     try:
         [(sql,)] = engine.execute("SELECT json_deserialize_sql(?)", [json.dumps(tree)]).fetchall()

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import pyarrow as pa
@@ -18,7 +20,7 @@ import pyarrow as pa
 from accel_dask.errors import AccelError, ByteLimit, SourceUnavailable, UnsupportedQuery
 from accel_dask.executor.catalog.messages import CatalogRequest
 from accel_dask.model.principal import Principal
-from accel_dask.model.system_tables import AUDIT, SCHEMA, SYSTEM_TABLES, Selection
+from accel_dask.model.system_tables import AUDIT, MARGIN_MS, SCHEMA, SYSTEM_TABLES, Selection
 from accel_dask.model.tenant import MIB
 from accel_dask.query_log.files import Partition, partition_of
 from accel_dask.query_log.reader import selected_schema, visible_rows
@@ -77,22 +79,33 @@ class SystemTables:
             )
         principal, tenant = query.principal, query.principal.tenant
         partition = partition_of(self._log.view(), tenant)
-        selections = tuple(Selection(table=name) for name in statement.tables)
-        if query.describe_only or partition == Partition(tenant):  # The tenant may be deleted.
-            rows = {one.table: _stream(selected_schema(one), []) for one in selections}
-        else:
-            survey = CatalogRequest(sql=statement.sql, survey=statement.tables, system_rows={})
-            selections = self._catalogs.send(tenant, survey, scope).selections
-            rows = self._in_thread(
-                tenant, scope, lambda check: self._read(partition, principal, selections, check)
+
+        def run(rows: dict[str, bytes]) -> CatalogResult:
+            request = CatalogRequest(
+                sql=statement.sql,
+                parameters=query.parameters,
+                describe_only=query.describe_only,
+                system_rows=rows,
             )
-        request = CatalogRequest(
-            sql=statement.sql,
-            parameters=query.parameters,
-            describe_only=query.describe_only,
-            system_rows=rows,
-        )
-        return CatalogResult.of(self._catalogs.send(tenant, request, scope))
+            return CatalogResult.of(self._catalogs.send(tenant, request, scope))
+
+        if query.describe_only or partition == Partition(tenant):  # The tenant may be deleted.
+            schemas = {name: selected_schema(Selection(table=name)) for name in statement.tables}
+            return run({name: _stream(schema, []) for name, schema in schemas.items()})
+        survey = CatalogRequest(sql=statement.sql, survey=statement.tables, system_rows={})
+        while True:
+            minute = _minute()
+            selections = self._catalogs.send(tenant, survey, scope).selections
+            read = partial(self._read, partition, principal, selections)
+            result = run(self._in_thread(tenant, scope, read))
+            if minute == _minute():
+                return result
+            # A bound such as `current_date` may have jumped since the period was selected.
+            later = zip(
+                selections, self._catalogs.send(tenant, survey, scope).selections, strict=True
+            )
+            if all(new.last_ms <= old.last_ms + MARGIN_MS for old, new in later):
+                return result
 
     def _in_thread(
         self,
@@ -175,6 +188,10 @@ class SystemTables:
 
 class _Abandoned(Exception):
     """Ends a reader whose query has timed out or was canceled."""
+
+
+def _minute() -> int:
+    return int(time.time() // 60)
 
 
 def _stream(schema: pa.Schema, parts: list[pa.Table]) -> bytes:
