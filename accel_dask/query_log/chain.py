@@ -12,6 +12,7 @@ import hashlib
 import hmac
 import secrets
 from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Final
@@ -21,8 +22,8 @@ import pyarrow as pa
 from accel_dask.config import QueryLogSettings, read_file_text
 from accel_dask.errors import ConfigError
 from accel_dask.model.codec import encode
-from accel_dask.model.system_tables import AUDIT
-from accel_dask.query_log.files import Partition, Sink, list_files
+from accel_dask.model.system_tables import AUDIT, HOUR_MS
+from accel_dask.query_log.files import LogFile, Partition, Sink, list_files
 from accel_dask.query_log.tables import Row, from_parquet, schema_of
 
 _MIN_KEY_CHARACTERS: Final = 32
@@ -84,29 +85,45 @@ def verify(sink: Sink, key: bytes, since: dt.date = dt.date.min) -> Verification
         OSError, AccelError: If the sink cannot be read.
     """
     result = Verification()
-    schema = schema_of(AUDIT.stored)
-    with_integer_times = schema.set(0, schema.field(0).with_type(pa.int64()))
-    files = [file for file in list_files(sink, AUDIT.name) if file.is_complete]
-    files = sorted((file for file in files if file.day >= since), key=lambda file: file.name)
+    files = sorted(list_files(sink, AUDIT.name), key=lambda file: file.name)
     for (partition, day), group in groupby(files, lambda file: (file.partition, file.day)):
-        chains: dict[str, list[Row]] = defaultdict(list)
-        for file in group:
-            if (content := sink.read(file.name)) is None:
-                continue
-            try:
-                table = from_parquet(content, schema).cast(with_integer_times)
-            except (OSError, pa.ArrowException) as error:
-                result.problems.append(f"The file {file.name} cannot be read: {error}")
-                continue
-            for row in zip(*(column.to_pylist() for column in table.columns), strict=True):
-                chains[row[-3]].append(row)
-        for chain, rows in chains.items():
-            directory = f"{partition}/day={day}"
-            rows.sort(key=lambda row: row[-2] or 0)
-            result.records += len(rows)
-            result.heads[f"{directory}/{chain}"] = rows[-1][-2:]
-            if problem := _first_problem(key, directory, rows):
-                result.problems.append(f"In chain {directory}/{chain}, {problem}.")
+        if day < since:
+            continue
+        directory = f"{partition}/day={day}"
+        found = _verify_day(sink, key, directory, group)
+        if found.problems:  # A gateway may have added or deleted a file since the listing.
+            current = (file for file in list_files(sink, AUDIT.name, partition) if file.day == day)
+            found = _verify_day(sink, key, directory, current)
+        result.records += found.records
+        result.heads |= found.heads
+        result.problems += found.problems
+    return result
+
+
+def _verify_day(sink: Sink, key: bytes, directory: str, files: Iterable[LogFile]) -> Verification:
+    result, schema = Verification(), schema_of(AUDIT.stored)
+    with_integer_times = schema.set(0, schema.field(0).with_type(pa.int64()))
+    chains: dict[str, list[Row]] = defaultdict(list)
+    for file in files:
+        if not file.is_complete or (content := sink.read(file.name)) is None:
+            continue
+        try:
+            table = from_parquet(content, schema).cast(with_integer_times)
+        except (OSError, pa.ArrowException) as error:
+            result.problems.append(f"The file {file.name} cannot be read: {error}")
+            continue
+        rows = list(zip(*(column.to_pylist() for column in table.columns), strict=True))
+        # Queries select files by their names, so renaming a file would hide its records.
+        if any(not 0 <= (row[0] or 0) - file.start_ms < HOUR_MS for row in rows):
+            result.problems.append(f"The file {file.name} has records from another hour.")
+        for row in rows:
+            chains[row[-3]].append(row)
+    for chain, rows in chains.items():
+        rows.sort(key=lambda row: row[-2] or 0)
+        result.records += len(rows)
+        result.heads[f"{directory}/{chain}"] = rows[-1][-2:]
+        if problem := _first_problem(key, directory, rows):
+            result.problems.append(f"In chain {directory}/{chain}, {problem}.")
     return result
 
 

@@ -103,7 +103,9 @@ class Writer:
             self._extend(USAGE, day, day + DAY_MS, usage_of(table))
 
     def _extend(self, table: SystemTable, start_ms: int, end_ms: int, rows: pa.Table) -> None:
-        file = self._open.get((table.name, end_ms))
+        # Files are written in the order of their new rows, so that a failure between two writes
+        # cannot leave a gap in a chain.
+        file = self._open.pop((table.name, end_ms), None)
         name = file.name if file else new_name(table.name, self._partition, start_ms)
         rows = pa.concat_tables([file.rows, rows]) if file else rows
         if table is USAGE:

@@ -28,7 +28,7 @@ from accel_dask.model.codec import decode, encode
 from accel_dask.model.datasets.dataset import Dataset, SourceSpec
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
-from accel_dask.model.system_tables import AUDIT, DAY_MS, QUERIES, Selection
+from accel_dask.model.system_tables import AUDIT, DAY_MS, HOUR_MS, QUERIES, Selection
 from accel_dask.model.tenant import User
 from accel_dask.query_log.chain import verify
 from accel_dask.query_log.files import Partition, Sink, day_of, list_files, open_sink, start_of
@@ -148,6 +148,56 @@ def test_verification_detects_changes(
     pq.write_table(change(pq.ParquetFile(file).read()), file)
     [found] = verify(sink, KEY).problems
     assert problem in found
+
+
+def test_verification_detects_a_file_that_was_renamed_to_another_hour(tmp_path: Path) -> None:
+    sink = open_sink(str(tmp_path))
+    write_logins(sink, TOMORROW_MS)
+    [file] = tmp_path.rglob("*.parquet")
+    file.rename(file.with_name(f"99{file.name[2:]}"))
+    [found] = verify(sink, KEY).problems
+    assert "another hour" in found
+
+
+def writer_with_a_late_event(sink: Sink) -> Writer:
+    """Return a writer whose next flush adds record 2 to a new file and record 3 to an old one."""
+    writer = Writer(sink, AUDIT, ACME, KEY)
+    writer.add(login_row(LOGIN, TOMORROW_MS + HOUR_MS), 1)
+    writer.flush()
+    for at_ms in TOMORROW_MS, TOMORROW_MS + HOUR_MS:
+        writer.add(login_row(LOGIN, at_ms), 1)
+    return writer
+
+
+def test_failure_between_two_files_leaves_no_gap_in_a_chain(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sink = open_sink(str(tmp_path))
+    writer, write = writer_with_a_late_event(sink), sink.write
+
+    def write_once(name: str, content: bytes) -> None:
+        write(name, content)
+        raise OSError("The disk is full.")
+
+    monkeypatch.setattr(sink, "write", write_once)
+    with pytest.raises(OSError, match="full"):
+        writer.flush()
+    assert (verify(sink, KEY).records, verify(sink, KEY).problems) == (2, [])
+
+
+def test_verification_tolerates_a_file_that_is_added_after_the_listing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sink = open_sink(str(tmp_path))
+    writer, read_file = writer_with_a_late_event(sink), sink.read
+
+    def read_after_flush(name: str) -> bytes | None:
+        writer.flush()
+        return read_file(name)
+
+    monkeypatch.setattr(sink, "read", read_after_flush)
+    result = verify(sink, KEY)
+    assert (result.records, result.problems) == (3, [])
 
 
 def test_chain_depends_on_its_key_and_directory(tmp_path: Path) -> None:
