@@ -28,6 +28,7 @@ from accel_dask.model.codec import decode, encode
 
 MAX_EVENTS: Final = 1000
 """The number of events that the metastore retains while no gateway moves them to the log."""
+_MAX_DELETIONS: Final = 16
 _MAX_EVENT_BYTES: Final = 128 * 1024
 """A larger event lists the changed records without their fields."""
 
@@ -54,8 +55,10 @@ class _AuditedStore:
         if not changes:
             return
         waiting, lost = self._store.read(AUDIT_EVENTS, keys_only=True).items, 0
-        if len(waiting) >= MAX_EVENTS and (oldest := self._store.get(waiting[0].key)):
-            lost = 1
+        # Concurrent commands delete the same event, so a later one must delete more than one.
+        excess = min(max(len(waiting) + 1 - MAX_EVENTS, 0), _MAX_DELETIONS)
+        for oldest in filter(None, (self._store.get(item.key) for item in waiting[:excess])):
+            lost += 1
             with suppress(InvariantViolated):
                 lost += decode(oldest.value, AdminEvent).lost
             yield DeleteOp(oldest.key)

@@ -325,10 +325,11 @@ def test_every_administrative_write_is_audited() -> None:
 def test_waiting_events_are_bounded_and_their_loss_is_logged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(audit, "MAX_EVENTS", 2)
     with MemoryStore() as store:
         ensure_meta(store)
         for number in range(7):
+            if number == 4:  # Concurrent commands can also leave more events than the limit.
+                monkeypatch.setattr(audit, "MAX_EVENTS", 2)
             admin.create_tenant(store, f"tenant{number}")
         assert len(events(store)) == 2
         log = QueryLog(QueryLogSettings(log_dir=str(tmp_path)), store, lambda: read_view(store))
