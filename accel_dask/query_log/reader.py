@@ -37,7 +37,9 @@ _OWN_LOGINS: Final = frozenset(
     [DAY, "occurred_at", "event_id", "event", "outcome", "repeats", "user_name", "protocol", "peer"]
 )
 """The columns of `system.audit` that users other than administrators see."""
-_FOR_FILTERS: Final = frozenset(["user_name", "impersonator", "named_tables", "event_id"])
+_FOR_FILTERS: Final = frozenset(
+    ["user_name", "user_id", "impersonator", "named_tables", "event_id"]
+)
 
 
 def selected_schema(selection: Selection) -> pa.Schema:
@@ -50,12 +52,14 @@ def visible_rows(
     sink: Sink,
     partition: Partition,
     principal: Principal,
+    user_id: str,
     selection: Selection,
     check: Callable[[], None] = lambda: None,
 ) -> Iterator[pa.Table]:
     """Yield the rows of `selection` that `principal` may see, with NULL for each hidden value.
 
-    `check` is called before each file is read, and may raise an error to stop.
+    `user_id` distinguishes the user from deleted users of the same name. `check` is called before
+    each file is read, and may raise an error to stop.
 
     Raises:
         OSError, AccelError, pyarrow.ArrowException: If the sink or a file cannot be read.
@@ -64,7 +68,7 @@ def visible_rows(
     needed = {*schema.names, *_FOR_FILTERS, table.time_column}
     stored = schema_of([one for one in table.stored if table is USAGE or one.name in needed])
     for day, files in groupby(files_of(sink, selection, partition), lambda file: file.day):
-        parts = _own_rows(_read(sink, list(files), stored, check), principal)
+        parts = _own_rows(_read(sink, list(files), stored, check), principal, user_id)
         if table is USAGE:
             parts = _total(parts)
         elif table is AUDIT:
@@ -131,12 +135,14 @@ def _read(
             yield rows
 
 
-def _own_rows(parts: Iterator[pa.Table], principal: Principal) -> Iterator[pa.Table]:
+def _own_rows(parts: Iterator[pa.Table], principal: Principal, user_id: str) -> Iterator[pa.Table]:
     for rows in parts:
         if principal.is_admin:
             yield rows
             continue
-        is_own = pc.equal(rows["user_name"], principal.user)
+        is_own = pc.and_(
+            pc.equal(rows["user_name"], principal.user), pc.equal(rows["user_id"], user_id)
+        )
         if "impersonator" in rows.column_names:
             # An administrator's statement may contain values that the user must not see.
             authors = pa.array(["", principal.impersonator])

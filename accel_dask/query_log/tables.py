@@ -69,6 +69,7 @@ def usage_of(queries: pa.Table) -> pa.Table:
     repeats = queries["repeats"]
     columns = {
         "user_name": queries["user_name"],
+        "user_id": queries["user_id"],
         "impersonator": queries["impersonator"],
         "queries": repeats,
         "failed": pc.if_else(pc.equal(queries["outcome"], "OK"), 0, repeats),

@@ -73,7 +73,7 @@ def write_logins(sink: Sink, *times_ms: int) -> None:
 
 
 def read(sink: Sink, table: str) -> list[dict[str, object]]:
-    parts = visible_rows(sink, ACME, ADMIN, Selection(table=table))
+    parts = visible_rows(sink, ACME, ADMIN, "", Selection(table=table))
     return [row for part in parts for row in part.to_pylist()]
 
 

@@ -33,16 +33,18 @@ from accel_dask.errors import (
     UnsupportedQuery,
 )
 from accel_dask.metastore.keys import AUDIT_EVENTS
-from accel_dask.metastore.records import put_record, read_view
+from accel_dask.metastore.records import delete_record, put_record, read_view
+from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Grant, Role, SqlView
 from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
 from accel_dask.model.principal import Principal
 from accel_dask.model.system_tables import DAY_MS, SYSTEM_TABLES
-from accel_dask.model.tenant import Quota
+from accel_dask.model.tenant import Quota, User
 from accel_dask.query_log.files import list_files
 from accel_dask.scheduler_plugin.status.health import _check_query_log
 from flightsql_gateway.app import GatewayApp
+from flightsql_gateway.observability.query_log.rows import LoginAttempt
 from flightsql_gateway.observability.receipts import DatasetReceipt, Receipt
 from flightsql_gateway.pipeline.catalog import system_tables
 from flightsql_gateway.pipeline.requests.options import Options
@@ -305,13 +307,43 @@ def test_recreated_tenant_sees_no_rows_of_its_predecessor(world: World) -> None:
     admin.delete_tenant(world.store, "brief")
     admin.create_tenant(world.store, "brief", QUOTA)
     world.wait_applied()
-    wait_until(lambda: "brief" in world.app.query_log._deleted_at_ms)
+    wait_until(lambda: ("tenant", "brief") in world.app.query_log._deleted_at_ms)
     log_query(world, "boss", started_ms, "brief")  # a query that was still running
     assert run(world, "SELECT query_text FROM system.queries", boss) == []
     [(changes,)] = run(world, "SELECT changes FROM system.audit", boss)
     assert [(one["action"], one["record"]) for one in json.loads(changes)] == [
         ("create", "tenant/brief")
     ]
+
+
+@pytest.mark.parametrize(
+    ("name", "record"),
+    [
+        ("dora", User.with_token("dora", ACME, "token")),
+        ("app:dora", IdentityProvider(tenant=ACME, name="app", issuer="app", audience="accel")),
+    ],
+)
+def test_recreated_user_sees_no_rows_of_the_predecessor(
+    world: World, name: str, record: User | IdentityProvider
+) -> None:
+    log, user = world.app.query_log, Principal(name, ACME, roles=("reader",))
+    sql = (
+        f"SELECT (SELECT count(*) FROM system.queries WHERE user_name = '{name}'), "
+        "(SELECT count(*) > 0 FROM system.usage), "
+        f"(SELECT count(*) FROM system.audit WHERE user_name = '{name}')"
+    )
+    put_record(world.store, record)
+    wait_until(lambda: log._followed.get(record.path))
+    started_ms = now_ms()
+    log_query(world, name, started_ms)
+    log.add_login("acme", LoginAttempt("login", "OK", name, "mysql", "127.0.0.1"))
+    assert run(world, sql, user) == [(1, True, 1)]
+    delete_record(world.store, record.path)
+    revision = put_record(world.store, record)
+    wait_until(lambda: log._followed.revision >= revision)
+    log_query(world, name, started_ms)  # a query that was still running
+    assert run(world, sql, user) == [(0, False, 0)]
+    assert run(world, sql) == [(4, True, 1)]
 
 
 def test_queries_continue_and_losses_are_reported_while_the_sink_fails(tmp_path: Path) -> None:

@@ -23,13 +23,15 @@ from accel_dask.errors import AccelError, InvariantViolated, StoreError
 from accel_dask.metastore.base import MAX_TRANSACTION_OPS, DeleteOp, StateStore, Transaction
 from accel_dask.metastore.keys import AUDIT_EVENTS, key_of, keys_under
 from accel_dask.metastore.records import view_of
+from accel_dask.model.access.providers import SEPARATOR, IdentityProvider, provider_path
 from accel_dask.model.audit import AdminEvent
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.codec import decode
+from accel_dask.model.ids import Path, TenantId
 from accel_dask.model.member import META_PATH, Gateway
 from accel_dask.model.principal import Principal
 from accel_dask.model.system_tables import AUDIT, DAY_MS, QUERIES, SystemTable
-from accel_dask.model.tenant import Tenant
+from accel_dask.model.tenant import Tenant, User, tenant_path, user_path
 from accel_dask.query_log.chain import audit_key
 from accel_dask.query_log.files import CLUSTER, Partition, Sink, day_of, open_sink, partition_of
 from accel_dask.query_log.retention import apply_retention
@@ -81,7 +83,8 @@ class QueryLog(Collector):
         self._writers: dict[tuple[str, Partition], Writer] = {}
         self._followed = ClusterView(0, {})
         self._partitions: dict[str, Partition] = {}
-        self._deleted_at_ms: dict[str, int] = {}
+        self._deleted_at_ms: dict[Path, int] = {}
+        """When each recently deleted tenant, user or identity provider disappeared."""
         self._failed_logins: dict[Partition, dict[LoginAttempt, tuple[int, int]]] = {}
         """The time of the first attempt and the number of attempts, since the last flush."""
         self._lost = Counter[tuple[str, str]]()
@@ -114,21 +117,30 @@ class QueryLog(Collector):
     # Recording
 
     def follow(self, view: ClusterView) -> None:
-        """Note the tenants that were created or deleted. Only one thread may call this method."""
+        """Note the tenants and users that were created or deleted. Only one thread may call it."""
         now_ms = _now_ms()
+        deleted = {
+            path: now_ms
+            for kind in (Tenant, User, IdentityProvider)
+            for path, was, now in view.changes_since(self._followed, kind)
+            if was is not None and (now is None or now.create_revision != was.create_revision)
+        }
+        if deleted:
+            recent = {path: at for path, at in self._deleted_at_ms.items() if at > now_ms - DAY_MS}
+            self._deleted_at_ms = recent | deleted
         for _, was, now in view.changes_since(self._followed, Tenant):
-            if was is not None and (now is None or now.create_revision != was.create_revision):
-                recent = {t: at for t, at in self._deleted_at_ms.items() if at > now_ms - DAY_MS}
-                self._deleted_at_ms = {**recent, was.record.tenant: now_ms}
-                self._partitions.pop(was.record.tenant, None)
             if now is not None:
                 self._partitions[now.record.tenant] = partition_of(view, now.record.tenant)
+            elif was is not None:
+                self._partitions.pop(was.record.tenant, None)
         self._followed = view
 
     def add_query(self, principal: Principal, receipt: Receipt, text: str) -> None:
         """Record a finished statement. `text` is the complete statement."""
         if self.sink is not None:
-            row = query_row(principal, receipt, text, redacts=self._settings.redact_literals)
+            user_id = self._user_id(principal.tenant, principal.user, receipt.started_at_ms)
+            redacts = self._settings.redact_literals
+            row = query_row(principal, receipt, text, redacts=redacts, user_id=user_id)
             size = _ROW_BYTES + min(len(text), MAX_TEXT_CHARACTERS)
             size += 0 if receipt.outcome == "OK" else 2 * len(receipt.reason)
             self._add(QUERIES, self._partition(principal.tenant, receipt.started_at_ms), row, size)
@@ -140,7 +152,7 @@ class QueryLog(Collector):
         now_ms = _now_ms()
         partition = CLUSTER if tenant is None else self._partition(tenant, now_ms)
         if attempt.outcome == "OK":
-            self._add(AUDIT, partition, login_row(attempt, now_ms), _ROW_BYTES)
+            self._add_logins(partition, attempt, now_ms, 1)
             return
         # Any client can cause failures, so they are counted in a fixed number of rows.
         with self._lock:
@@ -150,10 +162,23 @@ class QueryLog(Collector):
             first_ms, count = failures.get(attempt, (now_ms, 0))
             failures[attempt] = first_ms, count + 1
 
+    def _add_logins(
+        self, partition: Partition, attempt: LoginAttempt, at_ms: int, count: int
+    ) -> None:
+        user_id = self._user_id(partition.tenant, attempt.user, at_ms)
+        self._add(AUDIT, partition, login_row(attempt, at_ms, count, user_id), _ROW_BYTES)
+
+    # The next two methods check for a deletion last, because `follow` notes it first.
+
     def _partition(self, tenant: str, at_ms: int) -> Partition:
-        if at_ms <= self._deleted_at_ms.get(tenant, 0):
-            return Partition(tenant)
-        return self._partitions.get(tenant) or partition_of(self.view(), tenant)
+        partition = self._partitions.get(tenant) or partition_of(self.view(), tenant)
+        is_deleted = at_ms <= self._deleted_at_ms.get(tenant_path(TenantId(tenant)), 0)
+        return Partition(tenant) if is_deleted else partition
+
+    def _user_id(self, tenant: str, user: str, at_ms: int) -> str | None:
+        """Return the ID that the user had at `at_ms`, or None if the user was deleted since."""
+        user_id = user_id_of(self._followed, tenant, user) or user_id_of(self.view(), tenant, user)
+        return None if at_ms <= self._deleted_at_ms.get(_origin(tenant, user), 0) else user_id
 
     def _add(self, table: SystemTable, partition: Partition, row: Row, size: int) -> None:
         """Buffer a row, or count it as lost. A row of size 0 is never lost."""
@@ -191,7 +216,7 @@ class QueryLog(Collector):
             ]
         for partition, failures in failed:
             for attempt, (at_ms, count) in failures.items():
-                self._add(AUDIT, partition, login_row(attempt, at_ms, count), _ROW_BYTES)
+                self._add_logins(partition, attempt, at_ms, count)
         failure = None
         for (_, partition), writer in self._writers.copy().items():
             try:
@@ -321,6 +346,18 @@ class QueryLog(Collector):
                 lost.add_metric(labels, self._lost[labels])
                 buffered.add_metric(labels, sizes[labels])
         yield from (lost, buffered)
+
+
+def user_id_of(view: ClusterView, tenant: str, user: str) -> str:
+    """Return what distinguishes a user from deleted users of that name, or "" if there is none."""
+    entry = view.get(_origin(tenant, user))
+    return str(entry.create_revision) if entry else ""
+
+
+def _origin(tenant: str, user: str) -> Path:
+    """Return the path of the record that defines a user, which may be an identity provider."""
+    provider, separator, _ = user.partition(SEPARATOR)
+    return provider_path(TenantId(tenant), provider) if separator else user_path(user)
 
 
 def _now_ms() -> int:

@@ -39,7 +39,9 @@ class LoginAttempt(NamedTuple):
     peer: str
 
 
-def query_row(principal: Principal, receipt: Receipt, text: str, *, redacts: bool) -> Row:
+def query_row(
+    principal: Principal, receipt: Receipt, text: str, *, redacts: bool, user_id: str | None = ""
+) -> Row:
     """Return the row of `system.queries` for a receipt whose complete statement is `text`."""
     message = detail = None
     if redacts:  # An error message can quote values in any form, so it is omitted entirely.
@@ -54,6 +56,7 @@ def query_row(principal: Principal, receipt: Receipt, text: str, *, redacts: boo
         receipt.started_at_ms,
         receipt.query_id,
         storable(principal.user),
+        user_id,
         storable(principal.impersonator),
         _names(principal.roles),
         receipt.dialect,
@@ -76,10 +79,10 @@ def query_row(principal: Principal, receipt: Receipt, text: str, *, redacts: boo
     )
 
 
-def login_row(attempt: LoginAttempt, at_ms: int, repeats: int = 1) -> Row:
+def login_row(attempt: LoginAttempt, at_ms: int, repeats: int = 1, user_id: str | None = "") -> Row:
     """Return the row of `system.audit` for `repeats` equal attempts, without its chain."""
     event, outcome, user, protocol, peer = attempt
-    client = storable(user) or None, protocol or None, peer or None
+    client = storable(user) or None, user_id if user else None, protocol or None, peer or None
     return (at_ms, secrets.token_hex(16), event, outcome, repeats, *client, *[None] * 5)
 
 
@@ -97,11 +100,11 @@ def admin_rows(event: AdminEvent) -> Iterator[tuple[str, Row]]:
     for tenant, own in changes.items():
         what = storable(event.description), encode(own).decode()
         start = event.at_ms, event.event_id, "change", "OK", 1
-        yield tenant, (*start, None, None, None, *operator, *what)
+        yield tenant, (*start, *[None] * 4, *operator, *what)
     if event.lost:
         description = "administrative changes were deleted before a gateway could log them"
         start = event.at_ms, f"{event.event_id}-lost", "loss", "OK", event.lost
-        yield "", (*start, *[None] * 6, description, None)
+        yield "", (*start, *[None] * 7, description, None)
 
 
 @lru_cache(maxsize=1024)

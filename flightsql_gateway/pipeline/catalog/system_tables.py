@@ -24,7 +24,7 @@ from accel_dask.model.system_tables import AUDIT, MARGIN_MS, SCHEMA, SYSTEM_TABL
 from accel_dask.model.tenant import MIB
 from accel_dask.query_log.files import Partition, partition_of
 from accel_dask.query_log.reader import selected_schema, visible_rows
-from flightsql_gateway.observability.query_log.log import QueryLog
+from flightsql_gateway.observability.query_log.log import QueryLog, user_id_of
 from flightsql_gateway.pipeline.catalog.processes import CatalogResult, Catalogs
 from flightsql_gateway.pipeline.catalog.recognize import SystemStatement
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
@@ -78,7 +78,8 @@ class SystemTables:
                 "query log. An operator can enable it with the setting query_log.log_dir."
             )
         principal, tenant = query.principal, query.principal.tenant
-        partition = partition_of(self._log.view(), tenant)
+        view = self._log.view()
+        partition, user_id = partition_of(view, tenant), user_id_of(view, tenant, principal.user)
 
         def run(rows: dict[str, bytes]) -> CatalogResult:
             request = CatalogRequest(
@@ -96,7 +97,7 @@ class SystemTables:
         while True:
             minute = _minute()
             selections = self._catalogs.send(tenant, survey, scope).selections
-            read = partial(self._read, partition, principal, selections)
+            read = partial(self._read, partition, principal, user_id, selections)
             result = run(self._in_thread(tenant, scope, read))
             if minute == _minute():
                 return result
@@ -153,6 +154,7 @@ class SystemTables:
         self,
         partition: Partition,
         principal: Principal,
+        user_id: str,
         selections: Sequence[Selection],
         check: Callable[[], None],
     ) -> dict[str, bytes]:
@@ -170,7 +172,7 @@ class SystemTables:
         for selection in selections:
             parts = []
             try:
-                for part in visible_rows(sink, partition, principal, selection, check):
+                for part in visible_rows(sink, partition, principal, user_id, selection, check):
                     parts.append(part)
                     if (size := size + part.nbytes) > MAX_BYTES:
                         break
