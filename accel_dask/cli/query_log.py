@@ -47,9 +47,6 @@ def usage(
     if as_json:
         print_json([{"month": f"{first:%Y-%m}", "tenant": t, **own} for t, own in totals.items()])
         return
-    if not totals:
-        console.print(f"The log has no queries in {first:%Y-%m}.")
-        return
     table = Table("tenant", box=None, pad_edge=False)
     for heading in ("queries", "failed", "cache hits", "CPU seconds", "rows", "result MiB"):
         table.add_column(heading, justify="right")
@@ -58,6 +55,8 @@ def usage(
         cpu, size = f"{own['cpu_ms'] / 1000:,.1f}", f"{own['result_bytes'] / MIB:,.1f}"
         table.add_row(tenant, *counts, cpu, f"{own['result_rows']:,}", size)
     console.print(table)
+    if not totals:
+        console.print(f"The log has no queries in {first:%Y-%m}.")
 
 
 @audits.command("list", epilog=examples("accel-dask audit list --since 2026-11-01"))

@@ -46,5 +46,8 @@ def test_log_survives_a_restart_of_the_cluster(tmp_path: Path) -> None:
         sql = "SELECT certificate, description FROM system.audit"
         assert re.search(r"CN=.*publish acme\.orders", reader.type(f'accel-dask query "{sql}"'))
         printed = "".join(output for _, output in reader.work_through(PAGE))
-    assert "create user acme of tenant acme" in printed
+        listed = reader.type(
+            "accel-dask audit list --since 2020-01-01"
+        )  # The day may have changed.
+    assert "create user acme of tenant acme" in listed
     assert "Verified" in printed

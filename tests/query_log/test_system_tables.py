@@ -352,7 +352,7 @@ def test_queries_continue_and_losses_are_reported_while_the_sink_fails(tmp_path:
     with closing(start(obstacle, flush_seconds=0.02, buffer_bytes_per_tenant=6000)) as world:
         log = world.app.query_log
         log_query(world, "ann", now_ms())
-        wait_until(log.problem)
+        wait_until(lambda: "write" in log._errors)  # The retention can fail first.
         admin.create_user(world.store, "carl", "acme")
         for _ in range(50):
             log_query(world, "ann", now_ms())
