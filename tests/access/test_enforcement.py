@@ -563,6 +563,16 @@ def test_column_added_after_authorization_is_not_read(
         site.table(user, "SELECT added::INTEGER FROM growing")
 
 
+def test_view_that_resembles_a_catalog_query_is_described_as_a_view(site: AccessSite) -> None:
+    site.define_view(
+        "lookalike",
+        "SELECT id FROM (SELECT id, amount AS usage FROM orders) AS system "
+        "WHERE id IS DISTINCT FROM system.usage",
+    )
+    user = site.grantee(Grant(table="lookalike"))
+    assert site.connection(user).describe("FROM lookalike").names == ["id"]
+
+
 def test_catalog_query_has_no_plan(site: AccessSite) -> None:
     with pytest.raises(UnsupportedQuery):
         site.connection(site.grantee()).action("accel.explain", {"sql": "SHOW TABLES"})

@@ -311,12 +311,17 @@ def test_admin_runs_statements_as_another_user(world: World, principals: Any) ->
         assert principals() == Principal("acme", ACME, ("admin",))
 
 
-def test_user_gets_no_receipt_of_a_statement_that_an_admin_ran_as_that_user(world: World) -> None:
-    ben = closing(FlightTransport(world.url, "ben", "secret-of-ben"))
-    with transport(world, "acme", "ben") as admin, ben as own:
-        admin.value(f"{COUNT} /* private */")
-        assert "private" in str(admin.action("accel.receipts", {"last": 100}))
-        assert "private" not in str(own.action("accel.receipts", {"last": 100}))
+def test_user_does_not_see_what_an_admin_ran_as_that_user(world: World) -> None:
+    sql = f"{COUNT} WHERE id <> 4711"
+    with (
+        transport(world, "acme", "ben") as admin,
+        closing(FlightTransport(world.url, "ben", "secret-of-ben")) as ben,
+    ):
+        admin.value(sql)
+        wait_until(lambda: sql in [one["sql"] for one in admin.action("accel.receipts", {})])
+        (receipt,) = (one for one in admin.action("accel.receipts", {}) if one["sql"] == sql)
+        assert ben.action("accel.receipts", {"query_id": receipt["query_id"]}) == []
+        assert sql not in [one["sql"] for one in ben.action("accel.receipts", {})]
 
 
 @pytest.mark.parametrize(

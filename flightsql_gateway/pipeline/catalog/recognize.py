@@ -45,7 +45,8 @@ def flavor_of(query: Query) -> CatalogFlavor | None:
 
     Return None if it is not a catalog query.
     """
-    if query.catalog is not None or query.constants is not None:
+    # The text of an authorized query includes views and policies, which must not be classified.
+    if query.catalog is not None or query.constants is not None or query.authorization:
         return query.catalog
     lowered = query.sql.lower()
     if SCHEMA in lowered and (statement := system_statement(query)) and statement.is_certain:

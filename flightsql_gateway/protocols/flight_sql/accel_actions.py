@@ -26,13 +26,10 @@ def receipts(body: bytes, call: FlightCall) -> bytes:
     Only an administrator gets the receipts of other users. A restricted user's are redacted.
     """
     principal = call.principal
-    # An administrator's statement may contain values that the user must not see.
-    own = {(principal.user, ""), (principal.user, principal.impersonator)}
     selected = [
         receipt.redacted() if principal.is_restricted else receipt
         for receipt in _selected_receipts(read_body(body), call)
-        if receipt is not None
-        and (principal.is_admin or (receipt.user, receipt.impersonator) in own)
+        if receipt is not None and _may_see(principal, receipt)
     ]
     return encode(selected)
 
