@@ -37,7 +37,7 @@ from accel_dask.model.tenant import MIB, Quota
 from accel_dask.scheduler_plugin.status.health import problems
 from accel_dask.scheduler_plugin.status_records import Problem, Severity
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 QUOTA = Quota(executor_memory_bytes=128 * MIB, memory_bytes_per_host=192 * MIB)
 DAY = dt.date(2024, 3, 1)

@@ -43,7 +43,7 @@ from accel_dask.metastore.records import read_view
 from accel_dask.model.member import ClusterMeta
 from accel_dask.model.serving.executor import Executor
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
 _BEFORE: set[psutil.Process] = set()
 """Child processes that existed before the cluster started."""
 
@@ -148,9 +148,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         shutil.rmtree(cluster._shard_root)  # A persistent cluster does not delete its shards.
 
 
-@pytest.fixture(
-    scope="module", params=["LocalAccelCluster", "up", pytest.param("demo", marks=pytest.mark.slow)]
-)
+@pytest.fixture(scope="module", params=["LocalAccelCluster", "up", "demo"])
 def started(request: pytest.FixtureRequest) -> Iterator[Started]:
     """Yield a cluster with a tenant's data, started in each of the supported ways."""
     if request.param == "LocalAccelCluster":
