@@ -31,12 +31,12 @@ NSPAWN = (
 INSTALL = f"""
     userdel accel-dask && rmdir /etc/accel-dask /var/lib/accel-dask
     host=10.200.0.1
-    /opt/accel-dask/bin/accel-dask cluster init /root/prod --postgres \\
+    /opt/accel-dask/bin/accel-dask cluster init /srv/prod --postgres \\
         --master $host --worker $host --gateway $host
     install -D -m 0644 /deploy/systemd/accel-dask.sysusers.conf /etc/sysusers.d/accel-dask.conf
     systemd-sysusers
     install -m 0644 /deploy/systemd/*.service /etc/systemd/system/
-    cp -r /root/prod/$host /etc/accel-dask
+    cp -r /srv/prod/$host /etc/accel-dask
     chown -R root:accel-dask /etc/accel-dask
     chmod -R u=rwX,g=rX,o= /etc/accel-dask
     systemctl enable {" ".join(UNITS)}
@@ -74,7 +74,7 @@ def machine() -> Iterator[Machine]:
 
 @pytest.fixture(scope="module")
 def site(machine: Machine) -> Site:
-    admin = ("env", "ACCEL_CONFIG=/root/prod/admin/accel.toml", "/opt/accel-dask/bin/accel-dask")
+    admin = ("env", "ACCEL_CONFIG=/srv/prod/admin/accel.toml", "/opt/accel-dask/bin/accel-dask")
     site = Site((*machine, *admin), SOURCES, "host=10.200.0.1 port=15432")
     site.wait_until_healthy()
     site.create_dataset(replicas=1)
