@@ -224,5 +224,5 @@ def _principal(provider: IdentityProvider, claims: Claims) -> Principal:
 
 def _size(claims: Claims) -> int:
     """Return an estimate of the memory of a cached token, in bytes."""
-    texts = (text for name, values in claims for text in (name, *values))
-    return 1000 + 100 * len(claims) + sum(text.__sizeof__() + 8 for text in texts)
+    strings = (text for name, values in claims for text in (name, *values))
+    return 1000 + 100 * len(claims) + sum(text.__sizeof__() + 8 for text in strings)

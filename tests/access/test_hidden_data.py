@@ -249,8 +249,8 @@ class Observer:
 
 def plain(rows: Rows, sql: str) -> list[str]:
     """Return `rows` in a form that does not depend on the protocol's numeric types."""
-    texts = [repr([float(v) if isinstance(v, int | Decimal) else v for v in row]) for row in rows]
-    return texts if "ORDER BY" in sql else sorted(texts)
+    printed = [repr([float(v) if isinstance(v, int | Decimal) else v for v in row]) for row in rows]
+    return printed if "ORDER BY" in sql else sorted(printed)
 
 
 def findings(pair: Pair, probe: Callable[[Observer], None]) -> tuple[list[str], list[str]]:

@@ -82,8 +82,8 @@ def check_round_trip(sink: Sink) -> None:
     write_queries(sink, ACME, TOMORROW_MS)
     write_queries(sink, Partition("acme", "test-12"), TOMORROW_MS)
     assert len(list_files(sink, "queries", ACME)) == 2, "one file for each writer and hour"
-    texts = sorted(str(row["query_text"]) for row in read(sink, "queries"))
-    assert texts == [*["SELECT '??é'"] * 5, "SELECT 1"]
+    statements = sorted(str(row["query_text"]) for row in read(sink, "queries"))
+    assert statements == [*["SELECT '??é'"] * 5, "SELECT 1"]
     assert [(row["day"], row["queries"]) for row in read(sink, "usage")] == [(TODAY, 6)]
     apply_retention(sink, QueryLogSettings(), TODAY + dt.timedelta(31))
     assert list_files(sink, "queries") == []

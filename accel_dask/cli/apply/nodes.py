@@ -77,7 +77,7 @@ class Value:
             raise ConfigError(_SURROGATE_MESSAGE)
         return str(self.node.value)
 
-    def texts(self) -> tuple[str, ...]:
+    def strings(self) -> tuple[str, ...]:
         """Return the text of each item of a list."""
         return tuple(Value(self.place, item).text() for item in self.node.value)
 

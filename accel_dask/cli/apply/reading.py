@@ -207,7 +207,7 @@ class Reader(Walker):
             if (setting := known.get(name)) is not None:
                 with self.reporting(value.place):
                     is_list = setting.type is ValueType.LIST and value.is_list
-                    parsed = value.texts() if is_list else setting.parse(name, value.text())
+                    parsed = value.strings() if is_list else setting.parse(name, value.text())
                     values[setting.field] = parsed
         return values
 
@@ -226,7 +226,7 @@ class Reader(Walker):
             with self.reporting(values.place):
                 if values.is_null:
                     raise ConfigError("The claim has no value. Give it a value, or remove it.")
-                claims[claim] = values.texts() if values.is_list else (values.text(),)
+                claims[claim] = values.strings() if values.is_list else (values.text(),)
         return replace(user, claims=sorted_claims(claims))
 
     def _user_with_token(
@@ -314,7 +314,7 @@ def _names(value: Value) -> tuple[str, ...]:
     """Return the names in a list or in a comma-separated string. Null has no names."""
     if value.is_null:
         return ()
-    return value.texts() if value.is_list else parse_names(value.text())
+    return value.strings() if value.is_list else parse_names(value.text())
 
 
 def _beside(file: Path, path: str) -> Path:

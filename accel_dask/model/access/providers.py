@@ -127,8 +127,8 @@ def user_claims(payload: Mapping[str, object]) -> tuple[tuple[str, tuple[str, ..
         value = payload[name]
         values = value if isinstance(value, list) else [value]
         if all(isinstance(one, str | int) for one in values):
-            texts = (one if isinstance(one, str) else str(one).lower() for one in values)
-            claims.append((name, tuple(texts)))
+            strings = (one if isinstance(one, str) else str(one).lower() for one in values)
+            claims.append((name, tuple(strings)))
     return tuple(claims)
 
 

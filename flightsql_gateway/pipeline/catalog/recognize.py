@@ -70,14 +70,16 @@ def _system_statement(sql: str, tenant: str) -> SystemStatement | None:
     pieces = list(tokens(sql))
     places = [at for at, (kind, _) in enumerate(pieces) if kind != "space"]
     words = ["", *(pieces[at][1].strip('"').lower() for at in places), "", ""]
-    texts, tables, is_certain = [text for _, text in pieces], set(), False
+    spellings, tables, is_certain = [text for _, text in pieces], set(), False
     for index, at in enumerate(places):
         before, schema, dot, name = words[index : index + 4]
         if dot == "." and before != "." and system_table(tenant, schema, name):
-            texts[at] = SYSTEM_DATABASE
+            spellings[at] = SYSTEM_DATABASE
             tables.add(name)
             is_certain |= before in _BEFORE_TABLE
-    return SystemStatement("".join(texts), tuple(sorted(tables)), is_certain) if tables else None
+    return (
+        SystemStatement("".join(spellings), tuple(sorted(tables)), is_certain) if tables else None
+    )
 
 
 @lru_cache(maxsize=256)
