@@ -1,8 +1,8 @@
 """Run a gateway: `python -m flightsql_gateway`.
 
 The gateway always serves Flight SQL. It also serves the PostgreSQL and MySQL protocols if they are
-enabled. Options override the [gateway] settings. When it accepts connections, the gateway prints
-READY followed by the URL of each protocol. SIGTERM or SIGINT shuts it down gracefully.
+enabled. Options override the [gateway] settings. Once the gateway is accepting connections, it
+prints READY followed by the URL of each protocol. SIGTERM or SIGINT shuts it down gracefully.
 """
 
 from __future__ import annotations
@@ -65,7 +65,8 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--process",
         type=int,
-        help="index of this process among the gateway.processes that share the ports",
+        help="index of this process, if several processes share the ports (see the setting "
+        "gateway.processes)",
     )
     parser.add_argument(
         "--drain-seconds",
@@ -98,11 +99,11 @@ def main(arguments: list[str] | None = None) -> int:
 def _use_calling_threads() -> None:
     """Make gRPC perform socket I/O on the calling threads instead of its own thread pool.
 
-    A typical 1 ms call then wakes half as many threads and takes a third less time. This function
-    sets the environment variable `GRPC_EXPERIMENTS`, unless it is already set.
+    This halves the number of threads that a typical 1 ms call wakes, and cuts the call's time by a
+    third. This function sets the environment variable `GRPC_EXPERIMENTS`, unless it is already set.
 
     Call this function before the first use of Flight, but after connecting to the metastore. The
-    metastore client imports grpcio, whose calls hang if the variable is set during that import.
+    metastore client imports grpcio. If the variable is set during that import, grpcio's calls hang.
     """
     os.environ.setdefault("GRPC_EXPERIMENTS", "-event_engine_client,-event_engine_listener")
 

@@ -77,9 +77,9 @@ from flightsql_gateway.tenant_state import TenantStates
 log = logging.getLogger(__name__)
 
 _SHARES_SECONDS: Final = 5.0
-"""How long a gateway waits at startup for its share of each tenant's concurrency limit."""
+"""How long a starting gateway waits to receive its share of each tenant's concurrency limit."""
 _PROBE_SECONDS: Final = 5.0
-"""How long a gateway waits at startup for the results of its first probes."""
+"""How long a starting gateway waits for the results of its first probes."""
 
 
 class GatewayApp:
@@ -100,8 +100,8 @@ class GatewayApp:
     ) -> None:
         """Create the gateway without opening its ports.
 
-        `process` is this gateway's index among the `settings.processes` that share the ports. With
-        None, the gateway has its ports to itself.
+        Several gateway processes can share the ports; see `settings.processes`. `process` is then
+        the index of this process. If `process` is None, the ports are not shared.
         """
         self._siblings = Siblings(settings, process)
         self._settings = settings
@@ -286,7 +286,7 @@ class GatewayApp:
             )
 
     def _report(self) -> bytes:
-        """Return the response to a probe from `accel-dask status` or a master."""
+        """Return the gateway's response to a probe. Masters and `accel-dask status` send probes."""
         reason = self._why_not_alive() or self.why_not_ready()
         record = self._registration.record() if self._registration and not reason else None
         return encode(GatewayReport(why_not_ready=reason, record=record))
@@ -297,8 +297,8 @@ class GatewayApp:
     def why_not_ready(self) -> str:
         """Return why a load balancer should not send clients here, or "" if the gateway is ready.
 
-        The reason is one line that names no tenant or dataset. This method does not block, and any
-        thread may call it at any time.
+        The reason is a single line, and does not mention any tenant or dataset. This method is
+        thread-safe and does not block.
         """
         if self._is_leaving:
             return "The gateway is shutting down."
@@ -308,7 +308,8 @@ class GatewayApp:
             table = self.routing.current()
         except StoreError as error:
             return str(error)
-        # During an outage of the metastore, every gateway's record still shows its earlier state.
+        # Skip the comparison with other gateways during a metastore outage, because their records
+        # are out of date.
         if not self.routing.may_be_outdated() and has_better_peer(
             self._registration.gateway, self.routing.view, table, self.routing.unreachable
         ):
@@ -318,13 +319,14 @@ class GatewayApp:
     def leave_balancer(self) -> None:
         """Report that the gateway is not ready, and keep serving for `shutdown_delay_seconds`.
 
-        Call this before `close`, so that load balancers stop sending new connections first.
+        Call this before `close`. The delay gives load balancers time to stop sending new
+        connections.
         """
         self._is_leaving = True
         time.sleep(self._settings.shutdown_delay_seconds)
 
     def trace(self, settings: TracingSettings) -> None:
-        """Export traces of all later queries, if `settings` name a collector.
+        """Start exporting query traces, if a collector is configured in `settings`.
 
         Raises:
             MissingPart: If the `otel` extra is needed but not installed.
@@ -380,8 +382,8 @@ class GatewayApp:
     def close(self, drain_seconds: float | None = None) -> bool:
         """Stop accepting requests, wait for running requests, and deregister.
 
-        Return False if requests are still running after `drain_seconds`, which defaults to the
-        setting of that name. The caller should then exit the process.
+        Return False if requests are still running after `drain_seconds`. That argument defaults to
+        the `drain_seconds` setting. If the result is False, the caller should exit the process.
         """
         hands_over, self._is_leaving = self._is_leaving, True
         seconds = self._settings.drain_seconds if drain_seconds is None else drain_seconds
@@ -429,7 +431,7 @@ class GatewayApp:
 
 
 def _advertised(urls: dict[WireProtocol, str], host: str) -> dict[WireProtocol, str]:
-    """Return `urls` with their host replaced by `host`, unless `host` is empty."""
+    """Replace the host name in each URL with `host`. If `host` is empty, return `urls` as is."""
     if not host:
         return urls
     return {
@@ -441,7 +443,7 @@ def _advertised(urls: dict[WireProtocol, str], host: str) -> dict[WireProtocol, 
 def _tcp_endpoints(parts: GatewayParts) -> dict[WireProtocol, Endpoint]:
     """Return the endpoints of the PostgreSQL and MySQL protocols, if they are enabled.
 
-    A disabled protocol is not imported, because its dependencies may not be installed.
+    A disabled protocol is not imported, because its dependencies might be missing.
     """
     settings = parts.settings
     enabled = {WireProtocol.POSTGRES: settings.postgres, WireProtocol.MYSQL: settings.mysql}

@@ -1,9 +1,9 @@
-"""Requests between the gateway processes that share the ports of one machine.
+"""Passes requests between the gateway processes that share the same ports.
 
 The kernel gives each new connection to one of the processes, regardless of the client. A request
 that concerns another connection, such as a cancellation, must therefore be passed on to the other
 processes. Each process listens on an abstract UNIX socket (see unix(7)). Such a socket has no file
-permissions, so both ends check that the other belongs to the same user.
+permissions. Each end therefore checks that the other process runs as the same user.
 """
 
 from __future__ import annotations
@@ -34,14 +34,16 @@ _CREDENTIALS: Final = struct.Struct("iII")
 class Siblings:
     """One gateway process's connection to the others. Thread-safe.
 
-    Arguments and results are values that MessagePack can represent.
+    Arguments and results must be serializable with MessagePack.
     """
 
     def __init__(self, settings: GatewaySettings, index: int | None) -> None:
-        """Claim the place `index` among `settings.processes`. With None, there are no siblings.
+        """Register this process among the processes that share the ports. `index` is its number.
+
+        If `index` is None, the ports are not shared, and there are no other processes.
 
         Raises:
-            ConfigError: If another process has this place, or a port is 0.
+            ConfigError: If another process already has this index, or a port is 0.
         """
         self.index: Final = index or 0
         self._handlers: dict[str, Callable[..., Any]] = {}
@@ -79,7 +81,7 @@ class Siblings:
         return bool(self._addresses)
 
     def handle(self, request: str, handler: Callable[..., Any]) -> None:
-        """Respond to `request` with the result of `handler`, which must not call `ask`."""
+        """Register `handler` for requests named `request`. The handler must not call `ask`."""
         self._handlers[request] = handler
 
     def start(self) -> None:
@@ -95,10 +97,10 @@ class Siblings:
             self._socket.close()
 
     def ask(self, request: str, *arguments: object) -> Iterator[tuple[int, Any]]:
-        """Send a request to each other process in turn, and yield its index and its response.
+        """Send a request to each of the other processes, and yield `(index, response)` pairs.
 
-        A process that is not running is skipped, because it has no connections. The response of a
-        process that fails or does not respond in time is None.
+        A process that is not running is skipped. If a process fails or times out, its response is
+        None.
         """
         message = msgspec.msgpack.encode((request, arguments))
         for index, address in self._addresses.items():

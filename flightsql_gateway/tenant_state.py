@@ -1,7 +1,7 @@
 """Per-tenant state of a gateway: caches, receipts, counters and sessions.
 
-All such state of a tenant belongs to one object in `TenantStates`, which is discarded when the
-tenant is deleted. A component declares its part with `TenantLocal` and needs no cleanup code.
+`TenantStates` holds one object per tenant, and discards that object when the tenant is deleted. A
+component stores its per-tenant state in a `TenantLocal`, and then needs no cleanup code.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ class TenantStates:
         self.by_tenant: Final[dict[TenantId, dict[TenantLocal[Any], Any]]] = {}
 
     def discard(self, tenant: TenantId) -> None:
-        """Discard all state of `tenant`, so that a new tenant of that name inherits none of it."""
+        """Discard all state of `tenant`. A new tenant with the same name then starts afresh."""
         for local, value in self.by_tenant.pop(tenant, {}).items():
             local.close(value)
 
 
 class TenantLocal(Generic[T]):
-    """A separate value for each tenant, like `threading.local` for threads. Thread-safe."""
+    """Holds one value per tenant, just as `threading.local` holds one per thread. Thread-safe."""
 
     def __init__(
         self,
@@ -59,5 +59,5 @@ class TenantLocal(Generic[T]):
         return self._states.get(tenant, {}).get(self)
 
     def items(self) -> list[tuple[TenantId, T]]:
-        """Return the tenants that have a value, with their values."""
+        """Return a `(tenant, value)` pair for each tenant that has a value."""
         return [(name, state[self]) for name, state in self._states.copy().items() if self in state]

@@ -23,9 +23,9 @@ from flightsql_gateway.tenant_state import TenantStates
 class Authenticator:
     """Verifies credentials, limits the rate of logins and detects revoked tokens. Thread-safe.
 
-    Methods that apply a rate limit block while the caller waits for its turn, and raise
-    ResourceExhausted if the wait would be too long. Methods that look up users raise
-    StoreUnavailable if the routing table is too old to be trusted.
+    Rate-limited methods block until it is the caller's turn. They raise ResourceExhausted if the
+    wait would be too long. Methods that look up users raise StoreUnavailable if the routing table
+    is too old to be trusted.
     """
 
     def __init__(
@@ -51,9 +51,9 @@ class Authenticator:
     def authenticate(self, credential: Credential) -> Login:
         """Verify `credential` and return the login.
 
-        A successful login does not count against the tenant's login rate limit. Protocols that send
-        a credential with every call use this method, and count each new connection with
-        `admit_connection`. Failed logins are rate-limited.
+        A successful login does not count against the tenant's login rate limit. This method is for
+        protocols that send a credential with every call. Such protocols call `admit_connection` to
+        count each new connection. Failed logins are rate-limited.
 
         Raises:
             Unauthenticated: If the credential is not valid.
@@ -82,7 +82,7 @@ class Authenticator:
     def admit_connection(self, login: Login, peer: str) -> None:
         """Count a new connection as one login against the tenant's login rate limit.
 
-        `peer` is the client's address. Each address is counted only the first time.
+        `peer` is the client's address. Each address is counted only once.
         """
         tenant = login.principal.tenant
         if not self._limiter.is_known(tenant, peer):
@@ -90,7 +90,7 @@ class Authenticator:
             self._limiter.admit_connection(tenant, quota, peer, _subject(login))
 
     def check(self, login: Login) -> Principal:
-        """Return the principal of an earlier login, with its current roles. Never blocks.
+        """Return the principal for an earlier login, with the user's current roles. Never blocks.
 
         Raises:
             Unauthenticated: If the token was revoked or has expired, or its user, provider or key
@@ -110,12 +110,12 @@ class Authenticator:
         raise Unauthenticated("The token of this connection is no longer valid. Log in again.")
 
     def impersonate(self, login: Login, name: str) -> Principal:
-        """Return the principal with which an administrator runs one request as the user `name`.
+        """Return a principal that lets an administrator run one request as the user `name`.
 
         The login itself is unchanged, so every request must be authorized again.
 
         Raises:
-            PermissionDenied: If the caller is no administrator, or the tenant has no such user.
+            PermissionDenied: If the caller is not an administrator, or the user does not exist.
         """
         caller = login.principal
         if not caller.is_admin:
@@ -132,17 +132,18 @@ class Authenticator:
         return replace(principal_of(user), impersonator=caller.user)
 
     def connection_limit(self, login: Login) -> int | None:
-        """Return the user's own limit on connections, or None if only the tenant has a limit."""
+        """Return the user's connection limit, or None if only the tenant's limit applies."""
         provider = self._routing.current().providers.of_user(*login.principal.owner)
         return provider.connections if provider else None
 
     def temporary_token(self, login: Login, principal: Principal | None = None) -> str:
-        """Return a bearer token for the same user that expires after `TEMPORARY_SECONDS`.
+        """Return a temporary bearer token for the user of `login`.
 
-        A JWT is returned unchanged, because no credential may outlive it.
+        The token expires after `TEMPORARY_SECONDS`. If the user logged in with a JWT, return that
+        JWT instead, so that access still ends when the JWT expires.
 
         Raises:
-            PermissionDenied: If `principal`, which the request runs as, is impersonated.
+            PermissionDenied: If the request is impersonating another user.
             Unauthenticated: If `login` itself used a temporary token.
         """
         if principal is not None and principal.impersonator:
@@ -161,5 +162,8 @@ class Authenticator:
 
 
 def _subject(login: Login) -> str:
-    """Return the user's name if the user has a separate login rate limit, and otherwise ""."""
+    """Return the user's name for a JWT login, or "" for any other login.
+
+    Only users who log in with a JWT have their own login rate limit.
+    """
     return login.principal.user if login.jwt else ""

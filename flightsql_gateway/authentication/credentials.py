@@ -1,7 +1,8 @@
 """The kinds of credentials that clients can present, and how each kind is verified.
 
-To add a kind, add a class with a `verify` method. If clients send it in an `authorization` header,
-also add its scheme to `AuthorizationHeader`. Login rate limits and revocation then apply to it.
+To add a kind, add a class with a `verify` method. If clients send the credential in an
+`authorization` header, also add its scheme to `AuthorizationHeader`. Login rate limits and
+revocation apply to the new kind automatically.
 
 An unknown user and a wrong token produce the same error and take the same time, so that a client
 cannot discover which users exist.
@@ -32,9 +33,10 @@ log = logging.getLogger(__name__)
 
 _MAX_HEADER_CHARACTERS: Final = 2 * MAX_JWT_CHARACTERS
 _JWT_SESSION: Final = re.compile(r"([0-9a-f]{16})~")
-"""The session ID in front of the JWT in the bearer token of a client that sent a JWT as password.
+"""Matches the session ID at the start of a bearer token.
 
-The ID needs no signature, because it only distinguishes the sessions of the JWT's own user.
+When a client logs in with a JWT, its bearer token is a session ID followed by the JWT. The ID is
+not signed, because it only tells apart the sessions of one user.
 """
 _MAX_CACHED_OWNERS: Final = 1024
 _MISMATCH: Final = "The user name and token do not match."
@@ -64,13 +66,13 @@ class Login:
     server's final message.
     """
     jwt: str = field(default="", repr=False)
-    """The token of an identity provider, or empty if the user has a `User` record."""
+    """The token from an identity provider. It is empty if the user has a `User` record."""
     verified: VerifiedToken | None = field(default=None, repr=False)
     """The contents of `jwt`."""
 
 
 class UserDirectory:
-    """The users of the current routing table and their valid tokens. Thread-safe.
+    """Looks up users and their valid tokens in the current routing table. Thread-safe.
 
     Lookups raise StoreUnavailable if the routing table is too old to be trusted.
     """
@@ -80,7 +82,7 @@ class UserDirectory:
         self._clock = clock
         self.web_tokens: Final = WebTokens(routing, clock)
         self._owners: dict[str, str] = {}
-        """A cache from token hash to user name. Each entry is verified again when it is used."""
+        """A cache that maps token hashes to user names. Each entry is verified before use."""
 
     def get(self, name: str) -> User | None:
         """Return the user called `name`, or None if there is no such user."""
@@ -105,7 +107,7 @@ class UserDirectory:
         return user.token_hashes(int(self._clock() * 1000)) if user else ()
 
     def token_verifiers(self, user: User | None) -> dict[str, Verifiers]:
-        """Return the SCRAM and MySQL password verifiers of the user's valid tokens.
+        """Return the SCRAM and MySQL password hashes for each of the user's valid tokens.
 
         The keys of the result are the token hashes.
         """
@@ -121,7 +123,7 @@ class Credential(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Password:
-    """A user name and the user's token in clear text. A successful login starts a new session.
+    """A user name and a token, both sent in clear text.
 
     If the token is a JWT, it identifies the user, and the user name is ignored.
     """
@@ -145,7 +147,7 @@ class Password:
 class BearerToken:
     """A bearer token, which is a session token, a JWT or the user's own token.
 
-    Clients that cannot send a user name present the user's own token in this way.
+    A client that cannot send a user name sends the user's own token as a bearer token.
     """
 
     token: str = field(repr=False)
@@ -185,7 +187,7 @@ class ChallengeResponse:
 
     user: str
     matches: Callable[[Verifiers], bool]
-    """Checks the client's proof against the verifiers of one token."""
+    """A function that checks the client's proof against one token's password hashes."""
 
     def verify(self, users: UserDirectory, sessions: SessionTokens) -> Login:  # noqa: ARG002
         user = users.get(self.user)
@@ -218,7 +220,7 @@ class AuthorizationHeader:
 
     @property
     def user(self) -> str:
-        """The user name that the header claims, or empty if it has none."""
+        """The user name in the header, or "" if there is none. The name is not verified."""
         try:
             return str(getattr(self._parse(), "user", ""))
         except Unauthenticated:
@@ -252,7 +254,7 @@ def _parse_basic(encoded: str) -> Password:
 def _jwt_login(
     users: UserDirectory, token: str, session_id: str, *, is_new_session: bool = False
 ) -> Login | None:
-    """Return the login of `token`, or None if it is not a valid JWT.
+    """Verify `token` as a JWT and return the login, or None if it is not a valid JWT.
 
     The bearer token of a new session contains the JWT, so the session cannot outlive it.
     """
@@ -264,5 +266,5 @@ def _jwt_login(
 
 
 def principal_of(user: User) -> Principal:
-    """Return the principal that has the current roles and claims of `user`."""
+    """Return a principal with the current roles and claims of `user`."""
     return Principal(user.name, user.tenant, user.roles, user.claims)

@@ -1,7 +1,7 @@
-"""Caches the signature keys that an OIDC provider publishes, and follows their rotation.
+"""Caches the signature keys of an OIDC provider, and fetches new keys when they are rotated.
 
-Keys are fetched on a separate thread, so a provider that is slow or down delays only the logins
-that need a key which is not cached. The last keys that were fetched remain in use meanwhile.
+Keys are fetched on a separate thread, and the cached keys remain in use during a fetch. A slow or
+unavailable provider therefore delays only the logins that need an uncached key.
 """
 
 from __future__ import annotations
@@ -19,12 +19,16 @@ from accel_dask.wire.public_keys import PublicKey, parse_key_set
 log = logging.getLogger(__name__)
 
 REFRESH_SECONDS: Final = 60.0
-"""How often keys that are in use are fetched again. A withdrawn key stays valid for this long."""
+"""The refresh interval for keys that are in use. If the provider withdraws a key, the gateway can
+still accept it for this long.
+"""
 MIN_FETCH_SECONDS: Final = 2.0
-"""The minimum time between two fetches. Any client can cause one by sending an unknown key ID."""
+"""The minimum time between two fetches. This limit is needed because any client can trigger a fetch
+by sending an unknown key ID.
+"""
 MAX_WAIT_SECONDS: Final = 10.0
 MAX_WAITING: Final = 64
-"""The maximum number of logins that wait for one provider. Each occupies a thread."""
+"""The maximum number of logins that can wait for one provider. Each of them occupies a thread."""
 
 
 def fetch_keys(issuer: str) -> tuple[PublicKey, ...]:
@@ -53,7 +57,7 @@ class IssuerKeys:
         """The time at which the last fetch succeeded or failed."""
         self._has_failed = False
         self._pending: threading.Event | None = None
-        """The event that the running fetch sets when it ends."""
+        """An event that is set when the current fetch ends."""
         self._waiting = threading.BoundedSemaphore(MAX_WAITING)
 
     def current(self) -> tuple[PublicKey, ...]:
@@ -63,10 +67,10 @@ class IssuerKeys:
         return self._keys
 
     def find(self, key_id: object) -> tuple[PublicKey, ...]:
-        """Return the keys that have the ID `key_id`, or all keys if it is None.
+        """Return the keys that have the ID `key_id`. If `key_id` is None, return all keys.
 
         If no cached key matches, this waits for a fetch. It also waits if the keys have not been
-        used for a long time, because the provider may have withdrawn some.
+        used for a long time, because the provider might have withdrawn a key in that time.
         """
         is_outdated = self._clock() - self._fetched_at > 2 * REFRESH_SECONDS
         if (is_outdated and not self._has_failed) or not _matching(self.current(), key_id):

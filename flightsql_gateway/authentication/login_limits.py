@@ -1,4 +1,4 @@
-"""Rate limits on each tenant's logins and on failed logins, shared by all protocols of a gateway.
+"""Limits the rate of each tenant's logins, and of failed logins, across all protocols.
 
 A new connection costs the gateway as much as several queries, but query limits do not apply to it.
 Without a separate limit, a tenant that reconnects for every query would slow down all other
@@ -28,24 +28,26 @@ from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 BURST_SECONDS: Final = 2.0
-"""The burst allowance of the login rate limit, in seconds.
+"""The size of a login burst, in seconds.
 
-A burst of logins is admitted without delay up to a maximum size. That size is this value times the
-allowed logins per second.
+For example, at a limit of 10 logins per second, a value of 2 admits 20 logins without delay.
 """
 MAX_WAIT_SECONDS: Final = 5.0
 MAX_WAITING: Final = 128
 """Maximum number of delayed logins per tenant. Each delayed login occupies a thread."""
 FAILED_PER_SECOND: Final = 20
-"""Rate limit on the failed logins of all clients together."""
+"""The maximum number of failed logins per second, counted across all clients."""
 SUBJECT_SHARE: Final = 0.25
-"""The part of a tenant's login rate that one subject may use."""
+"""The fraction of a tenant's login rate that is available to one single sign-on user."""
 _SUBJECTS: Final = CacheBudget(entries=4096)
-"""The number of subjects to remember for each tenant. Only those of the last seconds matter."""
+"""How many single sign-on users are remembered for each tenant.
+
+The rate limit needs only the users who logged in during the last few seconds.
+"""
 _MAX_CONNECTIONS: Final = 20_000
 """The number of connections to remember for each tenant.
 
-If an evicted connection makes another call, that call counts as a new login.
+A call on a forgotten connection counts as a new login.
 """
 
 
@@ -56,7 +58,7 @@ class _Bucket:
     used_until: float = 0.0
     """The monotonic time at which earlier logins stop counting against the rate limit.
 
-    Each login advances this time by one second divided by the allowed rate.
+    Each login adds `1 / rate` seconds to this time.
     """
     waiting: int = 0
     handshake_credits: int = 0
@@ -72,8 +74,8 @@ class LoginRateLimiter:
     """Delays logins that exceed a rate limit. Thread-safe.
 
     The `admit` methods and `throttle_failure` block until it is the caller's turn. They raise
-    ResourceExhausted if the delay would exceed `MAX_WAIT_SECONDS` or `MAX_WAITING` logins are
-    already waiting.
+    ResourceExhausted if the delay would exceed `MAX_WAIT_SECONDS`. They also raise it if
+    `MAX_WAITING` logins are already waiting.
     """
 
     def __init__(
@@ -90,7 +92,7 @@ class LoginRateLimiter:
         self._failures = _Bucket()
 
     def admit(self, tenant: TenantId, quota: Quota, subject: str = "") -> None:
-        """Count one login of `tenant`, and of `subject` unless that is empty."""
+        """Count one login for `tenant`. If `subject` is given, also count it for that user."""
         if subject:
             subjects, rate = self._subjects[tenant], quota.logins_per_second * SUBJECT_SHARE
             with self._lock:

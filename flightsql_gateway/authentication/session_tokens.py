@@ -1,7 +1,8 @@
 """Signed bearer tokens that identify a session.
 
 Session tokens are stateless, so any gateway of the cluster can verify them. A user logs in with a
-user token and receives a session token. The session token becomes invalid when the user token does.
+user token and receives a session token. If the user token becomes invalid, so does the session
+token.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class SessionClaims:
     is_temporary: bool = False
     """Whether the token is temporary, which means that it cannot be renewed or exchanged."""
     has_old_key: bool = False
-    """Whether the token was signed with a key that no longer signs. It is set on decoding."""
+    """Whether the token was signed with an older cluster key. Decoding the token sets this flag."""
 
 
 class SessionTokens:
@@ -52,9 +53,9 @@ class SessionTokens:
         lifetime_seconds: float,
         clock: Callable[[], float],
     ) -> None:
-        """Create an issuer whose tokens expire after `lifetime_seconds`, or never if that is 0.
+        """Create a token issuer. Tokens expire after `lifetime_seconds`; 0 means never.
 
-        `cluster_keys` returns the cluster's accepted keys, starting with the key that signs.
+        `cluster_keys` returns the keys that the cluster accepts. The first key is used for signing.
         """
         self._cluster_keys = cluster_keys
         self._lifetime_seconds = lifetime_seconds
@@ -96,9 +97,9 @@ class SessionTokens:
     def renew(self, claims: SessionClaims) -> str | None:
         """Renew a session token, and return the new token as an `authorization` header value.
 
-        Return None if less than half of the token's lifetime has passed and its key still signs.
-        Clients switch to the token that they receive in a response, so a session that is in use
-        neither expires nor ends with a rotation of the key.
+        Return None if no renewal is needed: the token is signed with the current key, and more than
+        half of its lifetime remains. Clients switch to the token that they receive in a response. A
+        session that is in use therefore never expires, and it survives a key rotation.
 
         Raises:
             Unauthenticated: If the token has expired.
@@ -120,7 +121,7 @@ class SessionTokens:
 
 @lru_cache(maxsize=1024)
 def _decode(token: str, key: bytes) -> SessionClaims:
-    """Verify and decode `token`. Cached because a session sends the same token with every call."""
+    """Verify and decode `token`. The result is cached, because every call repeats the token."""
     signed = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
     claims = decode(verify(signed, key), SessionClaims)
     if len(claims.token_hash) != _HASH_DIGITS:

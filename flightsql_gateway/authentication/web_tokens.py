@@ -1,4 +1,4 @@
-"""Verifies the JSON Web Tokens (JWTs) of the tenants' identity providers.
+"""Verifies JSON Web Tokens (JWTs) that are issued by a tenant's identity provider.
 
 A token's signature is verified once. Everything that can change later is checked at each use: the
 expiry time, the provider's record and the provider's keys.
@@ -36,23 +36,29 @@ from flightsql_gateway.routing.cache import RoutingCache
 log = logging.getLogger(__name__)
 
 CACHE_BUDGET: Final = CacheBudget(entries=20_000, bytes=40 * 1024 * 1024)
-"""The capacity of a gateway's cache of verified tokens. An evicted token is verified again."""
+"""The capacity of the cache of verified tokens. An evicted token must be verified again."""
 CLOCK_SKEW_SECONDS: Final = 60
-"""How far `nbf` and `iat` may lie in the future. There is no such tolerance for `exp`."""
+"""A JWT's `nbf` and `iat` times can be up to this many seconds in the future. This tolerance does
+not apply to `exp`.
+"""
 _MAX_SUBJECT_CHARACTERS: Final = 255
 _NOT_TEXT: Final = re.compile("[\0\ud800-\udfff]")
-"""Characters that JSON can express, but that SQL strings and UTF-8 cannot."""
+"""Matches characters that are valid in JSON, but not in SQL strings or UTF-8."""
 _CHECKS: Final[Any] = {
     "require": ["iss", "aud", "sub", "exp"],
     "verify_exp": False,
     "verify_nbf": False,
     "verify_iat": False,
 }
-"""PyJWT's options. It has one tolerance for all three times, so this module checks them itself."""
+"""PyJWT's options.
+
+This module checks `exp`, `nbf` and `iat` itself, because PyJWT cannot give them different
+tolerances.
+"""
 
 
 class _Rejected(Exception):
-    """A token is not valid. The reason is logged, but never sent to the client."""
+    """Raised for an invalid token. The reason is logged, but never sent to the client."""
 
 
 @dataclass(slots=True, eq=False)
@@ -64,11 +70,13 @@ class VerifiedToken:
     lifetime: float
     """The seconds from `iat` to `exp`, or infinity if the token has no `iat`."""
     latest: tuple[IdentityProvider, tuple[PublicKey, ...], Principal]
-    """The provider's record and keys at the last successful check, and the resulting principal."""
+    """The state at the last successful check: the provider's record, the provider's keys and the
+    principal.
+    """
 
 
 class WebTokens:
-    """Verifies tokens, and finds their current principals. Thread-safe.
+    """Verifies JWTs and returns the current principal for each. Thread-safe.
 
     Methods raise StoreUnavailable if the routing table is too old to be trusted.
     """
@@ -83,7 +91,7 @@ class WebTokens:
     def verify(self, token: str) -> tuple[VerifiedToken, Principal] | None:
         """Return the token's contents and principal, or None if the token is not valid.
 
-        This may wait for the provider's keys; see `IssuerKeys.find`.
+        This method can block while it waits for the provider's keys; see `IssuerKeys.find`.
         """
         digest = hash_token(token)
         verified = self._verified.get(digest)
@@ -99,7 +107,7 @@ class WebTokens:
         return verified, principal
 
     def principal_of(self, token: VerifiedToken) -> Principal | None:
-        """Return the token's current principal, or None if it is no longer valid. Never blocks."""
+        """Return the token's current principal, or None if the token is invalid. Never blocks."""
         try:
             return self._check(token, self._routing.current())
         except _Rejected:
@@ -113,7 +121,7 @@ class WebTokens:
         if provider is None or (provider is not known and provider.path != known.path):
             raise _Rejected("its provider was dropped")
         if principal.user in table.users:
-            raise _Rejected("a user with a token has the same name")
+            raise _Rejected("a user who was created in accel-dask has the same name")
         keys = self._keys_of(provider)
         if provider is not known or keys is not known_keys:
             if token.key not in keys:
@@ -145,7 +153,8 @@ class WebTokens:
         if any(_NOT_TEXT.search(text) for name, values in claims for text in (name, *values)):
             raise _Rejected("a claim is not valid text")
         lifetime = expires_at - starts.get("iat", float("-inf"))
-        # No set of keys is identical to this new tuple, so the first check is a complete one.
+        # Key sets are compared by identity. The new tuple `(key,)` matches no existing set, so the
+        # token's first use is checked in full.
         return VerifiedToken(
             key, expires_at, lifetime, (provider, (key,), _principal(provider, claims))
         )
@@ -203,7 +212,10 @@ def _provider_of(payload: Mapping[str, Any], providers: Providers) -> IdentityPr
         raise _Rejected("iss or aud is missing or malformed")
     found = {(issuer, one) for one in audiences if (issuer, one) in providers.by_token}
     if len(found) != 1:
-        raise _Rejected(f"{len(found)} providers have issuer {issuer} and audience {audience}")
+        raise _Rejected(
+            f"{len(found)} providers have issuer {issuer} and audience {audience}, but exactly "
+            "one must match"
+        )
     return providers.by_token[found.pop()]
 
 
@@ -223,6 +235,6 @@ def _principal(provider: IdentityProvider, claims: Claims) -> Principal:
 
 
 def _size(claims: Claims) -> int:
-    """Return an estimate of the memory of a cached token, in bytes."""
+    """Estimate how many bytes of memory a cached token uses."""
     strings = (text for name, values in claims for text in (name, *values))
     return 1000 + 100 * len(claims) + sum(text.__sizeof__() + 8 for text in strings)

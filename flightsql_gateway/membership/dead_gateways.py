@@ -1,7 +1,8 @@
 """Remove the records that a killed gateway leaves in the metastore.
 
-A killed gateway's registration and its shares of the tenants' concurrency slots remain until its
-lease expires. Without this cleanup, its replacement would reject queries for several seconds.
+A killed gateway stays registered until its lease expires, and it keeps its concurrency slots.
+Without this cleanup, a replacement gateway would have no slots for several seconds, and would
+reject queries.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ def forget_dead_gateways(store: StateStore, view: ClusterView) -> None:
     A gateway counts as dead only if it ran on this machine and is known to have exited.
 
     Raises:
-        StoreError: If the records cannot be deleted. They then expire with their leases.
+        StoreError: If the deletion fails. The records then expire with their leases.
     """
     gateways: list[Gateway | KnownGateway] = [*view.records(Gateway), *view.records(KnownGateway)]
     records = [record for record in gateways if has_ended(record.gateway, record.life_sign_in)]

@@ -1,8 +1,8 @@
-"""Decides whether a gateway with bad network paths should leave its load balancer.
+"""Decides whether a gateway should leave its load balancer when executors are unreachable.
 
 Leaving helps only if another gateway can run the queries that fail here. A gateway therefore leaves
-only in favor of a gateway that reaches strictly more executors. This rule never removes the last
-gateway: if a host is down for all gateways, they all stay and serve the remaining datasets.
+only if another gateway reaches strictly more executors. This rule never removes the last gateway.
+If a host is down for all gateways, all gateways stay and serve the remaining datasets.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from accel_dask.model.serving.executor import Executor
 def has_better_peer(
     name: GatewayId, view: ClusterView, table: RoutingTable, failed: frozenset[ExecutorId]
 ) -> bool:
-    """Return whether another gateway reaches data that the gateway `name` cannot reach.
+    """Return whether another gateway can reach data that is unreachable from this gateway.
 
-    `failed` is the set of executors that this gateway cannot reach, and `table` is its routing
-    table.
+    `name` and `table` are this gateway's name and routing table. `failed` is the set of executors
+    that this gateway cannot reach.
     """
     if not failed:
         return False

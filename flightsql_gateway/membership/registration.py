@@ -1,9 +1,9 @@
 """The gateway's record in the metastore: its endpoints, routing revision and statistics.
 
 The record's `applied_revision` is a guarantee to the master: every new query uses a routing table
-of at least that revision. A revision is therefore recorded only after its routing table is in use.
-The record is written immediately if an epoch is waiting to retire or a probe has a new result, and
-otherwise every two seconds.
+of at least that revision. The gateway therefore records a revision only after it has switched to
+that routing table. The record is written every two seconds. It is also written immediately when an
+epoch is waiting to retire, or when a probe has a new result.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _RETRY_SECONDS: Final = 1.0
 
 
 class Registration:
-    """Maintains this gateway's record in the metastore, and its lease, from a background thread."""
+    """Keeps this gateway registered in the metastore. The work runs on a background thread."""
 
     def __init__(  # noqa: PLR0913 - the record reports on each of these
         self,
@@ -73,8 +73,8 @@ class Registration:
     ) -> None:
         """Create the registration without writing it to the metastore.
 
-        The lease is renewed only while `routing` is progressing. A gateway whose routing table has
-        stopped updating therefore loses its registration.
+        The lease is renewed only while `routing` keeps updating. If the routing table gets stuck,
+        the gateway loses its registration.
         """
         self.gateway = GatewayId(f"gateway-{secrets.token_hex(4)}")
         self._liveness = LivenessMarker(self.gateway)
@@ -109,7 +109,7 @@ class Registration:
         self._view = ClusterView(0, {})
         self._applied = Revision(0)
         self._awaited = Revision(0)
-        """The latest revision that the master is waiting for this gateway to apply."""
+        """The latest revision that this gateway must apply before the master can continue."""
         self._written = Revision(0)
         self._is_outdated = False
         self._is_closing = False
@@ -149,7 +149,10 @@ class Registration:
         self._liveness.close()
 
     def _remove_known(self) -> None:
-        """Delete the record without a lease, so that the status does not report a lost gateway."""
+        """Delete the `KnownGateway` record, so that this gateway is not reported as lost.
+
+        The record has no lease, so it would otherwise remain after the shutdown.
+        """
         try:
             if not self._is_cut_off():  # The request would only delay the shutdown.
                 delete_record(self._store, self._known.path)
@@ -217,7 +220,7 @@ class Registration:
         )
 
     def record(self) -> Gateway:
-        """Return the gateway's record with its current state. Any thread may call this method."""
+        """Return a record of the gateway's current state. This method is thread-safe."""
         with self._wake:
             applied = self._applied
         # Read the deferrals after `applied`, so that none from before that revision is missed.
@@ -257,8 +260,8 @@ def _awaited_revision(old: ClusterView, view: ClusterView) -> Revision:
     """Return the metastore revision that gateways must apply before the master can continue.
 
     The master waits for the gateways whenever a dataset switches epochs, an epoch begins to retire
-    or replicas move. The result is the revision of the latest such change between the cluster views
-    `old` and `view`. It is 0 if there was no such change.
+    or replicas move. This function looks for such changes between the cluster views `old` and
+    `view`. It returns the revision of the latest change, or 0 if there is none.
     """
     revisions = [new.mod_revision for _, _, new in view.changes_since(old, Serving) if new]
     revisions += [new.mod_revision for _, _, new in view.changes_since(old, Move) if new]

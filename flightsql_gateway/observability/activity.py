@@ -1,8 +1,8 @@
 """Selects the queries that operators see: running, slowest and failed queries.
 
 Error messages are never shown, because they can quote statements and rows. SQL text is shown with
-its literals removed, and only if the statement was planned. An unplanned statement may have an
-unbalanced quote, which makes it impossible to find the literals.
+its literals removed, and only if the statement was planned. Any other statement might contain an
+unbalanced quote, so its literals cannot be found reliably.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _STATEMENT_BYTES: Final = 200
 
 @dataclass(slots=True)
 class _Minute:
-    """The slowest and the failed queries of one tenant in one minute."""
+    """One tenant's slowest queries and failed queries during one minute."""
 
     slowest: list[Receipt] = field(default_factory=list)
     failed: Counter[str] = field(default_factory=Counter)
@@ -39,7 +39,7 @@ class _Minute:
 
 
 class RecentQueries:
-    """The slowest and the failed queries of the last few minutes. Thread-safe."""
+    """The slowest queries and the failed queries from the last few minutes. Thread-safe."""
 
     def __init__(
         self, clock: Callable[[], float] = time.monotonic, tenants: TenantStates | None = None
@@ -66,7 +66,7 @@ class RecentQueries:
                 minute.slowest = _slowest_first([*minute.slowest, receipt])[:_SHOWN]
 
     def activity(self, running: Sequence[QuerySample]) -> Activity:
-        """Return a summary of the recent and the `running` queries, with literals removed."""
+        """Summarize the recent queries and the queries in `running`. Literals are removed."""
         slow: list[Receipt] = []
         counts: Counter[tuple[str, str]] = Counter()
         last: dict[tuple[str, str], Receipt] = {}
@@ -112,7 +112,7 @@ def _interleaved(queries: Iterable[T]) -> list[T]:
 
 
 def safe_statement(receipt: Receipt) -> str:
-    """Return the start of a query's statement without literals, or "" if it was not planned."""
+    """Return the shortened statement with its literals removed, or "" if it was not planned."""
     is_valid = bool(receipt.verdict) and receipt.outcome != InvalidQuery.code
     return outline(receipt.duckdb_sql, _STATEMENT_BYTES) if is_valid else ""
 

@@ -39,8 +39,7 @@ _CLUSTER_ERRORS: Final = _ROUTING_ERRORS | {
 }
 """The error codes that indicate a problem in the cluster rather than in the query.
 
-Failed cold reads are not included. Executors report failed cold reads, because only executors can
-check the source's files.
+Failed cold reads are not included, because the executors report them.
 """
 _MAX_REPORTED: Final = 10
 
@@ -53,7 +52,7 @@ class _Entry:
 
 
 class DatasetFailures:
-    """The latest failure of each dataset, until it is resolved or expires. Thread-safe."""
+    """Stores each dataset's latest failure until it is resolved or expires. Thread-safe."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 MAX_REPORTED: Final = 20_000
 """The maximum number of shards in one round of reports.
 
-Datasets that do not fit are reported first in the next round.
+If a dataset does not fit, it goes first in the next round.
 """
 _MAX_QUEUED: Final = 20_000
 _STALE_SECONDS: Final = 600.0
@@ -60,14 +60,14 @@ class HeatCounter:
     def ran(
         self, plan: QueryPlan, executor: ExecutorRoute | None, measured: Measured | None
     ) -> None:
-        """Record a finished query. `measured` is None if its result was incomplete."""
+        """Record a finished query. `measured` is None if the query's result was incomplete."""
         reads = [used.reads for used in plan.datasets if used.reads is not None]
         if reads:
             run = (plan, executor, measured) if executor and measured else None
             self._queue.append((reads, run, 1))
 
     def read(self, reads: Sequence[ShardReads], times: int) -> None:
-        """Count the shard reads in `reads` once for each of `times` cache hits.
+        """Record `times` cache hits. Each hit counts as one read of the shards in `reads`.
 
         A cache hit reads no shards. If hits were not counted, the shards behind the most popular
         results would look unused and be evicted.
@@ -85,7 +85,7 @@ class HeatCounter:
         self._queue.append((reads, None, 1))
 
     def report(self, now: float, send: Callable[[list[HeatReport]], None]) -> None:
-        """Report the accumulated read counts by calling `send`, unless there are none.
+        """Pass the accumulated read counts to `send`. If there are none, do nothing.
 
         `now` is the monotonic time in seconds.
         """
@@ -140,14 +140,14 @@ class HeatCounter:
 def _ms_per_byte(
     all_reads: Sequence[ShardReads], plan: QueryPlan, executor: ExecutorRoute, measured: Measured
 ) -> tuple[float, float] | None:
-    """Return how long the query took per byte, for data in memory and for data in the source.
+    """Return the query's time per byte as a pair: for data in memory, and for cold data.
 
     Both values are in milliseconds per byte of source files. Each executor contributes its elapsed
     time or its CPU time, whichever is greater.
 
-    Return None if the query did not run as planned. One such case is that shards were expected in
-    memory but were read from the source. The other is that a LIMIT was reached and parts of the
-    query were canceled.
+    Return None if the query did not run as planned. This happens if shards were unexpectedly read
+    from the source. It also happens if the query reached its LIMIT and canceled its remaining
+    parts.
     """
     inputs = plan.fragments[0].inputs
     parts = [part for source in inputs for part in source.parts]

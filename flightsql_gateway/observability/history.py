@@ -1,4 +1,6 @@
-"""Totals for each query shape (a group of similar queries), used to propose rollups.
+"""Keeps totals for each query shape, which is a group of similar queries.
+
+Rollups are proposed from these totals.
 
 Recording a query only appends it to a queue. A background thread derives the shape later. If that
 thread falls behind, the oldest queries are dropped, so the totals cover only a sample.
@@ -56,8 +58,8 @@ class History:
     ) -> None:
         """Create an empty history.
 
-        `flush` is called before each lookup. It must add any finished queries that are still
-        pending.
+        `flush` is called before each lookup. It must add any finished queries that are not in the
+        history yet.
         """
         self._flush = flush
         self._pending: deque[tuple[_Shapes, str, float, bool, int]] = deque(maxlen=_MAX_PENDING)

@@ -44,8 +44,8 @@ class LoadStatistics:
     ) -> None:
         """Create empty statistics.
 
-        `flush` is called before each report, and must add the finished queries that are not yet
-        recorded.
+        `flush` is called before each report. It must add any finished queries that are not recorded
+        yet.
         """
         self._flush = flush
         self._running = running
@@ -72,7 +72,7 @@ class LoadStatistics:
     def shown_in(self, record: Gateway) -> Gateway:
         """Return a copy of `record` with this gateway's statistics filled in.
 
-        Totals count from startup. Rates and latencies cover the last 10 seconds.
+        Totals cover the time since startup. Rates and latencies cover the last 10 seconds.
         """
         self._flush()
         now = time.monotonic()
@@ -112,7 +112,7 @@ def _latency(tenant: str, ordered: Sequence[_Sample]) -> TenantLatency:
 
 
 def _quantile_ms(ordered: Sequence[_Sample], share: float) -> float:
-    """Return a quantile of the durations in `ordered`. Each sample has the weight `repeats`."""
+    """Return a quantile of the durations in `ordered`. Each sample counts `repeats` times."""
     if not ordered:
         return 0.0
     totals = list(accumulate(sample.repeats for sample in ordered))

@@ -1,4 +1,4 @@
-"""The Prometheus metrics of a gateway, served on a separate port if one is configured."""
+"""A gateway's Prometheus metrics. They are served only if a port is configured for them."""
 
 from __future__ import annotations
 
@@ -49,8 +49,8 @@ class Metrics(Collector):
     ) -> None:
         """Create the metrics.
 
-        `flush` is called before each scrape, and must add the finished queries that are not yet
-        counted.
+        `flush` is called before each scrape. It must add any finished queries that are not counted
+        yet.
         """
         self._flush = flush
         self._counters = TenantLocal(tenants, lambda _: _Counters())

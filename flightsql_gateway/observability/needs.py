@@ -1,8 +1,8 @@
-"""Finds out which rollups would have helped the queries that this gateway has executed.
+"""Finds the rollups that would have made this gateway's queries faster.
 
-The master uses the reports to choose automatic rollups. A finished query only appends itself to a
-queue. The registration thread analyzes a sample of the queue, and extrapolates the counts. The CPU
-time for the analysis is a small fraction of the CPU time of the queries themselves.
+The master uses the reports to choose automatic rollups. Finished queries are added to a queue. The
+registration thread analyzes a sample of the queue, and extrapolates the counts. The analysis uses
+far less CPU time than the queries do.
 """
 
 from __future__ import annotations
@@ -30,24 +30,31 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 log = logging.getLogger(__name__)
 
 CPU_SHARE: Final = 0.04
-"""The maximum fraction of time that the analysis may use, for all tenants together."""
+"""The analysis uses at most this fraction of one core, for all tenants together."""
 IDLE_SHARE: Final = 0.002
-"""The fraction of time that the analysis may use regardless of the queries."""
+"""The fraction of one core that the analysis can use even if the queries are cheap."""
 QUERY_SHARE: Final = 0.005
-"""The analysis may also use this fraction of the CPU time of the recorded queries."""
+"""Each query adds this fraction of its own CPU time to the budget for the analysis."""
 PROMISING_SHARE: Final = 0.08
-"""This replaces `QUERY_SHARE` for the scans of a tenant whose other queries read rollups."""
+"""Replaces `QUERY_SHARE` for the scans of a tenant that already uses rollups.
+
+A scan is a query that reads no rollup.
+"""
 BURST_SECONDS: Final = 0.2
-"""The maximum unused CPU budget that the analysis can accumulate while the gateway is idle."""
+"""The analysis can save up at most this much unused CPU time."""
 _SLICE_SECONDS: Final = 0.1
-"""The CPU time of one round. It bounds the delay of the gateway's next registration."""
+"""The CPU time limit for one round of analysis. A longer round would delay the gateway's next
+registration.
+"""
 MAX_REPORTED: Final = 512
-"""The maximum number of needs in one round of reports."""
+"""The maximum number of needs in one round of reports. A need describes a useful rollup."""
 _MAX_QUEUED: Final = 64
 _MAX_NEED_BYTES: Final = 1000
-"""The maximum length of a need's SQL. It keeps reports and ledgers within one etcd transaction."""
+"""The maximum length of the SQL that describes a needed rollup. With this limit, reports and
+ledgers fit in one etcd transaction.
+"""
 _STALE_SECONDS: Final = 600.0
-"""The age at which reports that the master has not collected are discarded."""
+"""A report is discarded if the master has not collected it within this time."""
 _CACHE: Final = CacheBudget(entries=2048, bytes=2 * 1024 * 1024)
 _CLAUSE: Final = re.compile(
     r"\b(?:filter\s*\(\s*where|(where|limit|offset)|select|group|having|order|qualify)\b",
@@ -59,7 +66,7 @@ class _Run(NamedTuple):
     sql: str
     cpu_ms: float
     rollups: tuple[tuple[DatasetId, str], ...]
-    """The datasets for which the query read rollups, each with `UsedDataset.rollup`."""
+    """The rollups that the query read, as pairs of a dataset and its rollup names."""
 
 
 @dataclass(slots=True)
@@ -69,10 +76,10 @@ class _Queue:
     runs: deque[_Run] = field(default_factory=lambda: deque(maxlen=_MAX_QUEUED))
     count: int = 0
     unpaid_ms: float = 0.0
-    """The CPU time of the queries that have not yet added to the budget for the analysis."""
+    """The CPU time of the queries that have finished since the analysis budget was last updated."""
 
     def take(self) -> tuple[list[_Run], float]:
-        """Empty the queue, and return the sampled queries and the weight of each sample."""
+        """Empty the queue. Return the sampled queries, and how many queries each represents."""
         runs = [self.runs.popleft() for _ in range(len(self.runs))]
         count, self.count = self.count, 0
         return runs, max(1.0, count / max(1, len(runs)))
@@ -81,18 +88,18 @@ class _Queue:
 @dataclass(slots=True)
 class _TenantQueries:
     scans: _Queue = field(default_factory=_Queue)
-    """The queries that read no rollup. They have their own queue, so that a high rate of fast
-    queries cannot displace them.
+    """The queries that read no rollup. They have a separate queue, so that frequent rollup queries
+    cannot push them out of the sample.
     """
     others: _Queue = field(default_factory=_Queue)
     columns: object = None
-    """The dataset columns from which `needs` was computed. It is invalid if they change."""
+    """The dataset columns at the time `needs` was filled. If they change, `needs` is cleared."""
     needs: BoundedCache[Hashable, tuple[FoundNeed, ...]] = field(
         default_factory=lambda: BoundedCache(_CACHE)
     )
 
     def take_earned_seconds(self) -> float:
-        """Return the CPU time for the analysis that queries have earned since the last call."""
+        """Return the CPU seconds added to the analysis budget since the last call."""
         share = PROMISING_SHARE if self.others.unpaid_ms else QUERY_SHARE
         earned_ms = share * self.scans.unpaid_ms + QUERY_SHARE * self.others.unpaid_ms
         self.scans.unpaid_ms = self.others.unpaid_ms = 0.0
@@ -101,16 +108,19 @@ class _TenantQueries:
 
 @dataclass(slots=True)
 class _Sample:
-    """The statements from one queue whose needs were not cached, grouped by `need_key`."""
+    """The sampled statements of one queue that were not found in the cache.
+
+    These statements must be analyzed. They are grouped by `need_key`.
+    """
 
     weight: float
-    """The number of executed queries that each query in the sample stands for."""
+    """Each query in the sample represents this many executed queries."""
     waiting: list[tuple[Hashable, list[_Run]]] = field(default_factory=list)
     analyzed: list[tuple[tuple[FoundNeed, ...], list[_Run]]] = field(default_factory=list)
 
 
 class NeedCounter:
-    """Counts which rollups the queries of one gateway need.
+    """Counts how often each rollup would have helped this gateway's queries.
 
     Any thread may call `ran`. Only one thread may call `report`.
     """
@@ -141,7 +151,7 @@ class NeedCounter:
         routing: Callable[[], RoutingTable],
         send: Callable[[list[NeedsReport]], None],
     ) -> None:
-        """Analyze the recorded queries and report their needs by calling `send`, if there are any.
+        """Analyze the recorded queries, and pass any needed rollups to `send`.
 
         `now` is the monotonic time in seconds. No queries are analyzed until the master has
         accepted the previous reports.
@@ -161,7 +171,7 @@ class NeedCounter:
         self._counts, self._read = {}, {}
 
     def _analyze(self, now: float, routing: Callable[[], RoutingTable]) -> None:
-        """Count the needs of the queued queries. Tenants take turns until the time is used up."""
+        """Find the rollups that queued queries need. Tenants take turns until time runs out."""
         elapsed = now - self._credited_at
         earned = sum(queries.take_earned_seconds() for _, queries in self._tenants.items())
         earned = min(elapsed * CPU_SHARE, elapsed * IDLE_SHARE + earned)
@@ -191,9 +201,10 @@ class NeedCounter:
         routing: RoutingTable,
         samples: list[_Sample],
     ) -> Iterator[bool]:
-        """Find the needs of one tenant's queries, and yield True after each expensive step.
+        """Find the rollups that one tenant's queries need. Yield True after each expensive step.
 
-        Queries whose needs are cached are counted at once. The others are added to `samples`.
+        A query with a cached analysis is counted immediately. The other queries are added to
+        `samples`.
         """
         columns = [(route.dataset_id, route.columns) for route in routing.datasets_of(tenant)]
         if columns != queries.columns:
@@ -211,7 +222,7 @@ class NeedCounter:
                 yield True
 
     def _sample(self, queue: _Queue, queries: _TenantQueries) -> _Sample:
-        """Empty `queue`, count the queries whose needs are cached, and return the others."""
+        """Empty `queue`. Count the queries that have a cached analysis, and return the others."""
         runs, weight = queue.take()
         groups: dict[Hashable, list[_Run]] = {}
         for run in runs:
@@ -230,7 +241,7 @@ class NeedCounter:
         return sample
 
     def _extrapolate(self, sample: _Sample) -> None:
-        """Count the analyzed queries. They share the CPU time of those that were left out."""
+        """Count the analyzed queries, and scale up their counts to cover the skipped queries."""
         left_out_ms = sum(_cpu_ms(group) for _, group in sample.waiting)
         for needs, group in sample.analyzed:
             factor = 1 + left_out_ms / len(sample.analyzed) / _cpu_ms(group)
@@ -267,10 +278,10 @@ class NeedCounter:
 
 
 def need_key(sql: str) -> Hashable:
-    """Return a key that is equal for statements that need the same rollups.
+    """Return a key for `sql`. Statements with equal keys need the same rollups.
 
-    The key ignores the literals in WHERE and LIMIT clauses. It includes all other literals, because
-    they can be part of a measure or give the width of a time bucket.
+    The key ignores the literals in WHERE and LIMIT clauses. Other literals are part of the key,
+    because they can affect a measure or the width of a time bucket.
     """
     form = DUCKDB.form(sql)
     kept, is_ignored = [], False

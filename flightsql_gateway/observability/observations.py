@@ -34,7 +34,7 @@ class Tracer(Protocol):
     """Exports traces of queries; see `tracing.QueryTracer`."""
 
     def record(self, receipt: Receipt, traceparent: str, text: str, started: float) -> str:
-        """Export the spans of a query if it is sampled, and return its trace ID or ""."""
+        """Export a query's spans and return its trace ID. Return "" if it is not sampled."""
 
     def close(self) -> None: ...
 
@@ -50,7 +50,7 @@ class Observations:
         self.savings: Final = RollupSavings(tenants)
         self.tracer: Tracer | None = None
         self.log: Callable[[Principal, Receipt, str], None] | None = None
-        """Receives each receipt with the complete text of its statement."""
+        """A callback that receives each receipt and the complete text of the statement."""
         self._observers = observers
         self._pending: deque[tuple[Principal, Callable[[], Receipt], str]] = deque()
         self._flushing = threading.Lock()
@@ -64,7 +64,7 @@ class Observations:
         self._started.add(weakref.ref(query, self._started.discard))
 
     def running(self) -> list[QuerySample]:
-        """Return the queries that are queued, executing or being read by their clients."""
+        """Return the queries that are queued, are executing or are sending their results."""
         alive = (reference() for reference in self._started.copy())
         return [sample for query in alive if query and (sample := query.sample())]
 
@@ -72,7 +72,7 @@ class Observations:
         """Queue a finished query for delivery to the observers.
 
         `receipt` is a function that builds the query's receipt. `flush` calls it once. `text` is
-        the complete statement, of which the receipt may have only the start.
+        the complete statement. The receipt's own copy of the statement can be truncated.
         """
         self._pending.append((principal, receipt, text))
         if len(self._pending) > _MAX_PENDING:  # The background thread is falling behind.
@@ -100,7 +100,7 @@ class Observations:
     def flush(self) -> None:
         """Deliver all pending receipts to the observers.
 
-        This runs periodically, and must also be called before reading an observer's state.
+        This method is called periodically. Also call it before reading an observer's state.
         """
         if not self._pending:
             with self._flushing:  # Another thread may still be delivering the last receipt.

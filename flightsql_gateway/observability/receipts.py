@@ -1,4 +1,4 @@
-"""Receipts, which describe how each query ran. The most recent are retained per tenant."""
+"""Receipts, which describe how each query ran. Each tenant's latest receipts are kept."""
 
 from __future__ import annotations
 
@@ -167,7 +167,7 @@ class Receipt:
     saved_cpu_ms: float = 0.0
     """For a cache hit, the CPU time that computing the result originally took."""
     rollup_saved_cpu_ms: float = 0.0
-    """For a query that read a rollup, an estimate of the additional CPU time that a scan takes.
+    """An estimate of the CPU time that the query saved by reading a rollup instead of scanning.
 
     It is 0 if no comparable scan was measured. Only the full receipt is certain to include it.
     """
@@ -177,7 +177,7 @@ class Receipt:
     """The name that the client set in the `x-accel-request` header, or empty."""
 
     def redacted(self) -> Receipt:
-        """Return the receipt for a restricted user, which has nothing that hidden data affects."""
+        """Return a copy for a restricted user. Values that depend on hidden data are removed."""
         return Receipt(
             query_id=self.query_id,
             tenant=self.tenant,
@@ -217,7 +217,7 @@ class Receipt:
 
 @dataclass(frozen=True, slots=True)
 class FallbackNote:
-    """Which fallback engine ran a query, why, and whether it read the served snapshot."""
+    """Describes a query's use of a fallback engine: the engine, the reason and the snapshot."""
 
     reason: FallbackReason
     because: str
@@ -234,7 +234,7 @@ class Receipts:
     ) -> None:
         """Create an empty collection.
 
-        `flush` is called before each lookup, and must add the receipts that are still pending.
+        `flush` is called before each lookup. It must add any pending receipts.
         """
         self._flush = flush
         self._recent = TenantLocal(tenants, lambda _: deque[Receipt](maxlen=_MAX_RECEIPTS))
@@ -263,7 +263,7 @@ class Receipts:
         return tuple(islice(matching, max(count, 0)))
 
     def named(self, tenant: TenantId, user: str, request: str) -> Receipt | None:
-        """Return the receipt of the user's latest query that has the given request name.
+        """Find the user's latest query named `request`, and return its receipt.
 
         Clients set this name in the `x-accel-request` header. Return None if there is no such
         receipt.

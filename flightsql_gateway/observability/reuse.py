@@ -1,4 +1,4 @@
-"""Counts how many of each tenant's recent queries were served by the result cache or a rollup."""
+"""Counts each tenant's recent queries that used the result cache or a rollup."""
 
 from __future__ import annotations
 
@@ -14,14 +14,16 @@ from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 CacheUsage = Callable[[TenantId], tuple[int, int, int]]
-"""Returns the number of entries, the size and the budget of a tenant's result cache."""
+"""A function that describes a tenant's result cache. It returns the number of entries, the size and
+the budget.
+"""
 
 _MAX_TENANTS: Final = 32
 _SAVED: Final = "saved_cpu_ms"
 _ROLLUP_SAVED: Final = "rollup_saved_cpu_ms"
 
 _Minute = defaultdict[str, float]
-"""The number of queries for each value of `Receipt.reuse`, and the CPU time that they saved."""
+"""One minute's totals: the number of queries for each kind of reuse, and the CPU time saved."""
 
 
 class RecentReuse:
@@ -39,7 +41,7 @@ class RecentReuse:
         self._minutes = TenantLocal[dict[int, _Minute]](tenants, lambda _: {})
 
     def add(self, receipt: Receipt) -> None:
-        """Count a receipt's query `repeats` times, if the query read a dataset and succeeded."""
+        """Count the queries that a receipt represents, if they read a dataset and succeeded."""
         if not receipt.reuse or receipt.outcome != "OK":
             return
         with self._lock:
@@ -53,7 +55,10 @@ class RecentReuse:
             minutes[now][_ROLLUP_SAVED] += receipt.rollup_saved_cpu_ms
 
     def current(self) -> tuple[TenantReuse, ...]:
-        """Return the statistics of the busiest tenants with recent queries or cached results."""
+        """Return the statistics of the busiest tenants.
+
+        Tenants that have neither recent queries nor cached results are omitted.
+        """
         rows = (self._of(tenant, minutes) for tenant, minutes in self._minutes.items())
         active = (row for row in rows if row.queries or row.cache_entries)
         return tuple(sorted(active, key=lambda row: -row.queries)[:_MAX_TENANTS])

@@ -1,6 +1,7 @@
 """Estimates the CPU time that a query saved by reading a rollup.
 
-The scan that a rollup replaces is not run, so its cost is extrapolated from scans that were.
+A query that reads a rollup does not scan the dataset. The cost of the avoided scan is estimated
+from the scans that other queries ran.
 """
 
 from __future__ import annotations
@@ -19,22 +20,25 @@ _LITERAL: Final = re.compile(r"'[^']*'|[0-9]+")
 
 
 _Rates = BoundedCache[int, tuple[float, ...]]
-"""The CPU time per row of a tenant's latest scans, by a hash of their statement or datasets."""
+"""The CPU time per row of a tenant's latest scans.
+
+Each scan is stored under two keys: a hash of its statement and a hash of its datasets.
+"""
 
 
 class RollupSavings:
-    """Learns the cost of scans, and compares rollup queries with it. Not thread-safe."""
+    """Estimates how much CPU time rollups save, compared with measured scans. Not thread-safe."""
 
     def __init__(self, tenants: TenantStates | None = None) -> None:
         self._tenants = TenantLocal(tenants, lambda _: _Rates(_BUDGET))
 
     def ran(self, plan: QueryPlan, cpu_ms: float) -> float:
-        """Record a completed query, and return the CPU time in milliseconds that rollups saved.
+        """Record a completed query, and return how many CPU milliseconds it saved by using rollups.
 
-        The cost of a scan is the number of rows in the query's shards times a median CPU time per
-        row. The median is that of the latest scans that differ from the query only in literals. If
-        there are none, it is that of the latest aggregating scans of the same datasets. If there
-        are none of these either, the result is 0.
+        The estimated cost of a scan is the number of rows in the query's shards times a cost per
+        row. The cost per row is the median of recent scans for the same statement, ignoring
+        literals. If there are no such scans, other aggregations on the same datasets are used. If
+        there are none of those either, the result is 0.
         """
         is_rollup = any(used.rollup for used in plan.datasets)
         if not is_rollup and not _is_comparable(plan):

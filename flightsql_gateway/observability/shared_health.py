@@ -1,6 +1,6 @@
 """The health checks and metrics of all gateway processes that share one HTTP port.
 
-The kernel gives a request to any one of the processes, so each process responds for all of them.
+Any of the processes can receive a request, so each process reports on all of them.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from flightsql_gateway.siblings import Siblings
 
 
 def combined_health(own: ProcessHealth, siblings: Siblings) -> ProcessHealth:
-    """Return checks that succeed only if they succeed in every running process.
+    """Combine the health checks of all running processes. A check passes only if all pass it.
 
-    Any of these processes may receive the next connection from a load balancer.
+    Any of these processes could receive the next connection from a load balancer.
     """
 
     def combine(name: str, check: Check) -> Check:
@@ -54,7 +54,10 @@ def combined_metrics(own: CollectorRegistry, siblings: Siblings) -> CollectorReg
 
 
 def share_documents(server: HealthServer, siblings: Siblings) -> None:
-    """Let `server` serve the documents of the other processes, each of which has its own token."""
+    """Make `server` also serve the documents of the other gateway processes.
+
+    Each document still requires its own token.
+    """
     siblings.handle("document", server.find_document)
     server.find_elsewhere = lambda path, authorization: next(
         (found for _, found in siblings.ask("document", path, authorization) if found), None

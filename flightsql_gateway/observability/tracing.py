@@ -1,7 +1,8 @@
 """Exports OpenTelemetry traces of queries. This module is imported only if tracing is enabled.
 
 Spans are built from a query's receipt after the query has finished, so tracing does not delay
-results. Executors export nothing themselves: their spans come from the durations that they return.
+results. Executors do not export spans. They return durations, and the gateway turns these into
+spans.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ except ImportError as error:
 _PATH: Final = "/v1/traces"
 _COMMENT: Final = re.compile(r"traceparent ?[=:] ?'?([0-9a-f-]{55})")
 _COMMENT_CHARACTERS: Final = 1000
-"""The length of the start and of the end of a statement in which a comment is found."""
+"""A `traceparent` comment must be within this many characters of a statement's start or end."""
 _MAX_PART_SPANS: Final = 32
 _CLOSE_SECONDS: Final = 2.0
 
@@ -83,7 +84,7 @@ class QueryTracer:
         return provider.get_tracer("accel_dask", __version__)
 
     def record(self, receipt: Receipt, traceparent: str, text: str, started: float) -> str:
-        """Export the spans of a query if it is sampled, and return its trace ID or "".
+        """Export a query's spans and return its trace ID. Return "" if it is not sampled.
 
         Args:
             traceparent: The request's `traceparent` header, or an empty string.
@@ -112,7 +113,7 @@ class QueryTracer:
     def _export(
         self, step: _Step, context: Context, origin_ns: int, limit: float, failure: str = ""
     ) -> trace.Span:
-        """Export `step` and its children. `limit` is the end of the parent step."""
+        """Export `step` and its children. `limit` is the time at which the parent step ends."""
         end = min(step.end, limit)
         span = (self._executor if step.is_in_executor else self._gateway).start_span(
             step.name,
@@ -144,7 +145,7 @@ def _comment_of(text: str) -> str:
 
 
 def _context_of(traceparent: str) -> Context:
-    """Return the client's trace context, which is empty if `traceparent` is missing or invalid."""
+    """Return the client's trace context. It is empty if `traceparent` is missing or invalid."""
     if not traceparent:
         return Context()
     return TraceContextTextMapPropagator().extract({"traceparent": traceparent}, Context())
@@ -183,7 +184,10 @@ def _query_step(receipt: Receipt) -> _Step:
 
 
 def _executor_step(receipt: Receipt, sent: float) -> _Step:
-    """Return the executor's steps. It reports only durations, so they are placed end to end."""
+    """Return the spans for the executor's work.
+
+    The executor reports durations but no start times, so the spans are placed end to end.
+    """
     began = sent + receipt.executor_queue_ms
     gathered = began + receipt.gather_ms
     ended = gathered + receipt.engine_ms

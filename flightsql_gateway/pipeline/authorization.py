@@ -50,15 +50,22 @@ from flightsql_gateway.routing.transactions import Transaction
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 _PROBING_LIMITS: Final = ("max_scan_", "max_gather_")
-"""Limits that a client could lower step by step to measure the size of hidden data."""
+"""The name prefixes of limits that can leak information. A client could lower such a limit until
+its query fails, and so learn the size of hidden data.
+"""
 _MAX_SCHEMAS: Final = 4
-"""The number of versions of a tenant's columns that are cached, for queries on older epochs."""
+"""The number of schema versions to cache for each tenant. Queries on older epochs need the older
+versions.
+"""
 _COLUMN_BYTES: Final = 512
 
 
 @dataclass(frozen=True, slots=True)
 class _KnownForm:
-    """What the stage knows about the statements of one form on one schema."""
+    """Cached facts about a statement form, valid for one schema.
+
+    Statements have the same form if they differ only in their literals.
+    """
 
     fixed: tuple[int, ...]
     """The positions of the literals that cannot be substituted; see `ParsedQuery.fixed`."""
@@ -68,7 +75,7 @@ class _KnownForm:
     claims: frozenset[str]
     mappings: frozenset[str]
     is_plain: bool
-    """Whether the statement reads only datasets to which the user has full access."""
+    """Whether the user has full access to every dataset that the statement reads."""
 
     @classmethod
     def of(cls, parsed: ParsedQuery, schema: Schema) -> _KnownForm:
@@ -86,7 +93,7 @@ class _KnownForm:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Snapshot:
-    """A tenant's schema on all routing tables that agree on the tenant."""
+    """A tenant's cached schema. It is valid until the tenant's routes change."""
 
     table: RoutingTable
     schema: FullSchema
@@ -96,14 +103,17 @@ class _Snapshot:
 
 @dataclass(slots=True)
 class _TenantCaches:
-    """One tenant's caches. No key contains a claim, so they do not grow with the user count."""
+    """The caches of one tenant.
+
+    The keys do not contain users' claims, so the caches do not grow with the number of users.
+    """
 
     schemas: BoundedCache[Hashable, Schema]
     forms: BoundedCache[Hashable, _KnownForm]
     statements: BoundedCache[Hashable, Rewritten]
     full_schemas: list[FullSchema] = field(default_factory=list)
     compiling: threading.Lock = field(default_factory=threading.Lock)
-    """Held while a full schema is built, so that concurrent queries do not repeat that work."""
+    """A lock that prevents concurrent queries from building the same full schema twice."""
     latest: _Snapshot | None = None
     view_names: tuple[TenantAccess, re.Pattern[str]] | None = None
 
@@ -124,12 +134,12 @@ class AuthorizationStage:
     def authorize(
         self, query: Query, table: RoutingTable, is_cancelled: Callable[[], bool]
     ) -> Query:
-        """Return the query that reads only what the user of `query` may see.
+        """Return `query`, rewritten to read only the data that its user is allowed to see.
 
         Raises:
             UnknownTable: If a table does not exist or is not granted to the user.
-            PermissionDenied: If a grant cannot be applied, or the query reads single shards of a
-                table that is not granted in full.
+            PermissionDenied: If a grant cannot be applied, or the query reads individual shards
+                without having full access to their table.
             AccelError: If the gate rejects the statement, or a dataset is not loaded.
         """
         principal = query.principal
@@ -154,7 +164,10 @@ class AuthorizationStage:
             if mapping in wanted and pinned.datasets.get(mapping) is not table.datasets.get(
                 mapping
             ):
-                raise EpochRetired("A row policy must read the latest epoch of a pinned dataset.")
+                raise EpochRetired(
+                    "The query cannot pin an older epoch of a dataset that a row policy reads. "
+                    "Row policies always need the latest epoch. Run the query without that pin."
+                )
         _check_view_versions(known.relations, pins, pinned)
         if principal.is_restricted and options.limits:
             limits = (limit for limit in options.limits if not limit[0].startswith(_PROBING_LIMITS))
@@ -186,8 +199,9 @@ class AuthorizationStage:
     ) -> RoutingTable:
         """Return a routing table with the tables and columns that `principal` sees.
 
-        It is for catalogs and for resolving names, and cannot be used to plan a query. It includes
-        views. Only the datasets to which the user has full access have shards and statistics.
+        The result is meant for catalogs and for resolving names, and cannot be used to plan a
+        query. It includes views. A dataset has shards and statistics only if the user has full
+        access to it.
         """
         tenant = principal.tenant
         table, _ = seen_by(table, tenant, self.own_pins(principal, table, pins), transaction)
@@ -201,10 +215,11 @@ class AuthorizationStage:
         return visible
 
     def view_versions(self, principal: Principal, table: RoutingTable) -> dict[str, int]:
-        """Return a version for each of the user's views that reads a dataset hidden from the user.
+        """Return a version number for each of the user's views that reads a hidden dataset.
 
-        The user cannot pin such a dataset, and pins the view to its version instead. A query on the
-        view then fails after a refresh, rather than silently reading the new epoch.
+        The user cannot pin a hidden dataset to an epoch. Instead, the user pins the view to this
+        version number. After a refresh, queries on the pinned view fail, so they never silently
+        read newer data.
         """
         if not principal.is_restricted:
             return {}
@@ -216,7 +231,7 @@ class AuthorizationStage:
         }
 
     def own_pins(self, principal: Principal, table: RoutingTable, pins: Pins) -> Pins:
-        """Return `pins` without those that name a dataset which the user cannot see."""
+        """Return a copy of `pins` that omits the datasets hidden from the user."""
         if not pins or not principal.is_restricted:
             return pins
         schema = self._schema(principal, self._snapshot(principal.tenant, table).schema)
@@ -320,22 +335,23 @@ class _Parser:
 
 
 def shards_denied(tables: Sequence[str]) -> PermissionDenied:
-    """Return the error for a request that lists or reads single shards of `tables`."""
+    """Return the error for a user who is not allowed to list or read the shards of `tables`."""
     return PermissionDenied(
-        f"The shards of {', '.join(tables)} cannot be read separately, because that requires full "
-        "access to a dataset, and does not work for views. Run the query as a whole instead."
+        f"The shards of {', '.join(tables)} cannot be read separately. Reading individual "
+        "shards requires full access to a dataset, and does not work for views. Run the query "
+        "as a whole instead."
     )
 
 
 def _version_of(view: Relation, table: RoutingTable) -> int:
-    """Return a number that changes when one of the datasets of `view` is refreshed."""
+    """Return a version number for `view`. It changes when a dataset in the view is refreshed."""
     routes = (table.datasets.get(DatasetId(view.id.tenant, name)) for name in sorted(view.datasets))
     epochs = [route and (route.same_rows_as or route.epoch) for route in routes]
     return binascii.crc32(repr(epochs).encode()) + 1
 
 
 def _check_view_versions(relations: Sequence[Relation], pins: Pins, table: RoutingTable) -> None:
-    """Raise `EpochRetired` if `pins` has an outdated version of a view in `relations`."""
+    """Raise `EpochRetired` if any view in `relations` is pinned to an outdated version."""
     views = {folded(view.id.name): view for view in relations if view.is_view} if pins else {}
     for name, version in pins:
         view = views.get(folded(name))
@@ -398,11 +414,13 @@ def _check_unchanged(
     verify: Callable[[QueryPlan], None] | None,
     plan: QueryPlan,
 ) -> None:
-    """Raise an error unless `plan` has the columns that the rewrite and translation assumed."""
+    """Raise an error if a table's columns changed between the query's rewrite and `plan`."""
     named = {name for one in relations for name in (*one.datasets, *one.mappings)}
     for route in plan.routes:
         if route.dataset_id.name not in named:
-            raise InvariantViolated("A query reads a dataset that was not authorized.")
+            raise InvariantViolated(
+                "A query reads a dataset that was not authorized. This is a bug."
+            )
         before = assumed.get(route.dataset_id.name) or ()
         if route.columns != before and _signature(route.columns) != _signature(before):
             raise StaleEpoch("The columns of a table have just changed. Run the query again.")

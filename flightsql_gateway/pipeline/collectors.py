@@ -1,4 +1,4 @@
-"""Prometheus collectors that read the state of admission, result caches and fallback engines."""
+"""Prometheus collectors for admission control, result caches and fallback engines."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _CACHE_GAUGES: Final = {
     "bytes": "Size of the tenant's result cache",
     "budget_bytes": "Maximum size of the tenant's result cache",
 }
-"""The gauges of a result cache, in the order of the fields of `Usage`."""
+"""The gauges of a result cache. Their order matches the fields of `Usage`."""
 
 
 class SlotCollector(Collector):
@@ -75,7 +75,7 @@ class ResultCacheCollector(Collector):
 
 
 class UpkeepCollector(Collector):
-    """A Prometheus collector for the outcomes of warming and verification."""
+    """A Prometheus collector for the outcomes of cache warming and result verification."""
 
     def __init__(self, warmer: Warmer, verifier: Verifier) -> None:
         self._warmer = warmer

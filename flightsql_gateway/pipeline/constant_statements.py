@@ -1,7 +1,8 @@
 """Constant queries such as `SELECT 1` and `SELECT version()`, which tools use as health checks.
 
 The gateway evaluates them itself, with the column names and types that DuckDB would return. Clients
-can therefore connect to a tenant without data, and a pool's health check never waits for a slot.
+can therefore connect to a tenant without data, and a connection pool's health check never waits for
+a slot.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ _PLAIN: Final[dict[str, _Constant]] = {
 }
 """The SQL functions that can be called without parentheses, such as `current_date`.
 
-DuckDB names the result column after the function as it is spelled in the query.
+The result column is named after the function, with the spelling used in the query.
 """
 
 
@@ -132,7 +133,7 @@ def _constants(sql: str) -> tuple[_Constant, ...] | None:
 def _constant(projection: exp.Expr, parsed: ParsedQuery) -> _Constant | None:
     """Evaluate one item of a SELECT list.
 
-    Return None if the gateway cannot compute exactly the result that DuckDB would return.
+    Return None if the gateway's result could differ from DuckDB's.
     """
     node = projection.this if isinstance(projection, exp.Alias) else projection
     span = SplicedText(parsed, ()).span(node)

@@ -73,9 +73,9 @@ class Descriptions:
     ) -> tuple[QueryPlan, pa.Schema]:
         """Return the plan of `query` and the schema of its result.
 
-        If the query has no parameter values, NULL is used for each parameter, and the schema is
-        cached. Two queries share a cached schema if they read the same epochs and differ only in
-        their literals.
+        If the query has no parameter values, each parameter is taken to be NULL. In that case, the
+        schema is cached. Two queries share a cached schema if they read the same epochs and differ
+        only in their literals.
 
         Raises:
             AccelError: In the same cases as `Pipeline.run`.

@@ -20,7 +20,7 @@ from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
 
 _SPACE: Final = r"(?>\s|--[^\n]*(?:\n|$)|/\*.*?\*/)*+"
-"""Matches spaces and comments. Backtracking would take time exponential in their number."""
+"""Matches spaces and comments. It avoids backtracking, which could take exponential time."""
 _EXPLAIN: Final = re.compile(rf"{_SPACE}EXPLAIN\b{_SPACE}(ANALYZE\b)?", re.IGNORECASE | re.DOTALL)
 
 
@@ -31,7 +31,7 @@ def evaluate_locally(
     results: ResultCache,
     is_cancelled: Callable[[], bool],
 ) -> LocalStream | None:
-    """Return the result of `query`, or None if the gateway cannot evaluate it itself.
+    """Evaluate `query` in the gateway and return the result, or None if that is not possible.
 
     Raises:
         AccelError: If the statement after EXPLAIN cannot be planned.
@@ -77,7 +77,7 @@ def explanation(query: Query, plan: QueryPlan, results: ResultCache) -> str:
 
 
 def explained(sql: str) -> str | None:
-    """Return the statement after EXPLAIN, or None if `sql` is not an EXPLAIN statement.
+    """Return the statement that follows the EXPLAIN keyword, or None if there is no EXPLAIN.
 
     Raises:
         UnsupportedQuery: If `sql` is EXPLAIN ANALYZE.

@@ -68,14 +68,14 @@ class PipelineParts:
     """The capacity of the caches of one tenant."""
     caches_results: bool
     compile_share: float
-    """The fraction of time that one tenant may spend compiling large statements; see `Turns`."""
+    """The fraction of time that one tenant can spend compiling large statements; see `Turns`."""
     warm_seconds: float
-    """The time limit for warming a tenant's result cache after its routes change.
+    """The time limit for warming a tenant's result cache after the tenant's routes change.
 
     The tenant's queries use the old routes until warming ends.
     """
     verify_share: float
-    """The fraction of one core that may be spent on verifying reused results."""
+    """The fraction of one core that is available for verifying reused results."""
 
 
 class Pipeline:
@@ -83,7 +83,8 @@ class Pipeline:
 
     A statement runs on the caller's thread from start to finish. In every method, `is_cancelled`
     reports whether the client has canceled the statement or disconnected. If a statement fails with
-    an AccelError, a receipt is written with the SQL text that the client sent.
+    an AccelError, the pipeline writes a receipt. The receipt contains the client's original SQL
+    text.
     """
 
     def __init__(self, parts: PipelineParts) -> None:
@@ -124,9 +125,9 @@ class Pipeline:
     def run(self, request: Request[Any] | Query, is_cancelled: Callable[[], bool]) -> QueryResult:
         """Run a statement until its first batch is available, and return the result.
 
-        The caller must close the result. `request` can also be a query that `translate` has
-        returned. This is useful for protocols that send the result columns before they run the
-        statement.
+        The caller must close the result. `request` can also be a query from `translate`. Some
+        protocols call `translate` first, because they must describe the result columns before the
+        statement runs.
 
         Raises:
             AccelError: If the statement is rejected or fails. The class says whether to retry.
@@ -159,8 +160,8 @@ class Pipeline:
     def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
         """Translate a request without running it.
 
-        Return the query in DuckDB's SQL, and the result columns as the client's dialect describes
-        them.
+        Return two values: the query in DuckDB's SQL, and a description of the result columns in the
+        client's dialect.
 
         Raises:
             AccelError: If the statement is invalid or not supported.
@@ -173,7 +174,7 @@ class Pipeline:
             raise
 
     def count_step(self, principal: Principal) -> None:
-        """Count the parsing or translation of a statement against its user's rate limit.
+        """Count one parsing or translation step against the user's rate limit.
 
         Raises:
             ResourceExhausted: If the user exceeds the limit; see `STEPS_PER_STATEMENT`.
@@ -192,7 +193,7 @@ class Pipeline:
         return self.translation.with_clock(authorized, is_cancelled)
 
     def prepare(self, request: Request[Any], is_cancelled: Callable[[], bool]) -> Query:
-        """Translate and authorize a request that is going to be planned but not run.
+        """Translate and authorize a request that will only be planned, not run.
 
         Raises:
             AccelError: If the statement is invalid or not supported.
@@ -266,7 +267,7 @@ class Pipeline:
     # The stages of `run`
 
     def _start(self, query: Query, is_cancelled: Callable[[], bool]) -> RunningQuery:
-        """Start tracking a query: create the record for its receipt and set its deadline."""
+        """Start tracking a query. This creates the query's record and sets the deadline."""
         record = QueryRecord(query, self._parts.observations)
         try:
             table = self.routing.current()
@@ -284,7 +285,7 @@ class Pipeline:
         running.record.queue_ms = running.slot.queue_ms
 
     def _execute(self, running: RunningQuery, plan: QueryPlan | None) -> BatchStream:
-        """Run the plan on an executor, and plan again if the executors or epochs change."""
+        """Run the plan on an executor. Make a new plan if the executors or epochs change."""
         query, record = running.query, running.record
         order = Order(
             query_id=record.query_id,

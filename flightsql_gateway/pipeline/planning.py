@@ -58,10 +58,10 @@ class Planner:
         self._caches = TenantLocal(tenants, lambda _: PlanCache(budget))
 
     def plan_before_admission(self, running: RunningQuery) -> QueryPlan | None:
-        """Plan the query before it waits for a slot, so that invalid queries fail immediately.
+        """Plan the query before it waits for a slot, so that an invalid query fails immediately.
 
-        Return None if the query is valid but no executor is available yet. It is then planned
-        later.
+        Return None if the query is valid but no executor is available yet. In that case, the query
+        is planned later.
 
         Raises:
             QueryError, NotResident: If waiting cannot make the query succeed.
@@ -159,9 +159,9 @@ class Planner:
     ) -> QueryPlan:
         """Plan a background query with the routing table `table`.
 
-        The shard read counts and the tenant's plan cache are not changed. If `cache` is given, the
-        plan is looked up and stored there. In that case `avoid` is ignored, and the plan may read
-        any rollup.
+        The shard read counts and the tenant's plan cache are not changed. If `cache` is given, it
+        is used instead of the tenant's plan cache. In that case, `avoid` is ignored and the plan
+        can read any rollup.
 
         Raises:
             AccelError: If the query cannot be planned.
@@ -175,7 +175,7 @@ class Planner:
         )
 
     def draft_cache(self, tenant: TenantId) -> PlanCache:
-        """Return an empty plan cache for `tenant`, to fill before the routing table changes."""
+        """Return an empty plan cache for `tenant`. The caller fills it and passes it to `adopt`."""
         return self._caches[tenant].draft()
 
     def adopt(self, tenant: TenantId, draft: PlanCache) -> None:
@@ -187,7 +187,7 @@ class Planner:
             cache.adopt(draft)
 
     def check(self, query: Query, is_cancelled: Callable[[], bool] = _never) -> None:
-        """Validate `query` as far as possible without considering which executors are available.
+        """Validate `query`, regardless of whether any executor is available to run it.
 
         Raises:
             QueryError: If the gate rejects the query, or it names an unknown table.
@@ -223,10 +223,10 @@ class Planner:
     def lineage(
         self, query: Query, table: RoutingTable, is_cancelled: Callable[[], bool]
     ) -> Lineage:
-        """Return the lineage of `query`, which maps its result columns to columns of `table`.
+        """Return the lineage of `query`: the source columns behind each result column.
 
-        `table` must have only what the user sees. The lineage is empty if the planner does not
-        handle the statement, as with SHOW.
+        The routing table `table` must contain only what the user is allowed to see. The lineage is
+        empty for statements that are not planned, such as SHOW.
         """
         try:
             with self._turns.of(query.principal.tenant, is_cancelled, len(query.sql)):
@@ -237,8 +237,13 @@ class Planner:
     def _authorized_context(self, query: Query, table: RoutingTable | None = None) -> PlanContext:
         if query.principal.is_restricted and query.authorization is None:
             if flavor_of(query) is not None:
-                raise UnsupportedQuery("A catalog query has no plan. Send it as a statement.")
-            raise InvariantViolated("A restricted user's query reached the planner unauthorized.")
+                raise UnsupportedQuery(
+                    "A catalog query has no plan. Run it as an ordinary statement instead."
+                )
+            raise InvariantViolated(
+                "A restricted user's query reached the planner without being authorized. This "
+                "is a bug."
+            )
         return self._context(query.principal, query.options.limits, table)
 
     def _context(

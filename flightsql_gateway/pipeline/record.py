@@ -27,7 +27,7 @@ from flightsql_gateway.pipeline.redaction import redact
 from flightsql_gateway.pipeline.requests.query import Query
 
 _MAX_SUMMARY_REASON: Final = 500
-"""The maximum length of the `reason` field in the short receipt that is sent with a result."""
+"""The maximum length of `reason` in a short receipt. Each result comes with a short receipt."""
 _LIMITS: Final = (
     "deadline_ms", "client_idle_ms", "max_cpu_ms", "max_result_rows", "max_result_bytes",
     "max_scan_rows", "max_scan_bytes", "max_cold_scan_bytes", "max_gather_rows", "max_gather_bytes",
@@ -136,7 +136,7 @@ class QueryRecord:
 
     @property
     def summary(self) -> Receipt | None:
-        """The short receipt that is sent with a result, or None until the query has finished.
+        """The short receipt, which accompanies a result. None until the query has finished.
 
         It omits the SQL text. It includes the `reason` field only if a fallback engine was used.
         """
@@ -147,7 +147,7 @@ class QueryRecord:
         return summary.redacted() if self.query.principal.is_restricted else summary
 
     def _observe(self) -> Receipt:
-        """Add the query's shard reads to the heat counts, and return its full receipt."""
+        """Count the query's shard reads, and return the query's full receipt."""
         stream = self.stream
         # A fallback plan lists no shards, so count the shards of the in-memory plan instead.
         plan = stream.plan if stream and not self.fallback else self.plan
@@ -180,9 +180,9 @@ class QueryRecord:
         return "; ".join((*reasons, self.note) if self.note else reasons)
 
     def _reuse(self, plan: QueryPlan | None) -> dict[str, Any]:
-        """Return the receipt fields about reuse of cached results and rollups.
+        """Return the receipt fields that describe the use of the result cache and rollups.
 
-        The fields include the reason if nothing was reused.
+        If neither was used, one of the fields explains why.
         """
         if self.saved_cpu_ms is not None:
             return {"reuse": "hit", "saved_cpu_ms": round(self.saved_cpu_ms, 3)}
@@ -298,7 +298,7 @@ def _route(
     measured: Measured | None,
     fallback: FallbackNote | None,
 ) -> str:
-    """Return the `route` field of the receipt, such as `hot` or `cold`.
+    """Return the value of the receipt's `route` field, such as `hot` or `cold`.
 
     Return an empty string if the query ran on neither an executor nor a fallback engine.
     """

@@ -1,4 +1,4 @@
-"""Removes the details of hidden data from the errors that a restricted user receives."""
+"""Rewrites the error messages for a restricted user, so that they do not reveal hidden data."""
 
 from __future__ import annotations
 
@@ -13,16 +13,17 @@ _PUBLIC: Final = frozenset([
     errors.DeadlineExceeded, errors.QueryCancelled, errors.Unauthenticated, errors.PermissionDenied,
     errors.ResourceExhausted, errors.GatewayShuttingDown,
 ])  # fmt: skip
-"""The errors whose messages describe only the statement, its visible rows and its limits.
+"""The errors that are shown in full to a restricted user.
 
-The other messages may quote row counts, shards, files or the names of hidden datasets.
+Their messages describe only the statement, its visible rows and its limits. The messages of other
+errors can quote row counts, shards, files or the names of hidden datasets.
 """
 
 
 def redact(error: AccelError, *, has_tried_fallback: bool) -> None:
-    """Replace the message of `error` with a description of its class, unless it is public.
+    """Replace the message of `error` with a generic one if it could reveal hidden data.
 
-    The error of a query that tried a fallback engine quotes both attempts, and is never public.
+    The message is always replaced if the query tried a fallback engine.
     """
     if type(error) in _PUBLIC and not has_tried_fallback:
         return

@@ -15,7 +15,7 @@ from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
 LARGE_BATCH_BYTES: Final = 256 * 1024
-"""The size from which a batch counts as large.
+"""A batch of at least this size counts as large.
 
 Before the gateway sends a large batch, it briefly waits for other tenants' short queries.
 """
@@ -91,7 +91,7 @@ class QueryResult:
             yield batch
 
     def _cause_of(self, error: BaseException) -> BaseException:
-        """Return the error to report for a failed read.
+        """Return the error to report when a read has failed with `error`.
 
         If the query was canceled or timed out, return the cancellation or timeout error. Otherwise
         return `error`.

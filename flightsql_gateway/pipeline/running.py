@@ -25,9 +25,9 @@ from flightsql_gateway.pipeline.result_cache.streams import ReadAheadStream
 class RunningQuery:
     """The state that the pipeline's stages share while they run one query.
 
-    Use this class as a context manager. When the query ends, its resources must be released and its
-    receipt written. If a stage raises an error, this happens on leaving the `with` block. If all
-    stages succeed, it happens when the `QueryResult` is closed.
+    Use this class as a context manager. It releases the query's resources and writes the receipt
+    when the query ends. A failed query ends when the `with` block exits. A successful query ends
+    when its `QueryResult` is closed.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class RunningQuery:
         )
 
     def continue_with(self, query: Query) -> Query:
-        """Replace the query with its authorized form, and return that."""
+        """Replace the query with its authorized form, and return the authorized query."""
         self.query = self.record.query = query
         return query
 
@@ -73,7 +73,7 @@ class RunningQuery:
         return False
 
     def mark_untypical(self) -> None:
-        """Exclude the query's duration from the prediction of later queries' waits for a slot."""
+        """Do not use this query's duration to predict how long later queries will wait."""
         if self.slot is not None:
             self.slot.is_typical = False
 
@@ -105,7 +105,7 @@ class RunningQuery:
         return stream
 
     def switch_to_fallback(self) -> None:
-        """Release the query's slot, and replace its deadline with the fallback deadline.
+        """Release the query's slot, and switch to the deadline for fallback queries.
 
         If the client set a deadline, that deadline is not extended.
         """
@@ -123,7 +123,7 @@ class RunningQuery:
         )
 
     def result(self, stream: BatchStream) -> QueryResult:
-        """Wrap `stream` in a `QueryResult`, which takes over the query's slot and deadline.
+        """Wrap `stream` in a `QueryResult`. The result then owns the query's slot and deadline.
 
         Raises:
             RoutingError: If a dataset's columns changed between translation and execution.
@@ -157,7 +157,7 @@ class RunningQuery:
 
 
 def client_limit(tenant: TenantId, quota: Quota) -> ClientLimit:
-    """Return how long a client of `tenant` may leave a result unread."""
+    """Return the time limit for a client of `tenant` to read the next batch."""
     return ClientLimit(
         quota.client_idle_ms / 1000,
         f"The client did not read the result for {quota.client_idle_ms} ms, which is the limit "

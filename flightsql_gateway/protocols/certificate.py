@@ -12,10 +12,10 @@ from accel_dask.system.reloading import watch_tls
 
 
 class GatewayCertificate:
-    """The files `gateway.tls_cert_file` and `tls_key_file`, which are watched until `close`.
+    """Loads the gateway's TLS certificate and key, and watches their files for changes.
 
-    Flight SQL can fail to switch to files that the other protocols accept. Its certificate is
-    therefore watched separately, so that `status` shows the one that is really in use.
+    Flight SQL can fail to switch to a new certificate even when the other protocols succeed. It
+    therefore has its own watcher, and `status` shows which certificate is really in use.
     """
 
     def __init__(self, settings: GatewaySettings) -> None:
@@ -23,9 +23,12 @@ class GatewayCertificate:
         self.context: ssl.SSLContext | None = None
         """The context for new PostgreSQL and MySQL connections, or None if TLS is not used."""
         self.for_flight = Pem()
-        """The first certificate and key for Flight SQL. They are empty if TLS is not used."""
+        """The certificate and key with which Flight SQL starts. Empty if TLS is not used."""
         self.use_in_flight: Callable[[Pem], None] | None = None
-        """Switches the Flight SQL server to a later certificate. It is set once it runs."""
+        """A function that switches the Flight SQL server to a new certificate.
+
+        It is None until that server has started.
+        """
         files = TlsFiles(cert_file=settings.tls_cert_file, key_file=settings.tls_key_file)
         if files.key_file and not files.cert_file:
             raise ConfigError("gateway.tls_key_file is set, so tls_cert_file must be set too.")
@@ -50,4 +53,7 @@ class GatewayCertificate:
         elif self.use_in_flight is not None:
             self.use_in_flight(pem)
         else:
-            raise ConfigError("The gateway is still starting, and will use the files afterward.")
+            raise ConfigError(
+                "The gateway is still starting. It will load the new certificate once it has "
+                "started."
+            )

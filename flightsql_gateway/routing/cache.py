@@ -1,4 +1,4 @@
-"""Caches the current routing table, which a watch on the metastore keeps up to date."""
+"""Caches the current routing table, and keeps it up to date by watching the metastore."""
 
 from __future__ import annotations
 
@@ -37,13 +37,16 @@ _RETRY: Final = "Retry when the metastore is available, or use another gateway."
 
 
 class HostReports(Protocol):
-    """The results of probes, which show whether a table is current during a metastore outage."""
+    """The results of probing the hosts.
+
+    During a metastore outage, these results show whether the routing table is still current.
+    """
 
     def last_change(self) -> int:
-        """Return the revision of the latest change that gateways must not miss."""
+        """Return the revision of the latest change that every gateway is required to apply."""
 
     def is_isolated(self) -> bool:
-        """Return whether there are executors, and none of them responds."""
+        """Return True if executors exist but none of them responds."""
 
 
 class RoutingCache:
@@ -67,12 +70,12 @@ class RoutingCache:
         """Create the cache.
 
         `on_applied` is called with each new cluster view, after queries have switched to that view.
-        Some tenants may switch later, because their new routes are deferred; see `deferred`.
-        `on_deferral_end` is called whenever such a tenant switches. `may_be_unregistered` returns
-        whether the gateway's lease may have expired.
+        A tenant with deferred routes switches later; see `deferred`. `on_deferral_end` is called
+        whenever such a tenant switches. `may_be_unregistered` returns whether the gateway's lease
+        might have expired.
         """
         self.preparation: Preparation | None = None
-        """The task that prepares for new routes while they are deferred.
+        """The work to do before a tenant switches to new routes, such as cache warming.
 
         If it is None, route changes are never deferred.
         """
@@ -80,20 +83,24 @@ class RoutingCache:
         self._hosts = hosts
         self._may_be_unregistered = may_be_unregistered
         self._catching_up_until = 0.0
-        """The time until which a table that has missed a change is rejected after an outage."""
+        """The end of the catch-up period after a metastore outage.
+
+        During this period, queries are rejected if a host knows of a change that the routing table
+        does not have yet.
+        """
         self.unreachable: frozenset[ExecutorId] = frozenset()
         """The executors that queries avoid. Use `avoid` to change the set."""
         self._deferrals: dict[TenantId, Deferral] = {}
         """The current deferrals. The dictionary is replaced, never mutated."""
         self._disabled_here: DisabledRollups = frozenset()
         self._reported: DisabledRollups = frozenset()
-        """The rollups that any gateway has reported as wrong in its metastore record."""
+        """The rollups that are reported as wrong in the metastore record of any gateway."""
         self._frozen_serving_seconds = frozen_serving_seconds
         self._lease_seconds = lease_seconds
         self._on_applied = on_applied
         self._changed = threading.Condition()
         self._building = threading.Lock()
-        """Held while a table is built, so that an older table never replaces a newer one."""
+        """A lock that serializes table builds, so that an old table never replaces a new one."""
         self._applying_since: float | None = None
         self._last_known = LastKnown()
         self._view = ClusterView(0, {})
@@ -132,9 +139,8 @@ class RoutingCache:
     def is_progressing(self) -> bool:
         """Return False if an update of the routing table is hung.
 
-        The gateway must then let its lease expire. The master frees a replaced epoch only after
-        every live gateway has stopped using it, so a hung gateway would keep that epoch in memory
-        indefinitely.
+        The gateway must then let its lease expire. Otherwise, the master would wait forever for
+        this gateway to stop using the old epochs, and could never free them.
         """
         since = self._applying_since
         return since is None or time.monotonic() - since < _HUNG_SECONDS
@@ -169,7 +175,7 @@ class RoutingCache:
         return begun
 
     def _switch(self, view: ClusterView, deferrals: Iterable[Deferral]) -> None:
-        """Route new queries by the latest table, except for the tenants of `deferrals`."""
+        """Switch new queries to the latest table. Tenants in `deferrals` keep their old routes."""
         table, before = self._latest, self._deferrals
         after = {deferral.tenant: deferral for deferral in deferrals}
         for tenant, deferral in after.items():
@@ -189,7 +195,7 @@ class RoutingCache:
     def deferred(self) -> dict[TenantId, Revision]:
         """Return the tenants whose new routes are deferred.
 
-        Each tenant maps to the revision of its old routing table, which is still in use.
+        Each tenant maps to the revision of the routing table that the tenant is still using.
         """
         with self._changed:
             return {tenant: one.table.revision for tenant, one in self._deferrals.items()}
@@ -205,10 +211,10 @@ class RoutingCache:
                 self._switch(self._view, others)
 
     def catch_up(self, tenant: TenantId, pins: Iterable[tuple[str, int]]) -> None:
-        """End the tenant's deferral if a client requests a newer epoch than the old routes have.
+        """End the tenant's deferral if a client requests an epoch that only the new routes have.
 
-        `pins` lists the requested epochs by dataset name. The client may have seen the newer epoch
-        on another gateway, or in the metastore.
+        `pins` lists the requested epochs by dataset name. The client might have seen the newer
+        epoch on another gateway, or in the metastore.
         """
         if (deferral := self._deferrals.get(tenant)) is not None:
             routes = deferral.table.datasets.of(tenant).items()
@@ -235,9 +241,9 @@ class RoutingCache:
             self._route_by(self._view, self._last_known.lost())
 
     def avoid(self, unreachable: frozenset[ExecutorId]) -> None:
-        """Route queries around the `unreachable` executors, instead of those of the previous call.
+        """Route queries around the executors in `unreachable`. The set replaces the previous one.
 
-        The affected routes change, so the plans that were cached for them are no longer used.
+        Cached plans for the affected routes are no longer used.
         """
         with self._building:
             if unreachable != self.unreachable:
@@ -298,10 +304,11 @@ class RoutingCache:
         return silence > self._lease_seconds / 2 and self._may_be_unregistered()
 
     def _check_changes(self, now: float, silence: float) -> None:
-        """Raise `StoreUnavailable` if the table lacks a change because of an outage.
+        """Raise `StoreUnavailable` if the routing table has missed a change because of an outage.
 
-        Neither a valid lease nor a response from the metastore proves that the table is current.
-        After an outage, both can return seconds before the watch delivers the missed changes.
+        After an outage, the metastore can be reachable for several seconds before its watch
+        delivers the missed changes. A valid lease therefore does not prove that the table is
+        current.
         """
         if self._hosts.last_change() <= self._table.revision:
             self._catching_up_until = 0.0
@@ -319,11 +326,10 @@ class RoutingCache:
         return self._mirror.last_contact
 
     def may_be_outdated(self) -> bool:
-        """Return whether the master may have switched epochs without waiting for this gateway.
+        """Return whether the master might have switched epochs without waiting for this gateway.
 
-        The master stops waiting once the gateway's lease has expired. The lease is renewed long
-        before it expires. This method therefore returns True only if the metastore has been silent
-        for more than half of the lease's duration.
+        The master stops waiting once the gateway's lease has expired. This method returns True only
+        if the metastore has been silent for more than half of the lease's duration.
         """
         return time.monotonic() - self._mirror.last_contact > self._lease_seconds / 2
 
@@ -339,7 +345,7 @@ class RoutingCache:
         return key
 
     def accepted_keys(self) -> tuple[bytes, ...]:
-        """Return the cluster keys whose signatures are valid, starting with the key that signs.
+        """Return the cluster keys that are accepted in signatures. The signing key comes first.
 
         Raises:
             Unauthenticated: If the cluster has no key yet.

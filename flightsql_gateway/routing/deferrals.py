@@ -1,8 +1,8 @@
-"""Decides whether a gateway may keep a tenant's old routes while it prepares for the new ones.
+"""Decides whether a tenant can keep its old routes while the gateway prepares for new ones.
 
 During such a *deferral*, the tenant's queries see its datasets exactly as they were at one earlier
-revision of the metastore. The master already tolerates this, because it keeps a replaced epoch
-until every gateway has reported the switch. Users and quotas are never deferred.
+revision of the metastore. This is safe, because the master keeps a replaced epoch until every
+gateway has reported its switch. Changes to users and quotas are never deferred.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from accel_dask.model.routing import DatasetRoute, FallbackRoute, RoutingTable
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Deferral:
-    """A change of one tenant's routes that queries do not see yet."""
+    """A postponed change to one tenant's routes. Queries do not see the change yet."""
 
     tenant: TenantId
     table: RoutingTable
     """The last table before the change. It supplies the tenant's routes until the deferral ends."""
     watched: frozenset[DatasetId]
-    """The datasets for which a change of routes should be deferred."""
+    """The datasets whose route changes should be deferred."""
     ended: threading.Event = field(default_factory=threading.Event)
 
 
@@ -34,17 +34,18 @@ class Preparation(Protocol):
     """
 
     def watched(self, tenant: TenantId) -> frozenset[DatasetId]:
-        """Return the tenant's datasets whose next change should be deferred."""
+        """Return the tenant's datasets for which the next change should be deferred."""
 
     def begin(self, deferral: Deferral) -> None:
-        """Start the work. It must call `RoutingCache.end_deferral` within a bounded time."""
+        """Start the work. The work must call `RoutingCache.end_deferral` in a limited time."""
 
 
 def may_defer(deferral: Deferral, latest: RoutingTable) -> bool:
-    """Return whether the tenant's queries may still use the deferral's table instead of `latest`.
+    """Return whether the tenant can keep using the deferral's old table instead of `latest`.
 
-    Only two kinds of change can be deferred: a newer epoch of a watched dataset or of its epoch
-    set, and a move to other executors. The old epochs and executors must still be available.
+    Only two kinds of change can be deferred. One is a new epoch of a watched dataset, or of another
+    dataset in the same epoch set. The other is a move to different executors. The old epochs and
+    executors must still be available.
     """
     tenant, old = deferral.tenant, deferral.table
     before, after = old.datasets.of(tenant), latest.datasets.of(tenant)
@@ -68,13 +69,13 @@ def may_defer(deferral: Deferral, latest: RoutingTable) -> bool:
 
 
 def affects_watched(deferral: Deferral, latest: RoutingTable) -> bool:
-    """Return whether the route of any dataset in `deferral.watched` has changed in `latest`."""
+    """Return whether `latest` has a new route for any dataset in `deferral.watched`."""
     old = deferral.table
     return any(old.datasets.get(key) != latest.datasets.get(key) for key in deferral.watched)
 
 
 def executors_of(table: RoutingTable, tenant: TenantId) -> set[tuple[str, str]]:
-    """Return the address and incarnation of each reachable executor of the tenant in `table`."""
+    """Return the tenant's reachable executors, as pairs of an address and an incarnation."""
     replaced = (route for routes in table.replaced.of(tenant).values() for route in routes.values())
     routes = (*table.datasets.of(tenant).values(), *replaced)
     executors = (one for route in routes for one in route.executors)

@@ -1,9 +1,9 @@
-"""Tracks executors that may still be running although their metastore records have expired.
+"""Tracks executors whose metastore records have expired, but which might still be running.
 
 A slow metastore can let leases expire repeatedly. An executor keeps serving for a while without a
 lease, and it validates every ticket itself. The gateway therefore still uses such an executor for
-shards that no other executor has. This ends after `GRACE_SECONDS`, or earlier if the executor stops
-responding or the master no longer plans to run it.
+shards that no other executor has. The gateway stops using the executor after `GRACE_SECONDS`. It
+stops sooner if the executor does not respond, or if the master no longer wants that executor.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class LastKnown:
     def follow(self, view: ClusterView) -> tuple[Executor, ...]:
         """Update the state from a new cluster view.
 
-        Return the executors whose records have disappeared but that may still be running.
+        Return the unregistered executors that might still be running.
         """
         now = self._clock()
         addresses: dict[str, str] = {}
@@ -55,7 +55,7 @@ class LastKnown:
         return self.lost()
 
     def lost(self) -> tuple[Executor, ...]:
-        """Return the executors that may still be running although they are no longer registered.
+        """Return the unregistered executors that might still be running.
 
         The result is based on the cluster view that was last passed to `follow`.
         """

@@ -1,7 +1,7 @@
 """Remembers which executors a gateway can reach, and chooses the executors to probe next.
 
-A cluster can have thousands of executors, so the regular probes cover only a sample of each host.
-An executor is also probed when it starts, and when a query fails to reach it.
+A cluster can have thousands of executors, so the regular probes cover only a few executors on each
+host. An executor is also probed when it starts, and when a query fails to reach it.
 
 This module uses no locks, threads or clocks; `prober.py` adds them.
 """
@@ -21,10 +21,12 @@ from accel_dask.model.reachability import ProbeReply
 from accel_dask.model.serving.executor import Executor, ExecutorState
 
 _HOST_FAILURES: Final = 3
-"""If this many reachable executors of a host fail in a row, all of its executors count as failed.
+"""After this many consecutive probes fail on one host, all of its executors count as failed.
+
+Only failures of previously reachable executors are counted.
 """
 _PROBES_PER_HOST: Final = 4
-"""The maximum number of concurrent probes of one host."""
+"""The maximum number of probes that run against one host at the same time."""
 
 
 class PathState(Enum):
@@ -40,7 +42,7 @@ class PathState(Enum):
 
 @dataclass(slots=True, eq=False)
 class Target:
-    """One executor process, and the state of the gateway's path to it."""
+    """An executor process to probe, and whether the gateway can reach it."""
 
     executor: Executor
     state: PathState = PathState.PENDING
@@ -51,7 +53,7 @@ class Target:
 
 
 class PathReport(NamedTuple):
-    """The values for the fields of the same names in the gateway's metastore record."""
+    """The results of the probes. Each field is copied to the gateway's record in the metastore."""
 
     probed_revision: Revision
     unreachable: tuple[WorkerId, ...]
@@ -67,7 +69,10 @@ class _Host:
         self.failures = 0
 
     def sample(self, *, is_unreachable: bool, count: int = 1) -> Iterable[Target]:
-        """Return the least recently probed executors that are, or are not, unreachable."""
+        """Choose up to `count` executors to probe. The least recently probed come first.
+
+        If `is_unreachable` is set, choose unreachable executors. Otherwise choose the others.
+        """
         idle = (target for target in self.targets.values() if target not in self.probing)
         return islice((one for one in idle if one.is_unreachable == is_unreachable), count)
 
@@ -82,13 +87,13 @@ class _Host:
 
 
 class Paths:
-    """The state of a gateway's paths to all executors. Not thread-safe."""
+    """Tracks which executors a gateway can reach. Not thread-safe."""
 
     def __init__(self) -> None:
         self.last_change = 0
         """The greatest `ProbeReply.last_change` that any executor has reported."""
         self.version = 0
-        """A counter that increases whenever the state of a path changes."""
+        """A counter that increases whenever an executor's `PathState` changes."""
         self.has_settled = False
         """Whether the executors that existed at startup have been probed."""
         self._view = ClusterView(0, {})
@@ -100,7 +105,7 @@ class Paths:
     def follow(self, view: ClusterView, lost: Iterable[Executor] = ()) -> bool:
         """Track the READY executors of `view`, and the unregistered executors in `lost`.
 
-        Return whether the set of executors may have changed.
+        Return whether the set of executors might have changed.
         """
         before, self._lost = self._lost, {executor.executor_id: executor for executor in lost}
         changed: dict[ExecutorId, Executor | None] = dict.fromkeys(before.keys() - self._lost)
@@ -121,8 +126,8 @@ class Paths:
         if old and executor and _process_of(old.executor) == _process_of(executor):
             return
         if executor is not None:
-            # Queries would each wait for a timeout if they were sent to a host that is known to be
-            # unreachable before the first probe of its new executor has failed.
+            # A new executor on an unreachable host counts as unreachable from the start. Otherwise,
+            # each query sent to it before its first probe fails would wait for a timeout.
             new = Target(executor, PathState.FAILED if host.is_unreachable else PathState.PENDING)
             host.targets[key] = self._unreached[key] = new
             host.due = {new: None, **host.due}
@@ -139,7 +144,7 @@ class Paths:
             del self._hosts[key.worker]
 
     def schedule_samples(self) -> None:
-        """Schedule a probe of one reachable and one unreachable executor on each host."""
+        """On each host, schedule probes for one reachable and one unreachable executor."""
         for host in self._hosts.values():
             host.schedule(host.sample(is_unreachable=False))
             host.schedule(host.sample(is_unreachable=True))
@@ -210,7 +215,7 @@ class Paths:
 
     @property
     def is_isolated(self) -> bool:
-        """Whether there are executors, and none of them responds."""
+        """True if executors exist but none of them responds."""
         return 0 < self._counts[PathState.FAILED] == self._counts.total()
 
     def unreachable(self) -> frozenset[ExecutorId]:
@@ -218,7 +223,7 @@ class Paths:
         return frozenset(key for key, target in self._unreached.items() if target.is_unreachable)
 
     def report(self) -> PathReport:
-        """Return the state of all paths, for the gateway's metastore record."""
+        """Return the probe results that go into the gateway's metastore record."""
         if not self.has_settled:
             return PathReport(Revision(0), (), ())
         workers = {key.worker for key in self._unreached}

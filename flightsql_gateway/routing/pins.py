@@ -23,16 +23,16 @@ Wanted = Mapping[DatasetId, EpochNumber | str]
 _HAS_PIN: Final = re.compile(r"\w@\d")
 _CLAUSE: Final = re.compile(r"as of ((?:\w+ @ [0-9]{1,18} , )*\w+ @ [0-9]{1,18})(?: ;)*")
 _MAX_SQL_LENGTH: Final = 256 * 1024
-"""The length limit, in characters, for finding an AS OF clause in a statement.
+"""Only statements up to this length are searched for an AS OF clause.
 
-Longer statements are not searched, because a later stage rejects them.
+A later stage rejects longer statements anyway.
 """
 
 
 def split_as_of(sql: str) -> tuple[str, Pins]:
     """Split a trailing clause such as `AS OF orders@12, lines@7` from `sql`.
 
-    Return the statement without the clause, and the pins.
+    Return two values: the rest of the statement, and the pins.
 
     Raises:
         InvalidQuery: If the clause is malformed or is not at the end of the statement.
@@ -86,8 +86,8 @@ def seen_by(
     """Return a routing table that routes a query to its pinned epochs.
 
     Epochs are pinned by `pins` and by the query's transaction. In the returned table, each pinned
-    epoch replaces the dataset's serving epoch. A second return value maps each dataset to the epoch
-    selected by `pins`.
+    epoch replaces the dataset's serving epoch. The function also returns the epoch that `pins`
+    selects for each dataset.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.
@@ -102,8 +102,8 @@ def seen_by(
 def _wanted(table: RoutingTable, tenant: TenantId, pins: Pins) -> Wanted:
     """Return the epoch that `pins` selects for each dataset.
 
-    If a pinned dataset belongs to an epoch set, the other datasets of the set are pinned too. Each
-    gets the epoch that was served together with the pinned epoch.
+    If a pinned dataset belongs to an epoch set, the other datasets of the set are pinned too. They
+    are pinned to the epochs that were served at the same time.
 
     Raises:
         InvalidQuery: If a dataset is pinned to two epochs.
@@ -160,7 +160,7 @@ def check_wanted(plan: QueryPlan, wanted: Wanted) -> None:
 def check_named(pins: Pins, wanted: Wanted) -> None:
     """Raise `EpochRetired` if any epoch in `pins` is unavailable.
 
-    Catalog queries use this check instead of `check_wanted`, because they describe all datasets.
+    Catalog queries describe all datasets, so they use this check instead of `check_wanted`.
     """
     names = {folded(name) for name, _ in pins}
     for dataset, target in wanted.items():

@@ -24,8 +24,9 @@ log = logging.getLogger(__name__)
 
 _INTERVAL_SECONDS: Final = 1.0
 _RETRY_SECONDS: Final = 0.25
-"""The minimum time between a failed probe and the probe that confirms the failure. A crashed
-executor normally restarts within this time.
+"""The minimum delay before a failed probe is repeated to confirm the failure.
+
+A crashed executor normally restarts within this time.
 """
 _THREADS: Final = 64
 
@@ -36,7 +37,7 @@ class Prober:
     def __init__(
         self, connections: Connections, on_change: Callable[[frozenset[ExecutorId]], None]
     ) -> None:
-        """Create a prober that calls `on_change` whenever the state of a path has changed.
+        """Create a prober. It calls `on_change` whenever a probe has a new result.
 
         The argument of `on_change` is the set of unreachable executors.
         """
@@ -53,7 +54,7 @@ class Prober:
         self._thread = threading.Thread(target=self._run, name="prober", daemon=True)
 
     def start(self, seconds: float) -> None:
-        """Start probing, and wait up to `seconds` for the results of all existing executors."""
+        """Start probing, and wait up to `seconds` until every known executor has been probed."""
         self._thread.start()
         self._has_settled.wait(seconds)
 
@@ -65,7 +66,7 @@ class Prober:
         self._pool.shutdown(wait=False, cancel_futures=True)
 
     def follow(self, view: ClusterView, lost: Iterable[Executor]) -> None:
-        """Probe the executors of `view` from now on, and the unregistered executors in `lost`."""
+        """Update the executors to probe: those in `view`, plus the unregistered ones in `lost`."""
         with self._lock:
             has_changed = self._paths.follow(view, lost)
         if has_changed or not self._has_settled.is_set():
@@ -83,12 +84,12 @@ class Prober:
             return self._paths.report()
 
     def last_change(self) -> int:
-        """Return the revision of the latest change that a host has reported. See `LastChange`."""
+        """Return the highest `LastChange` revision that any host has reported."""
         with self._lock:
             return self._paths.last_change
 
     def is_isolated(self) -> bool:
-        """Return whether there are executors, and none of them responds."""
+        """Return True if executors exist but none of them responds."""
         with self._lock:
             return self._paths.is_isolated
 
@@ -138,7 +139,7 @@ class Prober:
     def _reply_of(
         self, address: str, level: int = logging.DEBUG, *, may_reuse: bool = False
     ) -> ProbeReply | None:
-        """Probe the executor at `address`, and return None if it does not respond.
+        """Probe the executor at `address`. Return its reply, or None if it does not respond.
 
         The reason for a failure, such as an untrusted certificate, is logged at `level`.
         """
@@ -159,9 +160,10 @@ class Prober:
     def _open(self, address: str, may_reuse: bool) -> TicketCall:
         """Return the connection for a probe.
 
-        Every probe connects, because a firewall may let only existing connections pass. A TLS
-        handshake takes milliseconds of CPU time, however. If `may_reuse` is set, the new connection
-        is therefore closed before its handshake, and an encrypted one from the pool is returned.
+        Every probe opens a new connection, because a firewall can block new connections while
+        existing ones still work. However, a TLS handshake takes milliseconds of CPU time. Set
+        `may_reuse` to avoid that cost. The new connection is then closed before the handshake, and
+        the probe uses a pooled connection.
         """
         connections = self._connections
         call = connections.connect(address)

@@ -1,9 +1,9 @@
 """Read-only transactions, which keep reading the same epoch of each dataset.
 
-A transaction pins a dataset's epoch when it first reads that dataset, or another dataset in the
-same epoch set. If a pinned epoch is replaced, the gateway reports in the metastore that the epoch
-is still in use. The master then retains the epoch for up to the tenant's `transaction_hold_ms`.
-After that, queries that need the epoch fail.
+A transaction pins a dataset's epoch when it first reads that dataset. The other datasets in the
+same epoch set are pinned at the same time. If a pinned epoch is replaced, the gateway reports in
+the metastore that the epoch is still in use. The master then retains the epoch for a limited time,
+which is set by `transaction_hold_ms`. After that, queries that need the epoch fail.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Collects a gateway's queries and logins, and writes them to the log in the background.
 
-No query waits for the sink, except a query on a system table. If the sink fails or hangs, rows stay
-in a buffer of limited size for each tenant. Further rows are counted as lost.
+The *sink* is the storage for the log's files. Only queries on system tables wait for the sink. If
+the sink fails or hangs, rows stay in a buffer. Each tenant's buffer has a size limit. Rows that do
+not fit are discarded and counted as lost.
 """
 
 from __future__ import annotations
@@ -49,12 +50,15 @@ from flightsql_gateway.observability.receipts import Receipt
 log = logging.getLogger(__name__)
 
 _ROW_BYTES: Final = 500
-"""The estimated memory of a buffered row without its statement and its error messages."""
+"""The estimated size of a buffered row, excluding its SQL text and error messages."""
 MAX_FAILURE_ROWS: Final = 20
-"""The number of distinct failed logins per tenant and flush. Further failures share one row."""
+"""Each flush writes at most this many rows per tenant for failed logins.
+
+Any further failures are counted together in one row.
+"""
 _HANG_SECONDS: Final = 30.0
 _REPORT_SECONDS: Final = 900.0
-"""How long the status reports a loss."""
+"""How long the status keeps reporting that log rows were lost."""
 _RETENTION_SECONDS: Final = 3600.0
 _CLOSE_SECONDS: Final = 10.0
 
@@ -62,13 +66,13 @@ _CLOSE_SECONDS: Final = 10.0
 class QueryLog(Collector):
     """The query log and the audit log of one gateway process. Thread-safe.
 
-    If the settings name no location, nothing is recorded.
+    If no log location is configured, nothing is recorded.
     """
 
     def __init__(
         self, settings: QueryLogSettings, store: StateStore, view: Callable[[], ClusterView]
     ) -> None:
-        """Create the log. `view` returns the view with which the gateway authenticates users.
+        """Create the log. `view` returns the cluster view that the gateway uses for authentication.
 
         Raises:
             ConfigError: If the key of the audit log cannot be read.
@@ -84,17 +88,21 @@ class QueryLog(Collector):
         self._followed = ClusterView(0, {})
         self._partitions: dict[str, Partition] = {}
         self._deleted_at_ms: dict[Path, int] = {}
-        """When each recently deleted tenant, user or identity provider disappeared."""
+        """The deletion time of each recently deleted tenant, user or identity provider."""
         self._failed_logins: dict[Partition, dict[LoginAttempt, tuple[int, int]]] = {}
-        """The time of the first attempt and the number of attempts, since the last flush."""
+        """The failed logins since the last flush. Each value holds the time of the first attempt
+        and the number of attempts.
+        """
         self._lost = Counter[tuple[str, str]]()
         self._lost_at = float("-inf")
         self._errors: dict[str, str] = {}
-        """The error of each background task whose latest run failed."""
+        """The latest error of each background task that is currently failing."""
         self._flushing_since: float | None = None
         self._moving = threading.Lock()
         self._moved: set[str] = set()
-        """The keys of the events that are already in a writer, but still in the metastore."""
+        """The keys of the administrative events that are being moved. These events have been passed
+        to a writer, but are not yet deleted from the metastore.
+        """
         self._wake, self._closing = threading.Event(), threading.Event()
         self._flusher = threading.Thread(target=self._keep_flushing, name="query-log", daemon=True)
 
@@ -106,7 +114,7 @@ class QueryLog(Collector):
             threading.Thread(target=self._keep_up, name="query-log-upkeep", daemon=True).start()
 
     def close(self, timeout_seconds: float = _CLOSE_SECONDS) -> None:
-        """Write the remaining rows, unless the sink fails or takes longer than the timeout."""
+        """Write the remaining rows. Give up if the sink fails or the timeout expires."""
         self._closing.set()
         self._wake.set()
         if self._flusher.is_alive():
@@ -117,7 +125,7 @@ class QueryLog(Collector):
     # Recording
 
     def follow(self, view: ClusterView) -> None:
-        """Note the tenants and users that were created or deleted. Only one thread may call it."""
+        """Record which tenants and users were created or deleted. Only one thread may call this."""
         now_ms = _now_ms()
         deleted = {
             path: now_ms
@@ -168,7 +176,8 @@ class QueryLog(Collector):
         user_id = self._user_id(partition.tenant, attempt.user, at_ms)
         self._add(AUDIT, partition, login_row(attempt, at_ms, count, user_id), _ROW_BYTES)
 
-    # The next two methods check for a deletion last, because `follow` notes it first.
+    # `follow` records a deletion before it updates its other state. The next two methods therefore
+    # read that state first, and check for a deletion last.
 
     def _partition(self, tenant: str, at_ms: int) -> Partition:
         partition = self._partitions.get(tenant) or partition_of(self.view(), tenant)
@@ -176,12 +185,15 @@ class QueryLog(Collector):
         return Partition(tenant) if is_deleted else partition
 
     def _user_id(self, tenant: str, user: str, at_ms: int) -> str | None:
-        """Return the ID that the user had at `at_ms`, or None if the user was deleted since."""
+        """Return the user's ID as of `at_ms`, or None if the user has been deleted since then."""
         user_id = user_id_of(self._followed, tenant, user) or user_id_of(self.view(), tenant, user)
         return None if at_ms <= self._deleted_at_ms.get(_origin(tenant, user), 0) else user_id
 
     def _add(self, table: SystemTable, partition: Partition, row: Row, size: int) -> None:
-        """Buffer a row, or count it as lost. A row of size 0 is never lost."""
+        """Buffer a row, or count it as lost if the buffer is full.
+
+        A row with a `size` of 0 is always buffered.
+        """
         assert self.sink is not None
         limit = self._settings.buffer_bytes_per_tenant
         with self._lock:
@@ -203,7 +215,7 @@ class QueryLog(Collector):
     # Writing
 
     def flush(self, only: Partition | None = None) -> None:
-        """Write the buffered rows of all partitions, or of one.
+        """Write the buffered rows. If `only` is given, write only the rows of that partition.
 
         Raises:
             OSError, AccelError: If the sink fails.
@@ -234,8 +246,8 @@ class QueryLog(Collector):
     def move_admin_events(self) -> None:
         """Move the administrative events from the metastore to the audit log.
 
-        An event is deleted only after it has been written. If several gateways move an event, the
-        files contain it more than once, and readers omit the copies.
+        An event is deleted only after it has been written. Several gateways can write the same
+        event. Readers skip such duplicates.
 
         Raises:
             OSError, AccelError: If the sink or the metastore fails.
@@ -299,7 +311,7 @@ class QueryLog(Collector):
                 next_retention = time.monotonic() + pause
 
     def _attempt(self, task: str, work: Callable[[], None]) -> bool:
-        """Run `work` and return whether it succeeded. A failure is noted for `problem`."""
+        """Run `work` and return whether it succeeded. `problem` later reports any failure."""
         try:
             work()
         except StoreError as error:  # The status reports an outage of the metastore separately.
@@ -317,7 +329,10 @@ class QueryLog(Collector):
     # Reporting
 
     def problem(self) -> str:
-        """Return what is wrong with the log, as the predicate of a sentence, or ""."""
+        """Describe what is wrong with the log, or return "" if nothing is.
+
+        The description is a sentence fragment, such as "has lost 5 of the log's rows".
+        """
         errors, since, now = self._errors.copy(), self._flushing_since, time.monotonic()
         problems = [f"cannot {task} the log: {error}" for task, error in errors.items()][:1]
         if since is not None and now - since > _HANG_SECONDS:
@@ -349,13 +364,19 @@ class QueryLog(Collector):
 
 
 def user_id_of(view: ClusterView, tenant: str, user: str) -> str:
-    """Return what distinguishes a user from deleted users of that name, or "" if there is none."""
+    """Return the user's ID in the log, or "" if the user does not exist.
+
+    The ID distinguishes the user from deleted users who had the same name.
+    """
     entry = view.get(_origin(tenant, user))
     return str(entry.create_revision) if entry else ""
 
 
 def _origin(tenant: str, user: str) -> Path:
-    """Return the path of the record that defines a user, which may be an identity provider."""
+    """Return the metastore path of the record that defines a user.
+
+    For a single sign-on user, this is the record of the identity provider.
+    """
     provider, separator, _ = user.partition(SEPARATOR)
     return provider_path(TenantId(tenant), provider) if separator else user_path(user)
 

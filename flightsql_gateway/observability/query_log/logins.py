@@ -15,9 +15,9 @@ _MAX_CONNECTIONS: Final = 16_384
 
 
 class LoginAudit:
-    """Receives the outcome of each login. Thread-safe. Without a log, it does nothing.
+    """Records the outcome of each login, if the gateway has a log. Thread-safe.
 
-    A peer is the client's IP address, or empty if the protocol's library does not report it.
+    The `peer` arguments hold the client's IP address. They are empty if the address is not known.
     """
 
     def __init__(self, log: QueryLog | None = None) -> None:
@@ -30,8 +30,8 @@ class LoginAudit:
     def failed(self, credential: object, protocol: str, peer: str, error: AccelError) -> None:
         """Record a failed login.
 
-        The name in the attribute `user` of `credential` is stored only if such a user exists. Any
-        other name may be a password that was typed into the wrong field.
+        The name `credential.user` is stored only if such a user exists. An unknown name could be a
+        password that was typed into the wrong field.
         """
         if self._log is not None:
             user = getattr(credential, "user", "")
@@ -40,7 +40,7 @@ class LoginAudit:
             self._log.add_login(known.tenant if known else None, attempt)
 
     def called(self, principal: Principal, grpc_peer: str) -> None:
-        """Record a Flight SQL call if it is the user's first on the connection from `grpc_peer`."""
+        """Record a user's first Flight SQL call on a connection. `grpc_peer` is its address."""
         key = principal.tenant, principal.user, grpc_peer
         if self._log is not None and key not in self._connections:
             if len(self._connections) >= _MAX_CONNECTIONS:

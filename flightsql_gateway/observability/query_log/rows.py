@@ -31,7 +31,9 @@ class LoginAttempt(NamedTuple):
     """A successful or failed authentication of a client."""
 
     event: str
-    """`login`, or `connect` for the first call on a Flight SQL connection."""
+    """The kind of event: `login` or `connect`. The first call on a Flight SQL connection is a
+    `connect` event.
+    """
     outcome: str
     """`OK` or an error code."""
     user: str
@@ -42,7 +44,7 @@ class LoginAttempt(NamedTuple):
 def query_row(
     principal: Principal, receipt: Receipt, text: str, *, redacts: bool, user_id: str | None = ""
 ) -> Row:
-    """Return the row of `system.queries` for a receipt whose complete statement is `text`."""
+    """Return the row of `system.queries` for a receipt. `text` is the complete statement."""
     message = detail = None
     if redacts:  # An error message can quote values in any form, so it is omitted entirely.
         text = _redacted(receipt, text)
@@ -80,16 +82,20 @@ def query_row(
 
 
 def login_row(attempt: LoginAttempt, at_ms: int, repeats: int = 1, user_id: str | None = "") -> Row:
-    """Return the row of `system.audit` for `repeats` equal attempts, without its chain."""
+    """Return one row of `system.audit` that stands for `repeats` identical login attempts.
+
+    The row does not include the columns of the audit log's hash chain.
+    """
     event, outcome, user, protocol, peer = attempt
     client = storable(user) or None, user_id if user else None, protocol or None, peer or None
     return (at_ms, secrets.token_hex(16), event, outcome, repeats, *client, *[None] * 5)
 
 
 def admin_rows(event: AdminEvent) -> Iterator[tuple[str, Row]]:
-    """Yield each tenant that `event` concerns with its row of `system.audit`, without the chain.
+    """Yield a pair `(tenant, row)` for each tenant affected by `event`.
 
-    The tenant is empty for records that belong to the whole cluster.
+    The rows are for `system.audit`. The tenant is empty if the change applies to the whole cluster.
+    The rows do not include the columns of the audit log's hash chain.
     """
     changes = defaultdict(list)
     for change in event.changes:
@@ -130,7 +136,10 @@ def _redacted(receipt: Receipt, text: str) -> str:
 
 
 def without_values(text: str, dialect: str) -> str:
-    """Return a valid statement without its comments, and with `?` in place of each literal."""
+    """Remove a statement's comments, and replace each literal with `?`.
+
+    The statement must be valid.
+    """
     if dialect == "mysql":
         return _MYSQL_VALUE.sub(_mysql_replacement, text)
     pieces = []

@@ -5,12 +5,12 @@ weights.
 
 This module uses no locks, threads or clocks; `slots.py` adds them.
 
-Tenants are scheduled by start-time fair queueing (Goyal, Vin, Cheng 1996) on the time that queries
-hold their slots. Each query advances its tenant's virtual finish time by its duration divided by
-the tenant's weight. Among the waiting tenants that are below their limit, the tenant with the
-earliest finish time goes first. A query's duration is predicted from earlier queries when it
-starts, and corrected when it ends. An idle tenant resumes at the current virtual time, so it cannot
-accumulate credit.
+The algorithm is start-time fair queueing (Goyal, Vin, Cheng 1996). A query's cost is the time for
+which it holds its slot. Each query adds `duration / weight` to its tenant's virtual finish time.
+The waiting tenant with the earliest finish time goes first, unless that tenant is at its limit.
+When a query starts, its duration is predicted from earlier queries. The prediction is corrected
+when the query ends. An idle tenant resumes at the current virtual time, so it cannot accumulate
+credit.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ _INITIAL_SECONDS: Final = 0.01
 _SMOOTHING: Final = 0.1
 """The weight of the latest query in the moving average of a tenant's query durations."""
 _MIN_SAMPLES: Final = 5
-"""The number of queries that must finish before waits are predicted."""
+"""Waiting times are predicted only after this many queries have finished."""
 
 Limit = Callable[[TenantId, Quota], int]
-"""Returns the number of queries that a tenant may currently run in this gateway."""
+"""A function that returns how many queries a tenant can currently run in this gateway."""
 
 
 class ShedReason(StrEnum):
@@ -63,7 +63,7 @@ class Line(Generic[W]):
     shed: Counter[ShedReason] = field(default_factory=Counter)
 
     def predicted_seconds(self, slots: int) -> float:
-        """Return the predicted wait of a newly queued query, or 0 if there are too few samples."""
+        """Predict how long a new query would wait. Return 0 if there are too few samples."""
         if self.ended < _MIN_SAMPLES:
             return 0.0
         return self.mean_seconds * (len(self.waiting) + 1) / max(slots, 1)
@@ -108,9 +108,9 @@ class FairQueue(Generic[W]):
         return self._limit(line.tenant, line.quota)
 
     def enter(self, line: Line[W]) -> float | None:
-        """Take a slot without waiting and return the query's predicted duration in seconds.
+        """Take a slot without waiting, and return the query's predicted duration in seconds.
 
-        Return None if no slot is available or other queries of the tenant are waiting.
+        Return None if no slot is free, or if the tenant already has waiting queries.
         """
         if line.waiting or self.running >= self.slots or line.running >= self.limit_of(line):
             line.peak = max(line.peak, line.running + len(line.waiting) + 1)

@@ -1,13 +1,13 @@
-"""Maintains this gateway's share of each tenant's concurrency, on a background thread.
+"""Maintains this gateway's share of each tenant's concurrency limit in the background.
 
 A *share* is the number of a tenant's queries that one gateway may run at a time.
 `model/slot_shares.py` defines how the shares are divided. To admit a query, the gateway only reads
 the share from memory and checks that its lease has not expired.
 
-Once the lease may have expired, the gateway admits no queries, with one exception. If the metastore
-does not respond to renewals, the gateway continues with its last shares for as long as its routing
-table is safe to use (see `RoutingCache.current`). If only this gateway is cut off, other gateways
-take over the same slots. Each executor still enforces the tenant's limit on its own host.
+If the lease might have expired, the gateway stops admitting queries. The exception is an
+unreachable metastore. The gateway then keeps its last shares until its routing table is too old to
+use (see `RoutingCache.current`). If only this gateway is cut off, other gateways take over the same
+slots. Each executor still enforces the tenant's limit on its own host.
 """
 
 from __future__ import annotations
@@ -39,16 +39,17 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 1.0
 _DRAIN_SECONDS: Final = 0.05
-"""How often the gateway checks for finished queries while it is reducing a tenant's share."""
+"""The polling interval while the gateway reduces its share of a tenant's slots. The gateway polls
+to find out whether enough queries have finished.
+"""
 _PAUSE_SECONDS: Final = 0.02
 """The minimum pause between two rounds of adjusting the shares."""
 _PAUSE_FACTOR: Final = 10
-"""The factor that determines the minimum pause after a round of share adjustments.
-
-The pause is at least this factor times the round's CPU time.
+"""After a round of share adjustments, the thread pauses for at least this multiple of the round's
+CPU time.
 """
 _PEAK_SECONDS: Final = 2.0
-"""How long the gateway remembers a peak in a tenant's number of concurrent queries.
+"""How long the gateway remembers a tenant's peak number of concurrent queries.
 
 The gateway uses the peak to decide how many of the tenant's slots to request.
 """
@@ -103,9 +104,9 @@ class Shares:
         return max(min(held, quota.concurrency), 1) if lease.is_unanswered() else 0
 
     def store_unreachable(self) -> bool:
-        """Return whether the gateway's lease is missing or may have expired.
+        """Return whether the gateway's lease is missing or might have expired.
 
-        In that case, other gateways may have taken over this gateway's slots.
+        In that case, other gateways might have taken over this gateway's slots.
         """
         lease = self._lease
         return lease is None or lease.is_lost() or time.monotonic() >= lease.valid_until()
@@ -171,7 +172,7 @@ class Shares:
             time.sleep(max(_PAUSE_SECONDS, _PAUSE_FACTOR * (time.thread_time() - started)))
 
     def decide(self) -> bool:
-        """Adjust this gateway's slot shares for the tenants that are active or have changed.
+        """Adjust this gateway's slot shares for each tenant that is active or has changed.
 
         Return True if another round of adjustments is needed soon.
         """
@@ -203,7 +204,7 @@ class Shares:
         return bool(self._unsettled)
 
     def _follow(self, view: ClusterView, lease: Lease) -> None:
-        """Mark tenants for a check of their slot shares after the view or the lease has changed."""
+        """Handle a new view or lease by marking the tenants whose shares must be checked."""
         old, old_lease = self._followed
         self._unsettled |= _changed_tenants(old, view)
         if lease is not old_lease or old.names(Gateway) != view.names(Gateway):
@@ -264,7 +265,7 @@ class Shares:
         self._admission.limits_changed()
 
     def _drop(self, view: ClusterView, tenant: TenantId) -> None:
-        """Release this gateway's share of a deleted tenant's slots, and discard related state."""
+        """Release the slots that this gateway holds for a deleted tenant, and forget the tenant."""
         assert self._admission is not None
         self._admission.keep_only(map(TenantId, self._view.names(Tenant)))
         for state in (self._held, self._written, self._recent_peaks):

@@ -1,7 +1,7 @@
-"""Admission control: limits concurrent queries per tenant and per gateway, and queues the rest.
+"""Admission control: limits how many queries run at once, per tenant and per gateway.
 
-A query is rejected immediately if it is predicted to wait longer than it is allowed to. Every
-rejection is a `ResourceExhausted` error that includes a retry delay.
+Other queries wait in a queue. A query is rejected immediately if its predicted wait is too long.
+Every rejection is a `ResourceExhausted` error that includes a retry delay.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _MAX_RETRY_MS: Final = 60_000
 _POLL_SECONDS: Final = 0.1
 """How often a waiting query rechecks its tenant's limit.
 
-Polling is needed because the limit depends on the expiry time of the gateway's lease.
+Polling is needed because the limit can change without notice when the gateway's lease expires.
 """
 DEFAULT_SLOTS: Final = 64
 
@@ -43,7 +43,7 @@ class _Waiter:
 
     def __init__(self) -> None:
         self.turn: Final = threading.Event()
-        """Set when the query gets a slot or its wait is aborted."""
+        """An event that is set when the query gets a slot, or when the wait is aborted."""
         self.predicted_seconds: float | None = None
         """The query's predicted duration. It is set when the query gets a slot."""
         self.error: AccelError | None = None
@@ -51,7 +51,7 @@ class _Waiter:
 
 
 class Slot:
-    """The permission to run one query. Releasing it more than once has no effect."""
+    """A slot, which lets one query run. Releasing a slot a second time has no effect."""
 
     __slots__ = (
         "_admission",
@@ -77,8 +77,9 @@ class Slot:
         self.taken_at: Final = taken_at
         self.is_held = True
         self.is_typical = True
-        """Whether the query's duration is used to predict waits. That is not the case for
-        background queries, and for queries that were delayed by a failure.
+        """Whether the query's duration is used to predict later waiting times.
+
+        This is False for background queries, and for queries that were delayed by a failure.
         """
         self._admission = admission
 
@@ -94,7 +95,7 @@ class Demand:
     present: int
     """The number of running and waiting queries."""
     peak: int
-    """The peak number of running and waiting queries since the demand was last read."""
+    """The peak number of running and waiting queries since `demand` was last called."""
 
 
 class AdmissionController:
@@ -272,10 +273,10 @@ class AdmissionController:
                     waiter.turn.set()
 
     def demand(self, tenant: TenantId) -> Demand:
-        """Return the tenant's numbers of running and waiting queries, and reset the recorded peak.
+        """Return a tenant's running, waiting and peak query counts, and reset the peak.
 
-        This method takes the same lock as `admit`. If the caller has just lowered the tenant's
-        limit, the result therefore includes every query that was admitted under the old limit.
+        The counts include every query that has been admitted so far, because this method takes the
+        same lock as `admit`.
         """
         with self._lock:
             line = self._queue.lines.get(tenant)
@@ -286,20 +287,19 @@ class AdmissionController:
     def busy(self) -> set[TenantId]:
         """Return the recently active tenants.
 
-        A tenant is included if it has had a running or waiting query since `demand` was last called
-        for it.
+        A tenant is active if it had a running or waiting query after its last `demand` call.
         """
         with self._lock:
             return {tenant for tenant, line in self._queue.lines.items() if line.peak}
 
     def load(self, tenant: TenantId) -> tuple[int, int]:
-        """Return the tenant's numbers of running and waiting queries."""
+        """Return how many of the tenant's queries are running, and how many are waiting."""
         with self._lock:
             line = self._queue.lines.get(tenant)
             return (line.running, len(line.waiting)) if line is not None else (0, 0)
 
     def others_have_slots(self, tenant: TenantId) -> bool:
-        """Return whether any tenant except `tenant` is running a query. This takes no lock."""
+        """Return whether any other tenant is running a query. This method takes no lock."""
         line = self._queue.lines.get(tenant)
         return self._queue.running > (line.running if line is not None else 0)
 

@@ -1,7 +1,7 @@
-"""The rate limit on the statements of each user of an identity provider.
+"""Limits how many statements each single sign-on user can run per second.
 
-An application signs tokens for its customers, who share one tenant. The tenant's quota alone would
-let one customer use up the capacity of all others.
+For example, an application can sign tokens for many customers who share one tenant. Without this
+limit, one customer could use up the tenant's whole quota.
 """
 
 from __future__ import annotations
@@ -20,14 +20,18 @@ from accel_dask.model.routing import RoutingTable
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 BURST_SECONDS: Final = 5.0
-"""A user who has been idle may run this many seconds' worth of statements at once."""
+"""The size of a burst, in seconds. For example, at a limit of 10 statements per second, a value of
+5 lets an idle user run 50 statements at once.
+"""
 MAX_USERS: Final = 20_000
-"""The number of users to track for each tenant. The least recently active one is forgotten."""
+"""The maximum number of users tracked per tenant. At the limit, the user who has been idle longest
+is forgotten.
+"""
 STEPS_PER_STATEMENT: Final = 8
-"""How many times a user may have a statement parsed or translated for each one that may run.
+"""How many parsing or translation steps a user gets for each allowed statement.
 
-This bounds the statements that never run, because they are only prepared or are invalid. Drivers
-need up to this many steps for one query, including its BEGIN and COMMIT.
+Counting steps also limits statements that never run, such as invalid ones. A driver can need this
+many steps for one query, including BEGIN and COMMIT.
 """
 
 
@@ -41,7 +45,10 @@ class UserRates:
         *,
         counts_steps: bool = False,
     ) -> None:
-        """Create a limit on the statements that run, or on the steps that prepare statements."""
+        """Create a rate limit on running statements.
+
+        If `counts_steps` is set, limit the requests to parse or prepare statements instead.
+        """
         self._factor = STEPS_PER_STATEMENT if counts_steps else 1
         self._unit = "requests to parse or prepare statements" if counts_steps else "statements"
         self._clock = clock
@@ -50,7 +57,7 @@ class UserRates:
         """For each user, the time at which earlier statements stop counting against the limit."""
 
     def try_admit(self, principal: Principal, table: RoutingTable) -> bool:
-        """Count one statement and return True, or return False if it would exceed the limit."""
+        """Count one statement if it is within the rate limit, and return whether it is."""
         user = principal.impersonator or principal.user
         provider = table.providers.of_user(principal.tenant, user)
         return provider is None or self._count(provider, user) <= 0
@@ -67,7 +74,7 @@ class UserRates:
             )
 
     def _count(self, provider: IdentityProvider, user: str) -> float:
-        """Return the seconds that the user must wait. Count a statement unless that is positive."""
+        """Count a statement if the limit allows it. Otherwise, return how many seconds to wait."""
         if not provider.statements_per_second:
             return 0
         users, now = self._used_until[provider.tenant], self._clock()

@@ -3,7 +3,7 @@
 Each tenant has one such process, which is started on demand.
 
 Client SQL never runs in the gateway process, because the gateway holds the cluster key. Executors
-cannot run catalog queries either: a tenant without data has no executor, and executors contain
+cannot run catalog queries either. A tenant without data has no executor, and an executor holds
 shards rather than whole tables.
 """
 
@@ -32,11 +32,11 @@ from flightsql_gateway.pipeline.requests.query import CatalogFlavor, Query
 
 MAX_PROCESSES: Final = 8
 _WAIT_SECONDS: Final = 0.05
-"""The interval between cancellation checks while a query waits for a process."""
+"""How often a query checks for cancellation while it waits for a process."""
 _INHERITED: Final = ("PYTHONPATH", "PYTHONHOME", "PYTHONUSERBASE", "LD_LIBRARY_PATH")
 """The environment variables that a catalog process inherits.
 
-All other variables are removed, because they may contain secrets.
+All other variables are removed, because they could contain secrets.
 """
 _LEAN: Final = {
     "ARROW_DEFAULT_MEMORY_POOL": "system", "MALLOC_ARENA_MAX": "1", "OPENBLAS_NUM_THREADS": "1",
@@ -80,7 +80,7 @@ class _Process:
     def execute(
         self, query: Query, flavor: CatalogFlavor, table: RoutingTable, scope: CancelScope
     ) -> Reply:
-        """Run `query` on the metadata of the datasets in `table`. See `send`."""
+        """Run `query` on the datasets' metadata from the routing table `table`. See `send`."""
         request = CatalogRequest(
             sql=query.sql,
             parameters=query.parameters,

@@ -34,10 +34,14 @@ class SystemStatement(NamedTuple):
     """A statement that reads system tables, such as `system.queries`."""
 
     sql: str
-    """The statement with the names that the tables have in the catalog process."""
+    """The statement, rewritten to use the table names of the catalog process."""
     tables: tuple[str, ...]
     is_certain: bool
-    """False if each of the names could also be a column, such as `usage` of a table `system`."""
+    """Whether the statement certainly reads a system table.
+
+    This is False if each name that looks like a system table could also be a column. For example,
+    `system.usage` could mean the column `usage` of a table named `system`.
+    """
 
 
 def flavor_of(query: Query) -> CatalogFlavor | None:
@@ -59,7 +63,7 @@ def flavor_of(query: Query) -> CatalogFlavor | None:
 
 
 def system_statement(query: Query) -> SystemStatement | None:
-    """Return `query` as a statement on system tables, or None if it names no such table."""
+    """Return `query` as a `SystemStatement`, or None if it does not mention a system table."""
     if len(query.sql) > MAX_TEXT_BYTES or SCHEMA not in query.sql.lower():
         return None
     return _system_statement(query.sql, query.principal.tenant)

@@ -1,7 +1,8 @@
 """Runs statements on `system.queries`, `system.audit` and `system.usage`.
 
-The gateway reads the log and removes all rows and values that the user may not see. The statement
-then runs on the remaining rows, in a new database in the catalog process, which cannot read files.
+The gateway reads the log and removes all rows and values that are hidden from the user. The
+statement then runs on the remaining rows, in a new database in the catalog process. That process
+cannot read files.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from flightsql_gateway.pipeline.requests.query import Query
 log = logging.getLogger(__name__)
 
 MAX_BYTES: Final = 64 * MIB
-"""The maximum size of the log's rows that one statement reads, measured in Arrow buffers."""
+"""The maximum amount of log data that one statement can read, in bytes of Arrow data."""
 _MAX_READERS: Final = 4
 _WAIT_SECONDS: Final = 0.05
 _IPC: Final = pa.ipc.IpcWriteOptions(compression="zstd", use_threads=False)
@@ -51,8 +52,8 @@ class SystemTables:
     ) -> None:
         """Create the stage.
 
-        `flush` must pass the pending receipts to `query_log`. `is_cut_off` returns whether the
-        metastore is unreachable.
+        `flush` must pass the pending receipts to `query_log`. `is_cut_off` is a function that
+        returns whether the metastore is unreachable.
         """
         self._log = query_log
         self._catalogs = catalogs
@@ -64,7 +65,7 @@ class SystemTables:
     def execute(
         self, query: Query, statement: SystemStatement, scope: CancelScope
     ) -> CatalogResult:
-        """Run `statement`, which `system_statement` has returned for `query`.
+        """Run a query on system tables. `statement` is the result of `system_statement(query)`.
 
         Raises:
             UnsupportedQuery: If the gateway has no log.
@@ -114,7 +115,7 @@ class SystemTables:
         scope: CancelScope,
         read: Callable[[Callable[[], None]], dict[str, bytes]],
     ) -> dict[str, bytes]:
-        """Call `read` on another thread, so that the query can time out while the sink hangs."""
+        """Call `read` on another thread, so that the query can time out if `read` hangs."""
         with self._changed:
             while tenant in self._reading or len(self._reading) >= _MAX_READERS:
                 self._changed.wait(min(scope.remaining(), _WAIT_SECONDS))
@@ -158,7 +159,7 @@ class SystemTables:
         selections: Sequence[Selection],
         check: Callable[[], None],
     ) -> dict[str, bytes]:
-        """Return the user's rows of each selection as an Arrow IPC stream, by table name."""
+        """Read the selected log rows as one Arrow IPC stream per table. Omit hidden rows."""
         sink = self._log.sink
         assert sink is not None
         self._flush()
@@ -189,7 +190,7 @@ class SystemTables:
 
 
 class _Abandoned(Exception):
-    """Ends a reader whose query has timed out or was canceled."""
+    """Raised to stop reading the log when the query has timed out or been canceled."""
 
 
 def _minute() -> int:
@@ -206,7 +207,7 @@ def _stream(schema: pa.Schema, parts: list[pa.Table]) -> bytes:
 
 def _too_large(selection: Selection) -> str:
     column = SYSTEM_TABLES[selection.table].time_column
-    by_time = f", or compare {column} with a constant" if column else ""
+    by_time = f". You can also compare {column} with a constant" if column else ""
     return (
         f"The statement needs more than {MAX_BYTES // MIB} MiB of {SCHEMA}.{selection.table}. "
         "Select fewer columns or a shorter period. To select a period, add a condition such as "

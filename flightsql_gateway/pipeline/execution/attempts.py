@@ -1,9 +1,9 @@
-"""Sends a query to one or more executors, and uses the first executor that returns a batch.
+"""Sends a query to one or more executors, and uses the first one that returns a batch.
 
 This technique is known as a hedged request.
 
-One thread waits for all attempts at once. An executor that hangs therefore cannot block an attempt
-on another executor or keep the query running past its deadline.
+One thread waits for all attempts at once. If one executor hangs, the other attempts continue and
+the query's deadline still applies.
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ class Attempt:
         """The monotonic time when data last arrived from the executor."""
         self.failure: AccelError | None = None
         self.is_lost = False
-        """Whether the executor exited or the connection broke after the ticket was sent."""
+        """Whether the executor was lost after it was sent the ticket. An executor is lost if it
+        exits or its connection breaks.
+        """
         self.call: TicketCall | None = None
         """The request to the executor, or None if the ticket could not be sent."""
         self._response = Incoming()
@@ -44,7 +46,7 @@ class Attempt:
         return self._first is not None or self._response.is_complete or self.failure is not None
 
     def advance(self) -> None:
-        """Read the frames that have arrived, up to the first batch."""
+        """Read the frames that have arrived from the executor. Stop at the first batch."""
         assert self.call is not None
         try:
             while not self.has_ended and (found := self.call.poll()) is not None:

@@ -1,4 +1,4 @@
-"""A gateway's connections to executors, and the number of queries in flight on each executor."""
+"""Holds a gateway's connections to executors, and counts each executor's running queries."""
 
 from __future__ import annotations
 
@@ -28,5 +28,5 @@ class ExecutorClients(Connections):
                 self._in_flight.pop(address, None)
 
     def in_flight(self, address: str) -> int:
-        """Return the number of this gateway's queries in flight on the executor at `address`."""
+        """Return how many queries this gateway is running on the executor at `address`."""
         return self._in_flight.get(address, 0)

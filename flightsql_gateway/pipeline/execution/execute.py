@@ -2,8 +2,7 @@
 
 If an executor fails before the first batch, the query is retried on another executor or with a
 newer plan. If an executor is unresponsive, the query is also sent to a second executor. A failure
-after the first batch is reported to the client, because results from different attempts are never
-combined.
+after the first batch is reported to the client, because a retry cannot continue a partial result.
 """
 
 from __future__ import annotations
@@ -38,10 +37,7 @@ from flightsql_gateway.routing.cache import RoutingCache
 log = logging.getLogger(__name__)
 
 MAX_LOST: Final = 3
-"""The limit on lost executors for one query.
-
-An executor is lost if it crashes or disconnects. Retries stop when the limit is reached.
-"""
+"""A query is not retried after this many of its executors have crashed or disconnected."""
 _FIRST_PAUSE_SECONDS: Final = 0.01
 _MAX_PAUSE_SECONDS: Final = 0.1
 _POLL_SECONDS: Final = 0.1
@@ -59,15 +55,17 @@ class Order:
     parameters: bytes
     describe_only: bool
     plan: QueryPlan | None
-    """The query's plan, made with the routing table `planned_on`. None if planning failed."""
+    """The query's plan, or None if planning failed. The plan is based on the routing table
+    `planned_on`.
+    """
     planned_on: RoutingTable
     replan: Callable[[RoutingTable, frozenset[str]], QueryPlan]
-    """A function that plans the query again on a given routing table.
+    """A function that takes a routing table and returns a new plan for the query.
 
     Its second argument lists the addresses of executors to avoid if possible.
     """
     on_trouble: Callable[[], None] = lambda: None
-    """Called whenever the query is delayed by an executor that is missing, failed or silent."""
+    """A callback that runs whenever a missing, failed or unresponsive executor delays the query."""
 
 
 class Execution:
@@ -82,10 +80,10 @@ class Execution:
     ) -> None:
         """Create the execution stage.
 
-        `suspect` is called with the address of each executor that a query fails to reach.
+        `suspect` is called with an executor's address whenever a query cannot reach that executor.
         """
         self.retry_seconds = retry_seconds
-        """How long a query may wait for an available executor. Its deadline also applies."""
+        """How long a query can wait for an executor. The wait also ends at the query's deadline."""
         self._suspect = suspect
         self._routing = routing
         self._clients = clients
@@ -131,7 +129,7 @@ class Execution:
 
 
 class _Run:
-    """The state of one query's execution until its first batch arrives."""
+    """Tracks one query from the start of execution until its first batch arrives."""
 
     def __init__(
         self,
@@ -225,10 +223,10 @@ class _Run:
         return stream
 
     def _candidates(self, table: RoutingTable) -> Iterator[_Candidate]:
-        """Yield the executors that can run the query, best first, each with its plan.
+        """Yield each executor that can run the query, with a plan for it. The best comes first.
 
         The plan of a distributed query names only one coordinating executor. To find more
-        candidates, the query is planned again without the executors that were already tried.
+        candidates, this method makes a new plan that avoids the executors already tried.
         """
         plan = self._order.plan
         if plan is None or table is not self._order.planned_on or self._avoid:

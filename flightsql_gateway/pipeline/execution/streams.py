@@ -1,4 +1,4 @@
-"""Streams a result from an executor once its first batch has arrived."""
+"""Streams the rest of a result from an executor after the first batch has arrived."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class Stream:
 
     @property
     def measured(self) -> Measured | None:
-        """The executor's measurements once the result is complete, or None if it sent none."""
+        """The executor's measurements. None until the result is complete, or if none were sent."""
         return self._response.measured()
 
     def cancel(self) -> None:

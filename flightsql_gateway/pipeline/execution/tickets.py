@@ -14,9 +14,8 @@ from accel_dask.model.versions import PROTOCOL
 from accel_dask.query_planner.plan import Fragment, Part, PartInput, QueryPlan
 
 COUNTED_ROWS: Final = 5_000_000
-"""The threshold for counting scanned rows, in rows per executor.
-
-If a query's estimated scan is below the threshold, DuckDB does not count the scanned rows.
+"""DuckDB counts the scanned rows only if a query is expected to scan at least this many rows per
+executor.
 """
 _SPARE_MS: Final = 1000
 
@@ -77,8 +76,8 @@ def is_worth_counting(plan: QueryPlan) -> bool:
     """Return whether DuckDB should count the rows that it scans.
 
     Counting costs about 1 ms per executor, so it is disabled for short queries. A query that reads
-    a rollup is assumed to be short. Its upper bound on the rows includes whole shards, of which it
-    reads only the partly selected time buckets.
+    a rollup always counts as short, because the plan greatly overestimates how many rows such a
+    query scans.
     """
     if any(used.rollup for used in plan.datasets):
         return False

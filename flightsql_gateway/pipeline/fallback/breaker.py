@@ -1,4 +1,4 @@
-"""A circuit breaker for fallback engines. It reads no clock; callers pass the current time."""
+"""A circuit breaker for fallback engines. Callers pass in the current time."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Breaker:
     rest_seconds: float = 0.0
     rest_until: float | None = None
     probe_until: float | None = None
-    """The deadline of the probe query, which tests whether the fallback engine has recovered."""
+    """The deadline of the probe query. A probe tests whether the fallback engine has recovered."""
     because: str = ""
     """The message of the most recent failure."""
 
@@ -43,7 +43,7 @@ class Breaker:
         return "open" if now < self.rest_until else "probing"
 
     def retry_after(self, now: float) -> float:
-        """Return the number of seconds until a retry may succeed."""
+        """Return how many seconds a client should wait before it retries."""
         return max((self.rest_until or now) - now, 0.1)
 
     def began(self, now: float, seconds: float) -> Breaker:
@@ -58,8 +58,8 @@ class Breaker:
     def inconclusive(self) -> Breaker:
         """Return the breaker's new state after a query ends with an inconclusive outcome.
 
-        Such an outcome, for example a cancellation, does not show whether the fallback engine is
-        healthy.
+        An inconclusive outcome does not show whether the fallback engine is healthy. A cancellation
+        is an example.
         """
         return replace(self, probe_until=None)
 

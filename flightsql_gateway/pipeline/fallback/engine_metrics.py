@@ -19,10 +19,10 @@ _RECENT: Final = 200
 
 @dataclass(frozen=True, slots=True)
 class EngineCounts:
-    """Totals since the gateway started, and latency percentiles of the last 200 queries."""
+    """Query totals since startup, plus latency percentiles for the last 200 queries."""
 
     outcomes: tuple[tuple[str, int], ...]
-    """The number of finished queries by outcome, which is `OK` or an error code."""
+    """The number of finished queries for each outcome. An outcome is `OK` or an error code."""
     refused: int
     """The number of queries that were rejected because the circuit breaker was open."""
     running: int
@@ -42,7 +42,7 @@ class EngineCounts:
 
     @property
     def failed(self) -> int:
-        """The number of queries that neither succeeded nor were canceled."""
+        """The number of queries that failed, not counting canceled queries."""
         return sum(n for outcome, n in self.outcomes if outcome not in {"OK", "QUERY_CANCELLED"})
 
 

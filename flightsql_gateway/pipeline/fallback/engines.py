@@ -1,7 +1,7 @@
 """Manages a gateway's connections to fallback engines.
 
-Each fallback engine is opened once, and the column types of its tables are cached. Each tenant uses
-a fallback engine through its own handle, which has a separate circuit breaker and metrics.
+Each fallback engine is opened once, and the column types of its tables are cached. Each tenant has
+its own handle on the engine, with its own circuit breaker and metrics.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ EngineKey = tuple[EngineSettings, str]
 
 
 class Engine:
-    """One fallback engine and its connections, which all tenants share."""
+    """One fallback engine and its connections. All tenants share this object."""
 
     def __init__(self, settings: EngineSettings, dialect: str, opened: OlapEngine) -> None:
         self._opened: Final = opened
@@ -50,7 +50,7 @@ class Engine:
         self._columns: OrderedDict[str, tuple[float, tuple[tuple[str, str], ...]]] = OrderedDict()
 
     def run(self, target: Target, limits: RunLimits) -> EngineStream:
-        """Start a compiled query on the fallback engine, after checking its tables' column types.
+        """Check the column types of the query's tables, and start it on the fallback engine.
 
         Raises:
             EngineDisagrees: If the columns do not match those of the dataset.
@@ -63,7 +63,7 @@ class Engine:
         self._opened.close()
 
     def _check_tables(self, target: Target) -> None:
-        """Check that the fallback engine's tables have the datasets' columns and types.
+        """Check that each table in the fallback engine has the same columns as its dataset.
 
         Raises:
             EngineDisagrees: If a column is missing or has an incompatible type.
@@ -118,7 +118,7 @@ class TenantEngine:
                 self._metrics.refused()
                 raise EngineUnavailable(
                     f"Queries of tenant {self.tenant} to the fallback engine "
-                    f"{self.engine.settings} are suspended, because it has failed "
+                    f"{self.engine.settings} are suspended. The engine has failed "
                     f"{breaker.failures} times in a row. The circuit breaker is open; retry "
                     f"after {round(breaker.retry_after(now) * 1000)} ms. The last failure was: "
                     f"{breaker.because}"
@@ -187,7 +187,7 @@ class Engines:
         self._users: list[TenantEngine] = []
 
     def acquire(self, tenant: TenantId, key: EngineKey) -> TenantEngine:
-        """Return a new handle on a fallback engine for `tenant`, opening the engine if necessary.
+        """Return a new handle on a fallback engine for `tenant`. Open the engine if necessary.
 
         Raises:
             ConfigError: If the driver package is not installed.

@@ -1,8 +1,8 @@
 """Runs queries on fallback engines within the tenant's fallback limits.
 
-Slots, time, rows and bytes are limited per tenant, and connections per fallback engine. Identical
-concurrent queries share one query at the fallback engine. The client receives either exactly the
-result that DuckDB would return, or an error.
+Each tenant has limits on slots, time, rows and bytes. Each fallback engine has a limit on
+connections. If identical queries run at the same time, the fallback engine runs only one of them.
+The client receives either exactly the result that DuckDB would return, or an error.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class PlannedFallback(NamedTuple):
     query: Query
     target: Target
     quota: Quota
-    """The tenant's quota. Its fallback limits are lowered if the client requested lower values."""
+    """The tenant's quota, with any lower fallback limits that the client requested."""
     plan: QueryPlan
     note: FallbackNote
 
@@ -76,8 +76,8 @@ def plan_fallback(request: FallbackRequest, table: RoutingTable, quota: Quota) -
         raise _forbidden(error)
     if query.authorization is not None and query.authorization.has_barrier:
         raise NotPortable(
-            "The query has a condition that can fail, and a fallback engine might evaluate it on "
-            "rows that a policy hides."
+            "The query cannot use a fallback engine, because it has a condition that can fail. "
+            "The engine might evaluate that condition on rows that a policy hides."
         )
     quota = lowered_at_engine(quota, query.options.limits)
     target = target_of(request, table)
@@ -144,7 +144,7 @@ class Fallback:
         return self._tenants[tenant]
 
     def engines(self) -> tuple[TenantEngine, ...]:
-        """Return the handles of all tenants. A tenant has one for each fallback engine it uses."""
+        """Return every tenant's handles. A tenant has one handle per fallback engine in use."""
         return self.pool.engines()
 
     def close(self) -> None:
@@ -291,8 +291,8 @@ def _forbidden(memory: AccelError | None) -> FallbackForbidden:
 def _breaker_error(error: AccelError | None, ends_at: float) -> AccelError | None:
     """Return the error to record in the circuit breaker.
 
-    A client that times out cancels its query, which would hide the timeout from the breaker. A
-    cancellation shortly before the deadline `ends_at` is therefore recorded as a timeout.
+    A client often cancels its query just before the deadline `ends_at`. Such a cancellation is
+    recorded as a timeout. Otherwise, the breaker would not notice a slow engine.
     """
     if isinstance(error, QueryCancelled) and time.monotonic() >= ends_at - _LATE_SECONDS:
         return DeadlineExceeded(
@@ -304,8 +304,7 @@ def _breaker_error(error: AccelError | None, ends_at: float) -> AccelError | Non
 def combine_errors(memory: AccelError | None, engine: BaseException) -> BaseException:
     """Return the error for a query that failed both in memory and on its fallback engine.
 
-    The `memory` argument is the error of the attempt in memory. The `engine` argument is the error
-    of the fallback engine.
+    `memory` and `engine` are the errors of these two attempts.
     """
     if memory is None or isinstance(engine, FallbackForbidden):
         return engine

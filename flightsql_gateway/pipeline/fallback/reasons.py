@@ -1,4 +1,4 @@
-"""Determines whether an error justifies running a query on a fallback engine, and why."""
+"""Determines which errors justify running a query on a fallback engine."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from accel_dask.model.datasets.fallback import FallbackReason
 
 
 def reason_of(error: AccelError) -> FallbackReason | None:
-    """Return the reason for using a fallback engine after a query failed with `error`.
+    """Return the fallback reason that corresponds to `error`.
 
     Return None if a fallback would not help or is not allowed.
     """

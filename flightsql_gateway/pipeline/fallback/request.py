@@ -1,4 +1,4 @@
-"""The decision whether a query is sent to a fallback engine. This module performs no I/O."""
+"""Decides whether a query is sent to a fallback engine. This module performs no I/O."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from flightsql_gateway.pipeline.requests.query import Query
 
 @dataclass(frozen=True, slots=True)
 class FallbackRequest:
-    """A query that must run on a fallback engine, according to its datasets' policies."""
+    """A query that must run on a fallback engine because of its datasets' policies."""
 
     query: Query
     statement: ParsedQuery
-    """The parsed and validated statement, from which the fallback engine's SQL is generated."""
+    """The parsed and validated statement. The SQL for the fallback engine is generated from it."""
     reason: FallbackReason
     error: AccelError | None
     """The error from the attempt to run the query in memory.
@@ -40,8 +40,8 @@ def fallback_request(
     """Return the request to send to a fallback engine, or None if the query does not fall back.
 
     If `error` is None, the query has not been tried in memory yet. It then falls back if any of its
-    datasets has the policy ALWAYS. If the query has failed in memory with `error`, it falls back if
-    all of its datasets allow a fallback after that error.
+    datasets has the policy ALWAYS. Otherwise, the query has failed in memory. It then falls back
+    only if all of its datasets allow a fallback for `error`.
 
     The function `statement_of` parses the query. It is called only if the decision depends on the
     query's tables.

@@ -16,7 +16,7 @@ class EngineSlots:
     def __init__(self) -> None:
         self._changed = threading.Condition()
         self.queue: Final[list[object]] = []
-        """The queries that hold a slot, followed by the waiting queries in order of arrival."""
+        """The queries in order of arrival. The first ones hold slots, and the rest are waiting."""
 
     def acquire(self, owner: object, limit: int, until: float, check: Callable[[], None]) -> bool:
         """Wait for a free slot and assign it to `owner`. There are `limit` slots in total.
@@ -40,7 +40,7 @@ class EngineSlots:
             return owner in self.queue
 
     def release(self, owner: object) -> None:
-        """Release the slot or queue position of `owner`, if it has one."""
+        """Release the slot of `owner`. If `owner` is still waiting, remove it from the queue."""
         with self._changed:
             if owner in self.queue:
                 self.queue.remove(owner)

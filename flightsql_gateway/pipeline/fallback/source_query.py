@@ -1,7 +1,8 @@
 """Runs one query on a fallback engine, and shares the result among identical requests.
 
-A dedicated thread fetches the result. Each reader consumes the result from the start, at the
-reader's own pace. The rows are buffered, within the fallback limits, until the last reader closes.
+A dedicated thread fetches the result. Each reader starts at the first row and reads at its own
+pace. The rows stay in a buffer until the last reader closes. The tenant's fallback limits apply to
+that buffer.
 """
 
 from __future__ import annotations
@@ -145,7 +146,7 @@ class SourceQuery:
             self._changed.notify_all()
 
     def _leave(self) -> None:
-        """Remove a reader, and cancel the query if it was the last one."""
+        """Remove a reader, and cancel the query if no readers remain."""
         with self._changed:
             self._readers -= 1
             if self._readers or self._is_done:

@@ -50,7 +50,7 @@ class Target:
     for that table.
     """
     is_pinned: bool
-    """Whether the fallback engine and the executors read the same snapshot of every table."""
+    """Whether the fallback engine reads the same snapshots that are served from memory."""
 
     @property
     def key(self) -> tuple[object, ...]:
@@ -65,7 +65,7 @@ class Target:
 
     @property
     def description(self) -> str:
-        """A description of the fallback engine and the snapshot that it reads, for receipts."""
+        """Text for receipts that names the fallback engine and the snapshot that it reads."""
         pinned = "as of the served snapshot" if self.is_pinned else "current data, not pinned"
         return f"{self.settings}, {self.dialect}; {pinned}"
 

@@ -1,11 +1,11 @@
-"""Detects client disconnects and expired deadlines while a query's thread is blocked.
+"""Detects client disconnects and timeouts while a query's thread is blocked.
 
 Flight does not notify a handler of either event. Each query therefore has a *scope*, which *ends*
 when the query is canceled or times out. One thread polls all open scopes every few milliseconds,
 and runs the callback of any scope that has ended.
 
-Checking whether a Flight client is still connected takes 0.1 ms, so the clients of older queries
-are checked less often. Otherwise one tenant's many long queries would slow down another tenant's
+Checking whether a Flight client is still connected takes 0.1 ms, so the check becomes less frequent
+as a query gets older. Otherwise one tenant's many long queries would slow down another tenant's
 short queries.
 """
 
@@ -28,7 +28,7 @@ _POLL_SECONDS: Final = 0.01
 _MAX_CHECK_SECONDS: Final = 0.05
 """The maximum interval between two checks of a client's connection."""
 _CHECKS_PER_AGE: Final = 8
-"""The divisor that determines how often a query's client connection is checked.
+"""Controls how often the gateway checks whether a query's client is still connected.
 
 The interval between checks is the query's age divided by this number.
 """
@@ -54,8 +54,8 @@ _DEFAULT_CLIENT_LIMIT: Final = ClientLimit(60.0, "The client did not read the re
 class CancelScope:
     """The deadline and the cancellation state of one query.
 
-    The scope uses the context of the Flight call. The handler must therefore close the scope before
-    the call ends.
+    The scope refers to the context of the Flight call. That context is valid only during the call,
+    so the handler must close the scope before the call ends.
     """
 
     def __init__(
@@ -67,11 +67,13 @@ class CancelScope:
         client_limit: ClientLimit,
     ) -> None:
         self.deadline = deadline
-        """The deadline in monotonic seconds. Time spent waiting for the client extends it."""
+        """The deadline in monotonic seconds. It is extended while the query waits for the client to
+        read the result.
+        """
         self._clock = monitor.clock
         self._client_limit = client_limit
         self._client_until: float | None = None
-        """The deadline for the client to request the next batch.
+        """The time by which the client must request the next batch.
 
         None if the query is not waiting for its client.
         """
@@ -89,7 +91,7 @@ class CancelScope:
     def remaining(self) -> float:
         """Return the seconds until the deadline.
 
-        This does not check the client's connection, which takes 0.1 ms and is left to the monitor.
+        This method does not check whether the client is still connected. The monitor does that.
 
         Raises:
             DeadlineExceeded, QueryCancelled: If no time is left or the scope is known to have
@@ -132,8 +134,8 @@ class CancelScope:
     def on_end(self, action: Callable[[], None] | None) -> None:
         """Register `action` to be called if the query is canceled or times out.
 
-        The action runs at most once, on the monitor's thread, and not after `close`. It replaces
-        the previous action. Pass None to remove the action.
+        The action runs on the monitor's thread, at most once. It never runs after `close`. It
+        replaces the previous action. Pass None to remove the action.
         """
         with self._lock:
             self._on_end = action
@@ -192,8 +194,8 @@ class CancelMonitor:
     ) -> None:
         """Start the monitor's thread.
 
-        The thread calls `on_turn` every few milliseconds while queries are running, and once more
-        before it goes idle.
+        The thread calls `on_turn` every few milliseconds while queries are running. It makes one
+        last call before it goes idle.
         """
         self.clock: Final = clock
         self._on_turn = on_turn
@@ -253,7 +255,7 @@ class CancelMonitor:
 
 
 class _Flag:
-    """Whether a user has canceled the query by its request name."""
+    """A flag that is set when a user cancels a query by name."""
 
     is_set = False
 
@@ -270,10 +272,10 @@ class NamedQueries:
     def watched(
         self, principal: Principal, name: str, is_cancelled: Callable[[], bool]
     ) -> Callable[[], bool]:
-        """Register a query under `name`, and return a cancellation check for it.
+        """Register a query under `name`, and return a function that checks for cancellation.
 
-        The check is a function. It returns True if `is_cancelled` returns True, or if `cancel` was
-        called with `name`. The name stays registered until the check is garbage-collected.
+        The function returns True if `is_cancelled` returns True, or if `cancel` was called with
+        `name`. The name stays registered until the function is garbage-collected.
         """
         if not name:
             return is_cancelled

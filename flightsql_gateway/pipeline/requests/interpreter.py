@@ -1,4 +1,4 @@
-"""Tunes the Python interpreter to reduce the delay that compilations cause other threads."""
+"""Tunes the Python interpreter to reduce the delay that compilation causes to other threads."""
 
 from __future__ import annotations
 
@@ -14,18 +14,19 @@ _SWITCH_SECONDS: Final = 1e-5
 FULL_COLLECTION_INTERVAL: Final = 64
 """The number of long compilations between two full garbage collections."""
 MAX_PAUSE_SECONDS: Final = 1.0
-"""The total time for which one compilation may be paused."""
+"""The limit on the total time that one compilation spends paused."""
 _CALLS_PER_CHECK: Final = 64
 _YOUNG_COLLECTIONS: Final = 50
-"""The minimum number of collections of the middle generation between two full collections."""
+"""Python must collect the middle generation at least this many times before it starts another full
+garbage collection.
+"""
 
 
 def collect_fully_less_often() -> None:
-    """Start a full garbage collection only after about 400,000 new objects, instead of 90,000.
+    """Make full garbage collections rarer: one per 400,000 new objects instead of 90,000.
 
-    A full collection stops all threads while it scans every cached syntax tree, and each new
-    statement form adds about a thousand objects. In exchange, the trees that the caches have
-    evicted are freed later.
+    A full collection stops all threads while it scans every cached syntax tree. The cost of this
+    setting is that evicted trees are freed later.
     """
     youngest, middle, _ = gc.get_threshold()
     gc.set_threshold(youngest, middle, _YOUNG_COLLECTIONS)
@@ -60,14 +61,14 @@ def pausing(pause: Callable[[], float]) -> Iterator[None]:
 class LongCompilations:
     """Tunes the interpreter while at least one long compilation is in progress.
 
-    The thread switch interval is shortened. A query acquires the GIL dozens of times, and must wait
-    one interval each time if another thread is compiling.
+    The thread switch interval is shortened. A query acquires the GIL dozens of times. Each time, it
+    waits one interval if another thread is compiling.
 
-    Automatic garbage collection is disabled, because a large syntax tree triggers full collections,
-    which stop all threads for tens of milliseconds. Young objects are collected before and after
-    each compilation instead. As a side effect, Python never starts a full collection, although only
-    a full collection frees the trees that caches have evicted. This class therefore runs a full
-    collection once every `FULL_COLLECTION_INTERVAL` compilations.
+    Automatic garbage collection is disabled. Otherwise, a large syntax tree would trigger full
+    collections, and each would stop all threads for tens of milliseconds. Young objects are
+    collected before and after each compilation instead. As a side effect, Python never starts a
+    full collection, although only a full collection frees the trees that caches have evicted. This
+    class therefore runs a full collection once every `FULL_COLLECTION_INTERVAL` compilations.
     """
 
     def __init__(self) -> None:
@@ -98,4 +99,4 @@ class LongCompilations:
 
 
 LONG_COMPILATIONS: Final = LongCompilations()
-"""There is one instance, because the settings apply to the whole process."""
+"""The only instance. One is enough, because interpreter settings apply to the whole process."""

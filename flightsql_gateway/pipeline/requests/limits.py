@@ -10,7 +10,9 @@ from accel_dask.errors import InvalidQuery
 from accel_dask.model.tenant import Quota
 
 RequestedLimits = tuple[tuple[str, int], ...]
-"""Pairs of a `Quota` field name and the requested value, in the order of `LIMITS`."""
+"""The requested limits, as pairs of a `Quota` field name and a value. The pairs are in the same
+order as `LIMITS`.
+"""
 
 PREFIX: Final = "x-accel-"
 LIMITS: Final = (
@@ -56,7 +58,7 @@ def _number(key: str, value: str) -> int:
 
 
 def lowered(quota: Quota, requested: RequestedLimits) -> Quota:
-    """Return `quota` with each limit reduced to the requested value, if that is lower."""
+    """Return `quota` with the requested limits applied. A request can only lower a limit."""
     if not requested:
         return quota
     lower = {name: value for name, value in requested if value < getattr(quota, name)}
@@ -77,7 +79,7 @@ def lowered_at_engine(quota: Quota, requested: RequestedLimits) -> Quota:
 
 
 def limit_origin(quota: Quota, requested: RequestedLimits, name: str, tenant: str) -> str:
-    """Return a phrase that says whether the client or the tenant's quota set the limit `name`.
+    """Return a phrase that says who set the limit `name`: the client or the tenant's quota.
 
     The phrase is the end of an error message, and includes the final period.
     """

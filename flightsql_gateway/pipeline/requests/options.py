@@ -1,7 +1,8 @@
 """The options that a client sets in request headers.
 
 Options can lower limits and select the epochs or the shard to read. They can disable fallback, the
-result cache and rollups. A client can also name a query in order to cancel it later.
+result cache and rollups. A client can also give a query a name, and later cancel the query by that
+name.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ class Options:
     """The W3C trace context of the client's span, or empty."""
 
     def restricted(self, *, use_cache: bool, use_rollups: bool) -> Options:
-        """Return these options with the result cache, rollups or both disabled.
+        """Return a copy of these options that can have the result cache or rollups disabled.
 
         Pass False to disable a feature. Passing True keeps the feature's current setting.
         """
@@ -162,7 +163,7 @@ def parse_shard(text: str, tenant: str) -> ShardRef:
 
 
 def pin_of(shard: ShardRef | None) -> Pins:
-    """Return the pins that make a query read the epoch of `shard`.
+    """Return the pins that make a query read the epoch to which `shard` belongs.
 
     A pin is a pair of a dataset name and an epoch number. If `shard` is None, the result is empty.
     """

@@ -32,7 +32,7 @@ class CatalogFlavor:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Authorization:
-    """What the authorization stage found out about a query."""
+    """The facts that the authorization stage has determined about a query."""
 
     statement: str
     """The statement in DuckDB's SQL before views and grants were applied."""
@@ -40,7 +40,9 @@ class Authorization:
     """The datasets and views that the statement names."""
     is_rewritten: bool = False
     has_barrier: bool = False
-    """Whether the statement relies on DuckDB's order of evaluation to protect hidden rows."""
+    """Whether the statement keeps rows hidden only if it is evaluated in the same order as in
+    DuckDB.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,15 +65,15 @@ class Query:
     constants: pa.RecordBatch | None = None
     """The result of a constant query, if it was already computed during translation."""
     verify: Callable[[QueryPlan], None] | None = None
-    """A function that checks the plan against the columns that the translation assumed.
+    """A function that checks the plan for column changes since the statement was translated.
 
     It raises an AccelError if the columns of a dataset have changed.
     """
     reads_clock: bool = False
-    """Whether translating the same request again could give a different query.
+    """Whether a second translation of the same request could produce a different query.
 
     This is True if the translation read a varying input, such as the clock or the connection's ID.
-    Only these inputs count as fixed: the principal, the text, the parameters, the session's
+    All inputs count as varying, except the principal, the text, the parameters, the session's
     settings and the routing table.
     """
     text: str = ""
@@ -79,7 +81,7 @@ class Query:
     dialect: str = "duckdb"
     translate_ms: float = 0.0
     authorization: Authorization | None = None
-    """The result of the authorization stage, which the planner requires for a restricted user."""
+    """The result of the authorization stage. The planner requires it if the user is restricted."""
 
     @property
     def is_protected(self) -> bool:

@@ -1,4 +1,4 @@
-"""The request that a protocol hands to the pipeline, and the interface of SQL dialects."""
+"""Defines the request that a protocol passes to the pipeline, and the SQL dialect interface."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ class TranslationContext(NamedTuple):
 
     principal: Principal
     routing: Callable[[], RoutingTable]
-    """Returns the routing table with the statement's pinned epochs applied."""
+    """A function that returns the routing table, adjusted for the statement's pinned epochs."""
     check_dataset: Callable[[str], None]
-    """A function that checks a dataset by name.
+    """A function that takes a dataset's name and checks that the dataset can be queried.
 
-    If the dataset cannot be queried, the function raises the planner's error.
+    If not, the function raises the same error as the planner.
     """
     translators: Translators
     turn: Turn
@@ -54,7 +54,7 @@ class Translation(Generic[D_co]):
 
     sql: str
     description: D_co
-    """The result columns, as the client's dialect describes them."""
+    """The description of the result columns in the client's dialect."""
     catalog: CatalogFlavor | None = None
     constants: pa.RecordBatch | None = None
     verify: Callable[[QueryPlan], None] | None = None

@@ -1,7 +1,9 @@
-"""Limits the compilation (parsing, translation and planning) of statements, which holds the GIL.
+"""Limits the time that each tenant spends compiling statements.
 
-A *turn* is a tenant's permission to compile one statement. Each tenant has one turn at a time, so
-opening more connections does not give it more of the gateway's CPU time. Cached statements need no
+Compilation means parsing, translation and planning. It holds the GIL.
+
+A *turn* is a tenant's permission to compile one statement. Each tenant has one turn at a time. A
+tenant therefore cannot get more CPU time by opening more connections. Cached statements need no
 turn.
 
 Compiling a large statement takes hundreds of milliseconds. Meanwhile, other tenants' queries wait
@@ -29,22 +31,24 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 MAX_CPU_SECONDS: Final = 5.0
 """The CPU time limit for compiling one statement.
 
-For comparison, a statement of maximum length that is just a plain list takes 1 s.
+For comparison, a plain list of the maximum statement length compiles in 1 s.
 """
 MAX_WAIT_SECONDS: Final = 60.0
 LARGE_STATEMENT: Final = 2048
-"""Statements with at least this many characters are throttled to their tenant's share."""
+"""A statement counts as large if it has at least this many characters. Each tenant has a limited
+share of CPU time for compiling large statements.
+"""
 FREE_SECONDS: Final = 0.05
-"""The free CPU time per turn. Only time above this amount counts against the tenant's share."""
+"""The CPU time that each compilation can use without counting against the tenant's share."""
 BURST_SECONDS: Final = 0.5
 """The CPU time by which a tenant may exceed its share before it is throttled."""
 ACTIVE_SECONDS: Final = 1.0
-"""How long a tenant counts as active after one of its statements."""
+"""How long a tenant counts as active after it sends a statement."""
 SHORT_QUERY_SECONDS: Final = 0.025
 """How long a new query has priority over the bulk work of other tenants."""
 _PAUSE_POLL_SECONDS: Final = 0.004
 _ARRIVAL_SECONDS: Final = 0.003
-"""How long a new statement counts as running although it does not have a slot yet."""
+"""A new statement counts as running for this long, even before it has a slot."""
 _POLL_SECONDS: Final = 0.05
 """The interval between checks for cancellation."""
 
@@ -55,7 +59,7 @@ class _Account:
 
     lock: threading.RLock = field(default_factory=threading.RLock)
     paid_at: float = 0.0
-    """The monotonic time at which the tenant's CPU usage will be back within its share."""
+    """The monotonic time at which the tenant stops being over its share of CPU time."""
 
 
 class Turns:
@@ -70,9 +74,9 @@ class Turns:
     ) -> None:
         """Create the turns of one gateway.
 
-        `share` is the fraction of time that each tenant may spend on large statements, between 0
-        and 1. `others_have_slots` reports whether any tenant except the given one is running a
-        query.
+        `share` is a number between 0 and 1. Each tenant can spend this fraction of the time on
+        large statements. `others_have_slots` reports whether any tenant except the given one is
+        running a query.
         """
         self._others_have_slots = others_have_slots
         self._accounts = TenantLocal(tenants, lambda _: _Account())
@@ -90,13 +94,13 @@ class Turns:
         return Turn(self, tenant, is_cancelled, length >= LARGE_STATEMENT)
 
     def mark_active(self, tenant: TenantId) -> None:
-        """Record that `tenant` has sent a statement, so that other tenants' bulk work pauses."""
+        """Record that `tenant` has sent a statement. This pauses the bulk work of other tenants."""
         if self._latest[0] != tenant:
             self._previous = self._latest
         self._latest = tenant, self._clock()
 
     def try_acquire(self, tenant: TenantId, *, is_large: bool) -> threading.RLock | None:
-        """Acquire and return the tenant's lock. Return None if that fails after a brief wait."""
+        """Acquire and return the tenant's lock, or return None if it is not free very soon."""
         account = self._accounts[tenant]
         if not account.lock.acquire(timeout=_POLL_SECONDS):
             return None
@@ -117,7 +121,8 @@ class Turns:
     def pause(self, tenant: TenantId) -> float:
         """Wait while another tenant is running a short query, and return the seconds waited.
 
-        The wait is at most `SHORT_QUERY_SECONDS`, so that a busy gateway still makes progress.
+        The wait lasts at most `SHORT_QUERY_SECONDS`. Otherwise, the caller could wait forever on a
+        busy gateway.
         """
         waited = 0.0
         while waited < SHORT_QUERY_SECONDS and self._others_run_short_queries(tenant):
@@ -138,8 +143,8 @@ class Turns:
 class Turn:
     """A reentrant context manager that grants permission to compile a statement.
 
-    Entering it raises QueryCancelled if the client cancels during the wait, and ResourceExhausted
-    if the wait exceeds `MAX_WAIT_SECONDS`.
+    Entering the context waits for the tenant's turn. It raises QueryCancelled if the client
+    cancels, or ResourceExhausted after `MAX_WAIT_SECONDS`.
     """
 
     def __init__(
@@ -156,7 +161,7 @@ class Turn:
         self._next_check = float("inf")
 
     def __call__(self) -> Turn:
-        """Return `self`. This lets a cache accept a `Turn` where it expects a `turn` function."""
+        """Return `self`, so that a `Turn` can be used in place of a function that returns one."""
         return self
 
     def __enter__(self) -> None:
@@ -196,7 +201,7 @@ class Turn:
             tuning.enter_context(pausing(pause))
 
     def check(self) -> None:
-        """Check the limits. A translation calls this at every step.
+        """Check for cancellation and for the CPU time limit. Call this at each translation step.
 
         Raises:
             QueryCancelled: If the client has canceled the statement or disconnected.

@@ -1,1 +1,1 @@
-"""The result cache. It is keyed by the content that a query reads, so it is never stale."""
+"""The result cache. Each key identifies the data that was read, so entries are never stale."""

@@ -1,4 +1,4 @@
-"""A cached result, and the accounting of its memory use."""
+"""Defines a cached result, and estimates how much memory it uses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.keys import DataVersion, Statement
 
 ENTRY_BYTES: Final = 4096
-"""The memory of the Python objects that every entry needs, rounded up."""
+"""The approximate memory overhead of each entry's Python objects."""
 _FIELD_BYTES: Final = 256
 _SHARD_BYTES: Final = 16
 
@@ -27,28 +27,28 @@ class CachedResult:
     version: DataVersion
     """The most recent data version for which the result is known to be valid."""
     query: Query
-    """A query that computes the result again. It belongs to no session or transaction."""
+    """A query that recomputes the result. It is not tied to a session or transaction."""
     plan: QueryPlan
     """The plan that computed the result, without its routes and fragments."""
     schema: pa.Schema
     messages: tuple[bytes, ...] = ()
-    """The batches as Arrow IPC messages. They are copied, so they keep no larger buffer alive."""
+    """The batches as Arrow IPC messages. They are copies, so the original buffers can be freed."""
     rows: int = 0
     result_bytes: int = 0
-    """The size of the result as the `max_result_bytes` limit measures it."""
+    """The size of the result, measured in the same way as for the `max_result_bytes` limit."""
     cpu_ms: float = 0.0
     """The CPU time that executors spent on computing the result."""
     is_from_fallback: bool = False
     """Whether a fallback engine computed the result."""
     unusable_because: str = ""
-    """If set, the entry has no rows, and only records why the result must not be cached."""
+    """Why the result must not be cached, or empty. If this is set, the entry has no rows."""
     stored_at: float = field(default_factory=time.monotonic)
     size: int = 0
-    """The number of bytes that the entry counts against its tenant's budget."""
+    """The size in bytes that is charged to the tenant's budget for this entry."""
     hits: int = 0
     """The number of cache hits. Some are carried over from earlier versions of the result."""
     hits_when_spared: int = 0
-    """The value of `hits` when the entry was last considered for eviction and kept."""
+    """The value of `hits` at the last time that eviction spared this entry."""
     shortcuts: set[Hashable] = field(default_factory=set)
     """The keys of the encoded responses that were made from this result."""
 

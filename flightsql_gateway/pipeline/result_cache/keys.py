@@ -1,8 +1,8 @@
-"""The key of a cached result: a statement, and the version of the data that it reads.
+"""The key of a cached result. It consists of a statement and a data version.
 
 Each tenant has its own cache, so the key does not name the tenant. Session settings such as the
-dialect and the time zone are not part of the key either. Translation writes their effect into the
-statement, and executors have no session state.
+dialect and the time zone are not part of the key either. Their effect is already part of the
+translated statement.
 """
 
 from __future__ import annotations
@@ -27,20 +27,20 @@ class Statement(NamedTuple):
 class DataVersion(NamedTuple):
     """Two independent descriptions of the data that a query reads.
 
-    If either description is equal for two plans of a statement, their results are equal.
+    Two runs of a statement have the same result if either description matches.
     """
 
     content: Hashable
     """For each dataset, the IDs of the shards that remain after pruning.
 
-    A shard's ID is a hash of its files and columns. This description therefore survives a refresh
-    that changes only other shards. It always covers the columns, because pruning leaves at least
-    one shard.
+    A shard's ID is a hash of its files and columns. This description therefore stays the same if a
+    refresh changes only other shards. Pruning always leaves at least one shard, so a change of
+    columns is never missed.
     """
     epochs: Hashable
-    """For each dataset, the epoch in which its current rows were published.
+    """For each dataset, the epoch that published the dataset's current rows.
 
-    This description survives a merge, which replaces shards without changing any row.
+    This description stays the same when shards are merged, because a merge changes no rows.
     """
 
     def matches(self, other: DataVersion) -> bool:

@@ -1,4 +1,4 @@
-"""One query's use of the result cache: finding, waiting for or storing the query's result."""
+"""Looks up one query in the result cache, and stores the result after a miss."""
 
 from __future__ import annotations
 
@@ -20,31 +20,35 @@ from flightsql_gateway.pipeline.result_cache.streams import HitStream, ReadAhead
 
 NOT_CACHED: Final = "the result was not in the result cache"
 MAX_WAITING: Final = 1024
-"""The maximum number of a tenant's queries that may wait for the result of an identical query. Each
-waiting query occupies a thread.
+"""The maximum number of queries per tenant that can wait for an identical query to finish.
+
+Each waiting query occupies a thread.
 """
 _ENTRY_PARTS: Final = 16
-"""One result may use the tenant's budget divided by this number."""
+"""The size of one cached result is limited to `budget / _ENTRY_PARTS`."""
 _MAX_ENTRY_BYTES: Final = 16 * 1024 * 1024
-"""The maximum size of one cached result, whatever the budget. There is a limit because a result is
-buffered until it is stored.
+"""An upper limit on the size of one cached result, even for a tenant with a large budget.
+
+The limit is needed because a result is buffered until it is stored.
 """
 _POLL_SECONDS: Final = 0.5
 _CALLER_SPECIFIC: Final = (QueryCancelled, DeadlineExceeded, ResourceExhausted)
-"""The errors that concern only one caller, so that an identical query may still succeed."""
+"""The errors that are specific to one caller. An identical query from another caller can still
+succeed.
+"""
 
 
 @dataclass(slots=True)
 class _Computation:
-    """A running query. Identical queries wait for its result instead of running themselves."""
+    """A running query. Identical queries do not run, but wait for this query's result."""
 
     waiters: list[threading.Event] = field(default_factory=list)
     has_failed: bool = False
-    """Whether the query failed with an error that identical queries would probably also get."""
+    """Whether the query failed in a way that would probably also affect identical queries."""
 
 
 class Computations:
-    """The cache misses of one tenant that are being computed. Thread-safe."""
+    """Tracks the results that one tenant is computing after cache misses. Thread-safe."""
 
     def __init__(self) -> None:
         self.waiting = 0
@@ -53,7 +57,10 @@ class Computations:
         self._running: dict[object, _Computation] = {}
 
     def begin(self, key: object) -> bool:
-        """Return True if the caller is the first to compute `key`. It must then call `end`."""
+        """Claim the computation of `key`, and return whether the claim succeeded.
+
+        If it did, the caller must call `end` later.
+        """
         computation = _Computation()
         with self._lock:
             return self._running.setdefault(key, computation) is computation
@@ -68,7 +75,7 @@ class Computations:
     def wait(self, key: object, scope: CancelScope) -> bool:
         """Wait until the computation of `key` ends.
 
-        Return False if the caller should run its query itself instead of waiting again.
+        Return False if the caller should stop waiting and run its own query.
 
         Raises:
             QueryCancelled, DeadlineExceeded: If the waiting query is canceled or times out.
@@ -112,7 +119,7 @@ class Bypass:
 
 
 class Lookup:
-    """A context manager that finds the result of a query, or else lets the caller store it.
+    """A context manager that looks up a query's result. On a miss, the caller stores the result.
 
     If several identical queries miss the cache at the same time, one computes the result. The
     others wait for that result without occupying a slot. If the running query is canceled, one of
@@ -130,7 +137,10 @@ class Lookup:
         *,
         stored_since: float,
     ) -> None:
-        """Create the lookup. Results stored before `stored_since` (monotonic time) are ignored."""
+        """Create the lookup. It ignores results that are older than `stored_since`.
+
+        `stored_since` is a monotonic time.
+        """
         self.hit: HitStream | None = None
         self.reason = NOT_CACHED
         """Why the result was not found in the cache."""
@@ -145,7 +155,7 @@ class Lookup:
         self._version: Final = version_of(plan, engine)
         self._may_store = True
         self._computes: object | None = None
-        """The key by which identical queries wait for this query, or None if they do not."""
+        """The key of the result that this query is computing for identical queries, or None."""
 
     def __enter__(self) -> Lookup:
         key = (self._statement, self._version.epochs)
@@ -165,9 +175,8 @@ class Lookup:
     def store(self, stream: BatchStream) -> BatchStream:
         """Read `stream` to its end, store the result, and return a stream of the same batches.
 
-        The result is read here, not at the client's pace, so that a slow client cannot delay the
-        identical queries that are waiting for it. Reading stops early if the result is too large to
-        cache.
+        Identical queries might be waiting for the result. Reading it here means that a slow client
+        cannot delay them. Reading stops early if the result is too large to cache.
 
         Raises:
             AccelError: If the query fails. Nothing is stored, and `stream` is closed.
@@ -216,7 +225,7 @@ class Lookup:
         return True
 
     def _read_ahead(self, stream: BatchStream, limit: int) -> tuple[list[pa.RecordBatch], int]:
-        """Return the batches of `stream` and their size, stopping once that exceeds `limit`."""
+        """Read batches until their total size exceeds `limit`. Return them and that size."""
         batches, size = [], 0
         try:
             while size <= limit and (batch := stream.read()) is not None:
@@ -236,10 +245,10 @@ class Lookup:
 
 
 def why_unusable(entry: CachedResult, plan: QueryPlan) -> str:
-    """Return why a query with `plan` cannot use `entry`, or an empty string if it can.
+    """Return why `entry` cannot be used as the result of `plan`, or "" if it can.
 
-    An entry is unusable if its result exceeds the query's limits. The query is then executed, so
-    that it fails as it would without a cache.
+    An entry is unusable if its result exceeds the query's limits. The query is then executed, and
+    fails just as it would without a cache.
     """
     limits = plan.limits
     is_within = (

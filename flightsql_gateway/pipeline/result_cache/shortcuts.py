@@ -1,9 +1,9 @@
 """Shortcuts: stored protocol responses that let a repeated request skip the whole pipeline.
 
-A protocol may store the bytes that it sent for a cache hit, under a key that covers the request and
-the session's state. The bytes are valid only while the tenant's part of the routing table is
-unchanged, because that part contains everything else that a response depends on: epochs, columns
-and the quota. After a change, the next request takes the ordinary path and renews the shortcut.
+After a cache hit, a protocol can store the bytes that it sent. The key identifies the request and
+the session's state. A response also depends on the tenant's epochs, columns and quota. The stored
+bytes become invalid when any of these change. After a change, the next request takes the ordinary
+path and renews the shortcut.
 """
 
 from __future__ import annotations
@@ -23,13 +23,14 @@ from flightsql_gateway.pipeline.record import QueryRecord
 from flightsql_gateway.pipeline.result_cache.streams import HitStream
 
 SHORTCUT_BYTES: Final = 4096
-"""The memory of a shortcut without its request and response, rounded up."""
+"""The approximate memory overhead of a shortcut, excluding its request and response."""
 
 
 class RouteTokens:
     """Issues a token that changes when a tenant's routes or quota change. Thread-safe.
 
-    Every write to the metastore produces a new routing table, but few writes affect a tenant.
+    Every write to the metastore produces a new routing table, but most writes do not affect a given
+    tenant.
     """
 
     def __init__(self, tenant: TenantId) -> None:
@@ -37,7 +38,7 @@ class RouteTokens:
         self._latest: tuple[RoutingTable | None, object] = (None, None)
 
     def of(self, table: RoutingTable) -> object:
-        """Return the token of `table`. Equal tokens imply equal routes and quotas."""
+        """Return the token for `table`. Tables with equal tokens have the same routes and quota."""
         latest, token = self._latest
         if table is not latest:
             if latest is None or not table.is_same_for(self._tenant, latest):
@@ -49,9 +50,9 @@ class RouteTokens:
 class Shortcut:
     """The encoded response to one request. Thread-safe.
 
-    Building a receipt takes longer than serving a cache hit. The hits since the last delivery of
-    receipts therefore share one receipt if they have the same leading comment. The receipt's
-    `repeats` field counts them.
+    Building a receipt takes longer than serving a cache hit. Hits with the same leading SQL comment
+    therefore share one receipt until that receipt is delivered. The receipt's `repeats` field
+    counts the hits.
     """
 
     def __init__(
@@ -65,7 +66,7 @@ class Shortcut:
     ) -> None:
         self.response: Final = response
         self.routes: Final = routes
-        """The token of the routes on which the response is valid; see `RouteTokens`."""
+        """The response is valid only while the routes have this token; see `RouteTokens`."""
         self._entry = hit.entry
         self._reads = [used.reads for used in hit.plan.datasets if used.reads is not None]
         self._receipt = record.receipt()
@@ -74,10 +75,14 @@ class Shortcut:
         self._observations = observations
         self._lock = threading.Lock()
         self._pending: dict[str, tuple[int, float, float]] = {}
-        """For each comment, the hits without a receipt: their count, seconds and last Unix time."""
+        """The hits that have no receipt yet, by leading comment.
+
+        Each value has three parts: the number of hits, their duration in seconds, and the Unix time
+        of the last hit.
+        """
 
     def record_hit(self, seconds: float, comment: str) -> None:
-        """Count a hit that took `seconds` to serve, and whose statement started with `comment`."""
+        """Count a cache hit that took `seconds`. `comment` is the query's leading SQL comment."""
         self._entry.hits += 1
         with self._lock:
             count, total, _ = self._pending.get(comment, (0, 0.0, 0.0))

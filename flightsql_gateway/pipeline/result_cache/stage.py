@@ -1,4 +1,4 @@
-"""The result cache of a gateway, as the pipeline and the protocols use it."""
+"""The interface to a gateway's result cache. The pipeline and the protocols call it."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 _UNCONFIRMED_SECONDS: Final = 1.0
-"""How long a result is reused while the gateway's routing table may be outdated.
+"""How long a cached result stays usable when the routing table might be outdated.
 
-In that state, the gateway learns that an epoch was replaced only when an executor rejects a query.
-Queries must therefore reach the executors regularly.
+With an outdated table, the gateway notices a new epoch only when an executor rejects a query. This
+limit makes sure that some queries still reach the executors.
 """
 
 
@@ -78,7 +78,7 @@ class ResultCache:
         scope: CancelScope,
         fallback: FallbackNote | None = None,
     ) -> Lookup | Bypass:
-        """Return a context manager that finds the result of `query`, or lets the caller store it.
+        """Return a context manager that looks up the result of `query`; see `Lookup`.
 
         Entering the context blocks while an identical query is running. `fallback` describes the
         fallback engine, if `plan` runs on one.
@@ -98,11 +98,11 @@ class ResultCache:
         )
 
     def find(self, query: Query, plan: QueryPlan) -> CachedResult | None:
-        """Return the entry of `query` on the data that `plan` reads, without counting a hit."""
+        """Return the cache entry for `query` and its `plan`, if any. No hit is counted."""
         return self._caches[plan.tenant].results.find(statement_of(query), version_of(plan))
 
     def explain(self, query: Query, plan: QueryPlan) -> str:
-        """Return a line for EXPLAIN that says whether `query` would be a hit, and why not."""
+        """Return a line for EXPLAIN that predicts a cache hit, or gives the reason for a miss."""
         reason = self._why_bypassed(query, plan, None)
         if not reason:
             entry = self.find(query, plan)
@@ -126,7 +126,7 @@ class ResultCache:
     # Shortcuts
 
     def shortcut(self, tenant: TenantId, key: Hashable, table: RoutingTable) -> Shortcut | None:
-        """Return the shortcut that is stored under `key`, if it is valid on `table`."""
+        """Return the shortcut for `key`, or None if there is none that is valid for `table`."""
         cache = self._caches[tenant]
         shortcut = cache.results.shortcuts.get(key)
         is_valid = shortcut is not None and shortcut.routes is cache.routes.of(table)
@@ -140,9 +140,9 @@ class ResultCache:
         record: QueryRecord,
         response: bytes | bytearray,
     ) -> None:
-        """Store the `response` that a protocol sent for the finished query of `record`.
+        """Store a protocol's encoded `response` to a finished query.
 
-        Nothing is stored unless the query was a hit and would be translated the same way again.
+        The response is stored only if the query was a cache hit and its translation is repeatable.
 
         Args:
             key: A digest of the session's principal and state, and the request without `comment`.
@@ -179,13 +179,16 @@ class ResultCache:
         )
 
     def popular(self, tenant: TenantId, limit: int) -> list[CachedResult]:
-        """Return the newest result of each of the tenant's most-hit statements, up to `limit`."""
+        """Return the tenant's most frequently hit results, at most `limit` of them.
+
+        Only the newest result of each statement is considered.
+        """
         cache = self._caches.get(tenant)
         usable = (e for e in cache.results.newest() if not e.unusable_because) if cache else ()
         return heapq.nlargest(limit, usable, key=lambda entry: entry.hits)
 
     def disable(self, entry: CachedResult) -> None:
-        """Stop using `entry`, and do not cache its statement again on the same data."""
+        """Stop using `entry`. Its statement is not cached again until the data changes."""
         tenant, reason = entry.plan.tenant, "a cached result of this query failed verification"
         size = entry.size - sum(map(len, entry.messages))
         marker = replace(entry, messages=(), unusable_because=reason, size=size, shortcuts=set())

@@ -1,8 +1,8 @@
-"""The cached results of one tenant, with a byte budget and scan-resistant eviction.
+"""Stores one tenant's cached results within a memory budget.
 
 Eviction follows S3-FIFO (Yang et al., "FIFO queues are all you need for cache eviction", SOSP
 2023). A new entry joins a small probation queue, and moves to the main queue only if it is used
-again. A stream of queries that never repeat therefore evicts only other new entries. A hit merely
+again. One-time queries therefore cannot push popular results out of the cache. A hit merely
 increments a counter, so it needs no lock.
 """
 
@@ -23,7 +23,7 @@ MAX_VERSIONS: Final = 3
 Transactions and `AS OF` queries read older versions.
 """
 _PROBATION_PARTS: Final = 4
-"""The probation queue may use the budget divided by this number."""
+"""The size of the probation queue is limited to `budget / _PROBATION_PARTS`."""
 _MAX_SHORTCUTS: Final = 16
 """The maximum number of encoded responses per result. Responses differ by user, settings and SQL
 text.
@@ -31,7 +31,7 @@ text.
 
 
 class ResultStore(Generic[S]):
-    """The results of one tenant, and the shortcuts of type `S` that lead to them. Thread-safe."""
+    """One tenant's cached results and their shortcuts. `S` is the shortcut type. Thread-safe."""
 
     def __init__(self) -> None:
         self.shortcuts: Final[dict[Hashable, S]] = {}
@@ -41,7 +41,7 @@ class ResultStore(Generic[S]):
         self._probation: OrderedDict[CachedResult, None] = OrderedDict()
         self._main: OrderedDict[CachedResult, None] = OrderedDict()
         self._evicted: OrderedDict[int, None] = OrderedDict()
-        """The hashes of statements that left the probation queue without a hit."""
+        """The hashes of the statements that were evicted from the probation queue without a hit."""
         self._probation_bytes = 0
         self.bytes = 0
 
@@ -58,7 +58,7 @@ class ResultStore(Generic[S]):
             return [versions[0] for versions in self._versions.values()]
 
     def find(self, statement: Statement, version: DataVersion) -> CachedResult | None:
-        """Return the result of `statement` on the data of `version`, or None if there is none."""
+        """Return the result of `statement` for the data version `version`, or None."""
         for entry in self._versions.get(statement, ()):
             if entry.version.matches(version):
                 return entry
@@ -85,7 +85,10 @@ class ResultStore(Generic[S]):
     def add_shortcut(
         self, entry: CachedResult, key: Hashable, shortcut: S, size: int, budget: int
     ) -> None:
-        """Store `shortcut` until `entry` is removed, and charge `entry` for its `size` in bytes."""
+        """Attach `shortcut` to `entry`, and add `size` bytes to the entry's size.
+
+        The shortcut is removed together with the entry.
+        """
         with self._lock:
             if entry not in self._main and entry not in self._probation:
                 return

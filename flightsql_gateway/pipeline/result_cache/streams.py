@@ -1,4 +1,4 @@
-"""The streams from which the pipeline reads cached results and newly stored results."""
+"""Streams that return the batches of a cached result or a newly stored result."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ class HitStream(LocalStream):
     """A `record.BatchStream` over a cached result."""
 
     def __init__(self, plan: QueryPlan, entry: CachedResult) -> None:
-        """Create the stream. `plan` is the current query's plan, which has the current epochs."""
+        """Create the stream. `plan` belongs to the current query, not to the cached one."""
         super().__init__(plan, entry.table)
         self.entry: Final = entry
 
 
 class ReadAheadStream:
-    """A `record.BatchStream` whose first batches, or all batches, have already been read."""
+    """A `record.BatchStream` that has already read some or all of its batches."""
 
     def __init__(
         self, source: BatchStream, batches: Iterable[pa.RecordBatch], *, is_complete: bool

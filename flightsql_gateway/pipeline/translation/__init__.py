@@ -1,1 +1,1 @@
-"""The first stage: translates a request from its SQL dialect to DuckDB's. Begin at `stage`."""
+"""The first stage: translates a request to DuckDB's SQL. Start reading at `stage`."""

@@ -1,4 +1,4 @@
-"""Reads the clock once for each statement, and writes that time into the statement's SQL."""
+"""Replaces calls such as `now()` with a constant. The clock is read once per statement."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ from flightsql_gateway.pipeline.requests.request import TranslationContext
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
 _MAX_VARIANTS: Final = 8
-"""The number of entries for one statement form. They differ in literals such as a time zone."""
+"""The maximum number of cache entries for one statement form.
+
+Statements of one form need separate entries if they differ in a literal such as a time zone.
+"""
 
 
 def utc_now() -> dt.datetime:
@@ -50,10 +53,10 @@ class ClockConstants:
     def replace(
         self, query: Query, context: TranslationContext, is_cancelled: Callable[[], bool]
     ) -> Query:
-        """Return `query` with constants in place of its uses of the clock, where that is possible.
+        """Return `query` with calls such as `now()` replaced by constants.
 
-        Otherwise return `query` itself. The executor then reads the clock, and the result is not
-        cached.
+        If the calls cannot be replaced, return `query` unchanged. The executor then reads the
+        clock, and the result is not cached.
         """
         if query.constants is not None or query.catalog or not may_read_clock(query.sql):
             return query
@@ -100,7 +103,7 @@ class ClockConstants:
 
 
 def _is_column(template: ClockTemplate, tenant: TenantId, table: RoutingTable) -> bool:
-    """Return whether a word such as `current_date` may be a column of the statement's datasets."""
+    """Return whether a word such as `current_date` might refer to a column, not the clock."""
     for name in template.tables:
         key: DatasetId | None = DatasetId(tenant, name)
         if key not in table.declared:

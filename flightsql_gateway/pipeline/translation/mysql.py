@@ -43,7 +43,7 @@ _PLAN: Final = (Output("plan", "plan", TEXT),)
 
 
 def returns_rows(text: str) -> bool:
-    """Return whether `text` is a query, SHOW or DESCRIBE, rather than a session command."""
+    """Return whether `text` returns rows. Queries, SHOW and DESCRIBE do."""
     return bool(_QUERY.match(text) or text[:4].upper() == "SHOW" or _DESCRIBE.match(text))
 
 
@@ -53,7 +53,7 @@ class MySqlDialect(NamedTuple):
     variables: Variables
     database: str
     values: Sequence[Constant] | None = ()
-    """The values of the `?` parameters, or None if the statement is only described."""
+    """The values of the `?` parameters. None if the statement is being described but not run."""
     connection_id: int = 0
     session_rows: Callable[[str], Iterable[Row]] = lambda _: ()
     """Returns the session-specific rows of an information_schema table."""
@@ -109,7 +109,7 @@ class Tables:
 
     @property
     def has_read_session(self) -> bool:
-        """Whether the translation has used the current time or session-specific catalog rows."""
+        """Whether the translation depends on the current time or on the session's catalog rows."""
         return self._now is not None or self._reads_metadata
 
     def now(self) -> dt.datetime:
@@ -180,13 +180,13 @@ class Tables:
         """
         if self._reads_metadata and self._read:
             raise refused(
-                "a query of both information_schema or a system table and a dataset",
+                "a query that combines a dataset with information_schema or a system table",
                 "send two separate queries",
             )
         return _CATALOG if self._reads_metadata or not self._routes else None
 
     def check_unchanged(self, plan: QueryPlan) -> None:
-        """Raise StaleEpoch if a dataset no longer has the columns that the translation assumed."""
+        """Raise StaleEpoch if a dataset's columns have changed since the translation."""
         for route in plan.routes:
             before = self._read.get(route.dataset_id, route)
             if route.table == before.table and route.columns != before.columns:

@@ -30,7 +30,7 @@ class PostgresDialect(NamedTuple):
 
     settings: Settings
     parameters: Parameters
-    """The statement's parameters. The translation fills in the types that it infers."""
+    """The statement's parameters. The translator infers their types and stores them here."""
     process_id: int = 0
     explain: bool = False
     """Whether to return the plan of the query instead of its rows."""
@@ -88,7 +88,7 @@ def _columns_of(context: TranslationContext, name: str) -> Sequence[Column]:
 def _check_unchanged(
     context: TranslationContext, assumed: Mapping[str, Sequence[Column]], plan: QueryPlan
 ) -> None:
-    """Raise EpochRetired if a dataset no longer has the columns that the translation assumed."""
+    """Raise EpochRetired if a dataset's columns have changed since the translation."""
     planned = {route.dataset_id.name: route.columns for route in plan.routes}
     for name, columns in assumed.items():
         current = planned.get(name) or _columns_of(context, name)

@@ -49,7 +49,8 @@ class TranslationStage:
     def translate(self, request: Request[D], is_cancelled: Callable[[], bool]) -> tuple[Query, D]:
         """Translate `request` to DuckDB's SQL.
 
-        Return the query, and its result columns as the client's dialect describes them.
+        Return two values: the query, and a description of its result columns in the client's
+        dialect.
 
         Raises:
             AccelError: If the statement is invalid or not supported.
@@ -86,7 +87,7 @@ class TranslationStage:
         return self._clock.replace(query, context, is_cancelled), translation.description
 
     def with_clock(self, query: Query, is_cancelled: Callable[[], bool]) -> Query:
-        """Return `query` with constants for the uses of the clock in its views and policies."""
+        """Replace calls such as `now()` with constants after views and policies are expanded."""
         principal, length = query.principal, len(query.sql)
         context = self.context(principal, (), None, is_cancelled, length)
         # The statement now names datasets and columns that the user may not see.

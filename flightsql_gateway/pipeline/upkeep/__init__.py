@@ -1,4 +1,4 @@
-"""Queries that the gateway runs by itself, to warm and to verify reused results.
+"""The gateway's own background queries, which warm the result cache and verify results.
 
 Start with `background.py`.
 """

@@ -1,8 +1,9 @@
 """Runs queries that no client is waiting for.
 
-A background query writes no receipt, adds no heat and never uses a fallback engine. It runs only in
-a spare slot, and is canceled as soon as a client's query has to wait for a slot. An executor has no
-priorities among one tenant's queries, so the caller must also limit its work with a `CpuBudget`.
+A background query writes no receipt and never uses a fallback engine. Its shard reads are not
+counted. It runs only in a spare slot, and is canceled as soon as a client's query has to wait for a
+slot. Executors do not give background queries a lower priority. The caller must therefore also use
+a `CpuBudget` to limit these queries.
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.entries import CachedResult
 
 MAX_SQL_LENGTH: Final = 16 * 1024
-"""Longer statements do not run in the background, because planning them holds the GIL too long."""
+"""The maximum length of a background query's SQL. Planning a longer statement would hold the GIL
+for too long.
+"""
 
 
 def can_rerun(entry: CachedResult) -> bool:
@@ -34,12 +37,12 @@ def can_rerun(entry: CachedResult) -> bool:
 
 
 class CpuBudget:
-    """Limits work to a fraction of one core on average. Only one thread may charge it."""
+    """Limits work to a fraction of one core on average. Only one thread may record usage."""
 
     def __init__(
         self, share: float, burst_seconds: float = 0.0, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        """Allow `share` of one core. Unused CPU time accumulates up to `burst_seconds`."""
+        """Create a budget of `share` of one core. It saves up to `burst_seconds` of CPU time."""
         self._share = share
         self._burst_seconds = burst_seconds
         self._clock = clock
@@ -58,7 +61,7 @@ class CpuBudget:
 
     @contextmanager
     def charging_thread(self) -> Iterator[None]:
-        """Charge the CPU time that the calling thread uses in the `with` block."""
+        """Charge this budget for the calling thread's CPU time during the `with` block."""
         started = time.thread_time()
         try:
             yield
@@ -67,7 +70,7 @@ class CpuBudget:
 
 
 class BackgroundQueries:
-    """Runs background queries on a routing table of the caller's choice. Thread-safe."""
+    """Runs background queries. The caller chooses the routing table. Thread-safe."""
 
     def __init__(
         self,
@@ -83,7 +86,7 @@ class BackgroundQueries:
 
     @contextmanager
     def scope(self, plan: QueryPlan, is_cancelled: Callable[[], bool]) -> Iterator[CancelScope]:
-        """Yield a cancel scope for `plan`, which is canceled if a client waits for a slot."""
+        """Yield a cancel scope for `plan`. The scope ends if a client has to wait for a slot."""
 
         def must_stop() -> bool:
             return is_cancelled() or self.admission.load(plan.tenant)[1] > 0
@@ -101,7 +104,7 @@ class BackgroundQueries:
         scope: CancelScope,
         budget: CpuBudget,
     ) -> Iterator[BatchStream]:
-        """Run `plan`, which was made on `table`, and yield its result stream.
+        """Run `plan` and yield its result stream. The plan must be based on `table`.
 
         The executors' CPU time is charged to `budget`.
 

@@ -1,4 +1,4 @@
-"""Compares a result with a reference result, in the parts that an `Expectation` specifies."""
+"""Compares a result with a reference result. An `Expectation` says which parts must match."""
 
 from __future__ import annotations
 
@@ -18,17 +18,18 @@ _COMPARABLE: Final = (
     pa.types.is_binary, pa.types.is_large_binary, pa.types.is_fixed_size_binary,
     pa.types.is_dictionary, pa.types.is_date, pa.types.is_time, pa.types.is_timestamp,
 )  # fmt: skip
-"""The types for which equality in Python is the same as equality in SQL.
+"""The types that Python and SQL compare for equality in the same way.
 
 Intervals are excluded because one month equals 30 days in SQL. Nested types are excluded because
-they may contain intervals.
+they can contain intervals.
 """
 
 
 def difference(found: pa.Table, reference: pa.Table, expected: Expectation) -> str:
-    """Describe how `found` differs from `reference`, or return '' if both can be correct.
+    """Describe how `found` differs from `reference`. Return '' if the results agree.
 
-    `reference` is the result of `expected.sql`. The description contains no values.
+    `reference` is the result of `expected.sql`. Differences that SQL permits are ignored. The
+    description does not quote any values.
     """
     if found.num_columns != reference.num_columns - len(expected.approximate):
         return "the number of columns differed"
@@ -62,7 +63,7 @@ class _Comparison:
             if index in compared
         }
         self._sort_keys: dict[int, float] = {}
-        """The tolerance for each sort column whose values must appear in the same order."""
+        """The sort columns whose order is checked, each with its tolerance for rounding errors."""
         for index in expected.order:
             if index not in compared:
                 break
@@ -88,7 +89,10 @@ class _Comparison:
         return ""
 
     def _determined_rows(self) -> range:
-        """Return the positions of the rows that cannot tie with a row outside of the result."""
+        """Return the positions of the rows that every correct result must contain.
+
+        Other rows might tie with a row that LIMIT or OFFSET has cut off.
+        """
         limit, count = self._expected.limit, self._row_count
         steps = [row for row in range(1, count) if self._sorts_after_previous(row)]
         start = min(steps, default=count) if self._expected.has_offset else 0
@@ -102,7 +106,7 @@ class _Comparison:
         )
 
     def _groups(self, columns: dict[int, list[Any]], rows: range) -> dict[Any, list[int]]:
-        """Group `rows` by their values in the columns that must be equal exactly."""
+        """Group `rows` by the columns that are compared without a tolerance."""
         exact = [values for index, values in columns.items() if index not in self._tolerances]
         groups = defaultdict(list)
         for row in rows:

@@ -1,9 +1,9 @@
-"""Works out which parts of a statement's result must be equal in every correct execution.
+"""Determines which parts of a result must be the same every time that a statement runs.
 
-SQL leaves much unspecified, or *open*: the order of rows, the rows that LIMIT keeps among ties, the
-last digits of a sum of doubles, and the value of an aggregate such as `first`. Whatever this module
-does not recognize counts as open. Verification can therefore miss a wrong result, but does not
-reject a correct one.
+SQL leaves some parts of a result unspecified, or *open*. Examples are the order of rows, the choice
+among ties at a LIMIT, the last digits of a floating-point sum, and the value of `first`.
+Unrecognized constructs also count as open. Verification can therefore miss a wrong result, but does
+not reject a correct one.
 """
 
 from __future__ import annotations
@@ -43,30 +43,34 @@ _TOLERANCES: Final[dict[type[exp.Expr], str]] = {
     **dict.fromkeys((exp.Variance, exp.VariancePop), "1e-9 * pow(max({}), 2)"),
     **dict.fromkeys((exp.Stddev, exp.StddevPop, exp.StddevSamp), "1e-6 * max({})"),
 }
-"""The rounding error that an aggregate may have, given the absolute values of its argument.
+"""For each aggregate function, SQL that computes the largest acceptable rounding error.
 
-The error is relative to the inputs, not to the result, because the inputs can cancel each other.
+The placeholder `{}` stands for the absolute value of the argument. The error depends on the inputs
+rather than the result, because large inputs can add up to zero.
 """
 _MAX_DIGITS: Final = 30
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Expectation:
-    """The SQL for a statement's reference result, and the parts of a result that must match it."""
+    """Describes how to verify a result: the SQL of a reference query, and what must match."""
 
     sql: str
-    """The statement, with one more column at the end for each entry of `approximate`.
+    """The reference query. It is the statement with an extra column for each entry of
+    `approximate`.
 
-    These columns contain the amounts by which the approximate values in the same row may differ.
+    Each extra column contains the tolerance for the corresponding approximate value.
     """
     approximate: tuple[int, ...] = ()
     """The indexes of the columns that have rounding errors."""
     ignored: frozenset[int] = field(default_factory=frozenset)
-    """The indexes of the columns that are not compared, because SQL leaves their values open."""
+    """The indexes of the columns that are not compared, because their values are unspecified."""
     order: tuple[int, ...] = ()
-    """The columns by which the rows are sorted, up to the first sort key that is not a column."""
+    """The indexes of the sort columns. The list ends at the first sort key that is not a result
+    column.
+    """
     limit: int | None = None
-    """The LIMIT, 0 if its value is unknown, or None if there is none."""
+    """The value of LIMIT. It is 0 if the value is unknown, and None if there is no LIMIT."""
     has_offset: bool = False
 
 
@@ -75,7 +79,7 @@ class _Statement(NamedTuple):
 
     tree: exp.Expr
     items: list[exp.Expr]
-    """The expression of each result column, or an empty list if they are unknown."""
+    """The expression of each result column. The list is empty if the expressions are unknown."""
 
 
 def expectation_of(
@@ -83,8 +87,8 @@ def expectation_of(
 ) -> Expectation | None:
     """Return which parts of a statement's result can be verified.
 
-    Return None if SQL leaves open which rows the statement returns. `columns` are the columns of
-    the statement's datasets, and `names` are the column names of its result.
+    Return None if two correct runs of the statement could return different rows. `columns` are the
+    columns of the statement's datasets, and `names` are the column names of its result.
     """
     tree = parsed.tree
     calls = [node for node in tree.walk() if _combines_rows(node)]
@@ -121,7 +125,7 @@ def _combines_rows(node: exp.Expr) -> bool:
 
 
 def _has_open_construct(parsed: ParsedQuery, call_count: int) -> bool:
-    """Return whether the statement has a construct that leaves its set of rows unspecified."""
+    """Return whether the statement uses a construct that makes its rows unpredictable."""
     words = [folded(text.strip('"')) for kind, text in tokens(parsed.text) if kind != "space"]
     written = sum(word in _OVER_ROWS and following == "(" for word, following in pairwise(words))
     # Compare the counts, because sqlglot's tree omits some of the calls in the text.
@@ -149,7 +153,7 @@ def _items(tree: exp.Expr, column_count: int) -> list[exp.Expr]:
 
 
 def _exact_columns(tree: exp.Expr, columns: Iterable[Column]) -> set[str]:
-    """Return the names that can refer only to a dataset's integer or decimal column."""
+    """Return the column names that are certain to refer to integer or decimal columns."""
     exact, others = set[str](), set[str]()
     for column in columns:
         (exact if _EXACT_TYPE.fullmatch(column.type) else others).add(folded(column.name))
@@ -159,7 +163,7 @@ def _exact_columns(tree: exp.Expr, columns: Iterable[Column]) -> set[str]:
 
 
 def _is_exact(call: exp.Expr, columns: set[str]) -> bool:
-    """Return whether the value of `call` is independent of the order of its rows."""
+    """Return whether the aggregate `call` has the same value for any order of its input rows."""
     if isinstance(call, exp.Sum):
         return _is_exact_number(call.this, columns)
     return isinstance(call, _EXACT_CALLS)
@@ -180,9 +184,10 @@ def _is_exact_number(node: exp.Expr, columns: set[str]) -> bool:
 
 
 def _open_items(statement: _Statement, open_calls: list[exp.Expr]) -> set[int] | None:
-    """Return the result columns that contain `open_calls`, whose values are unspecified.
+    """Return the indexes of the result columns that contain any of `open_calls`.
 
-    Return None if these calls also affect which rows the statement returns.
+    These calls have unspecified values. Return None if they also affect which rows the statement
+    returns.
     """
     tree, items = statement
     indexes = {id(item): index for index, item in enumerate(items)}
@@ -213,9 +218,9 @@ def _clause_of(node: exp.Expr, tree: exp.Expr) -> exp.Expr:
 
 
 def _is_aggregated(column: exp.Column) -> bool:
-    """Return whether `column` is inside an aggregate call that is not a window function.
+    """Return whether `column` is inside an aggregate call. Window functions do not count.
 
-    In that position, the name cannot refer to the alias of another aggregate.
+    Inside an aggregate call, a name cannot be the alias of another aggregate.
     """
     is_argument = column.find_ancestor(exp.AggFunc, exp.Filter) is not None
     return is_argument and column.find_ancestor(exp.Window) is None
@@ -247,7 +252,7 @@ def _tolerance(node: exp.Expr, text: SplicedText) -> str:
 
 
 def _order(statement: _Statement, names: list[str]) -> Iterator[int]:
-    """Yield the result column of each sort key, up to the first key that is not in the result."""
+    """Yield the result column of each sort key. Stop at the first key that has none."""
     order = statement.tree.args.get("order")
     for ordered in order.expressions if order else ():
         key = ordered.this

@@ -1,7 +1,7 @@
-"""Recomputes samples of cached results and rollup results from the rows, and compares them.
+"""Verifies a sample of cached results and rollup results by recomputing them from the rows.
 
-A wrong cached result is disabled. A wrong rollup is disabled in this gateway at once, and in the
-other gateways when they see it in this gateway's record.
+A wrong cached result is disabled. A wrong rollup is disabled in this gateway immediately. The other
+gateways disable it once they read this gateway's metastore record.
 """
 
 from __future__ import annotations
@@ -46,11 +46,13 @@ SKIPPED: Final = "skipped"
 _INTERVAL_SECONDS: Final = 5.0
 """The minimum time between two samples."""
 _MAX_CELLS: Final = 100_000
-"""Results with more values than this are not compared, because comparing holds the GIL."""
+"""A result is not verified if it has more values than this. The comparison would hold the GIL for
+too long.
+"""
 _MAX_CANDIDATES: Final = 1000
 _MAX_ROLLUP_QUERIES: Final = 64
 _REPORT_SECONDS: Final = 3600.0
-"""How long a wrong cached result is reported as a problem."""
+"""How long the gateway reports a problem after it has found a wrong cached result."""
 _WITH_ROLLUPS: Final = Options(
     use_cache=False,
     # One sample must not use up the budget for long, because all tenants share it.
@@ -68,16 +70,18 @@ class _Tenant:
     """The verification state of one tenant."""
 
     rollup_queries: dict[DisabledRollups, Query] = field(default_factory=dict)
-    """For each combination of rollups, the latest unverified query that read those rollups."""
+    """The queries that are waiting for verification. Only the latest query is kept for each
+    combination of rollups.
+    """
     wrong_rollups: dict[tuple[DatasetId, str], str] = field(default_factory=dict)
     """How the result of each wrong rollup differed."""
     wrong_result: tuple[float, str] | None = None
-    """When a cached result was last found to be wrong, and how it differed."""
+    """The most recent wrong result in the cache: the time of its discovery, and a description."""
     counts: Counter[tuple[str, str]] = field(default_factory=Counter)
 
 
 class Verifier:
-    """Verifies samples on a background thread, within a CPU budget.
+    """Verifies a sample of results on a background thread, within a CPU budget.
 
     `note`, `mismatches` and `counts` are thread-safe.
     """
@@ -109,7 +113,7 @@ class Verifier:
             self._thread.join(10)
 
     def note(self, query: Query, plan: QueryPlan) -> None:
-        """Remember a client's query as a possible sample, if it has read a rollup."""
+        """Remember a client's query for later verification, if the query read a rollup."""
         rollups = _rollups_of(plan)
         if not rollups or query.describe_only or query.options.shard is not None:
             return
@@ -175,7 +179,7 @@ class Verifier:
             self.verify_rollups(queries.pop(oldest))
 
     def verify_result(self, entry: CachedResult) -> str:
-        """Check a cached result against the rows, disable it if wrong, and return the outcome."""
+        """Recompute a cached result and return the outcome. Disable the entry if it is wrong."""
         query, table = entry.query, self._routing.current()
         try:
             plan = self._plan(query, table, _FROM_ROWS)
@@ -192,7 +196,7 @@ class Verifier:
         return self._count(query, "result", how)
 
     def verify_rollups(self, query: Query) -> str:
-        """Check the rollups of `query` against the rows, and return the outcome.
+        """Run `query` with and without rollups, compare the results, and return the outcome.
 
         If the results differ, all rollups that the query reads are disabled.
         """
@@ -212,7 +216,7 @@ class Verifier:
     def _difference(
         self, query: Query, found: pa.Table, plan: QueryPlan, table: RoutingTable
     ) -> str | None:
-        """Describe how `found` differs from a result that is computed from the dataset's rows.
+        """Compute the result from the dataset's rows, and describe how `found` differs.
 
         Return an empty string if the results agree, and None if they cannot be compared.
         """
@@ -255,7 +259,7 @@ class Verifier:
         return outcome
 
     def _update_disabled(self) -> None:
-        """Tell the routing cache which wrong rollups still exist, and discard their results."""
+        """Disable the rollups that are known to be wrong, and discard results based on them."""
         table, view = self._routing.latest(), self._routing.view
         wrong = set[tuple[DatasetId, str]]()
         for tenant, state in self._tenants.items():

@@ -1,7 +1,7 @@
-"""Recomputes a tenant's popular results on its new routes before clients' queries use them.
+"""Recomputes a tenant's popular results before the tenant switches to new routes.
 
-Meanwhile the routing cache defers the change; see `routing/deferrals.py`. A result whose shards
-are unchanged is still cached, so its statement is only planned.
+Meanwhile the routing cache defers the change; see `routing/deferrals.py`. If a result's shards have
+not changed, the result is still valid. Only its plan is then rebuilt.
 """
 
 from __future__ import annotations
@@ -26,17 +26,19 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 log = logging.getLogger(__name__)
 
 MAX_RESULTS: Final = 256
-"""The number of a tenant's results that are warmed, starting with the most popular one."""
+"""The maximum number of results to warm per tenant. The most popular results come first."""
 MAX_TENANTS: Final = 4
-"""The number of tenants that are warmed at the same time. Further tenants switch immediately."""
+"""The maximum number of tenants that are warmed at the same time. Any additional tenant switches to
+its new routes without warming.
+"""
 _CPU_SHARE: Final = 0.2
-"""The fraction of one core that warming may use for one tenant, however often it publishes."""
+"""The fraction of one core that is available for warming each tenant's caches."""
 _BURST_SECONDS: Final = 4.0
 _RETRY_SECONDS: Final = 0.01
 
 
 class Warmer:
-    """The `Preparation` that warms the result cache and the plan cache. Thread-safe."""
+    """Warms the result cache and the plan cache before routes change. Thread-safe."""
 
     def __init__(
         self,
@@ -46,9 +48,9 @@ class Warmer:
         tenants: TenantStates,
         seconds: float,
     ) -> None:
-        """Create a warmer that defers a change for at most `seconds`."""
+        """Create a warmer. It delays each route change by at most `seconds`."""
         self.counts: Final = TenantLocal(tenants, lambda _: Counter[str]())
-        """For each tenant, the number of popular results with each warming outcome."""
+        """For each tenant, how many results have been warmed, counted by outcome."""
         self._routing = routing
         self._results = results
         self._queries = queries
@@ -57,7 +59,10 @@ class Warmer:
         self._running: set[Deferral] = set()
 
     def watched(self, tenant: TenantId) -> frozenset[DatasetId]:
-        """Return the datasets of the tenant's popular queries, or none if warming cannot start."""
+        """Return the datasets that the tenant's popular queries read.
+
+        Return an empty set if warming cannot start now.
+        """
         if not self._seconds or len(self._running) >= MAX_TENANTS:
             return frozenset()
         popular = self._popular(tenant)
@@ -68,7 +73,7 @@ class Warmer:
         return frozenset(used.dataset_id for entry in popular for used in entry.plan.datasets)
 
     def begin(self, deferral: Deferral) -> None:
-        """Warm the caches on a new thread, and end the deferral when that is done or overdue."""
+        """Warm the caches on a new thread. End the deferral when warming ends or times out."""
         # Keep the new plans in a separate cache until the switch, because they would displace the
         # plans in use.
         plans = self._queries.planner.draft_cache(deferral.tenant)
@@ -115,7 +120,7 @@ class Warmer:
             self._running.discard(deferral)
 
     def _warm_all(self, deferral: Deferral, plans: PlanCache) -> Counter[str]:
-        """Warm the popular results, and return how many of them had each outcome."""
+        """Warm the popular results, and return a count for each outcome."""
         tenant = deferral.tenant
         entries, budget = self._popular(tenant), self._budgets[tenant]
         table, outcomes = self._routing.latest(), list[str]()

@@ -23,7 +23,8 @@ def receipts(body: bytes, call: FlightCall) -> bytes:
     caller's own receipts. The body `{"query_id": ...}` selects one query by its ID. The body
     `{"request": ...}` selects one query by the name in its `x-accel-request` header.
 
-    Only an administrator gets the receipts of other users. A restricted user's are redacted.
+    Only an administrator gets the receipts of other users. A restricted user gets redacted
+    receipts.
     """
     principal = call.principal
     selected = [
@@ -35,7 +36,8 @@ def receipts(body: bytes, call: FlightCall) -> bytes:
 
 
 def _may_see(principal: Principal, receipt: Receipt) -> bool:
-    # A statement that an administrator ran as the user may contain values that are hidden from it.
+    # If an administrator ran a statement as this user, its text may contain values that the user
+    # must not see.
     is_own = receipt.user == principal.user and receipt.impersonator in {"", principal.impersonator}
     return is_own or principal.is_admin
 
@@ -69,9 +71,10 @@ def history(body: bytes, call: FlightCall) -> bytes:
 
 
 def datasets(body: bytes, call: FlightCall) -> bytes:
-    """Return the tenant's datasets and the epoch that each serves. The request body is ignored.
+    """Return the tenant's datasets with their current epochs. The request body is ignored.
 
-    A view on datasets that the user cannot see is listed too, with a version as its epoch.
+    The list also includes each view that reads a dataset hidden from the user. Such a view has a
+    version number instead of an epoch.
     """
     del body
     visible = call.pipeline.access.visible(call.principal, call.table).datasets

@@ -17,7 +17,8 @@ from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 MAX_BYTES: Final = 4 * 1024 * 1024
 """Maximum size of one tenant's cached bindings.
 
-Above it, the user with the most bytes loses a binding, so one user cannot evict those of others.
+At the limit, the cache evicts a binding of the user who has the most bytes cached. One user
+therefore cannot push out the bindings of other users.
 """
 
 
@@ -44,7 +45,7 @@ class Bindings:
                 sizes[largest] -= _size(cached.pop(oldest)[1])
 
     def latest(self, handle: StatementHandle) -> StatementHandle:
-        """Return `handle` with the parameter values that were last bound to its statement.
+        """Return `handle` with its statement's most recently bound parameter values.
 
         A handle that already contains values is returned unchanged.
         """

@@ -23,14 +23,14 @@ class FlightCall:
 
     principal: Principal
     table: RoutingTable
-    """The routing table at the start of the call, with the datasets of all tenants and users."""
+    """The routing table at the start of the call. It includes datasets hidden from the caller."""
     pipeline: Pipeline
     sessions: OpenSessions
     session_id: str
     receipts: Receipts
     bindings: Bindings
     handle_keys: tuple[bytes, ...]
-    """The keys that are accepted in tickets and prepared-statement handles. The first one signs."""
+    """The keys that verify tickets and statement handles. The first key also signs them."""
     is_cancelled: Callable[[], bool]
     temporary_token: Callable[[], str]
     """Issues an expiring bearer token for the caller."""

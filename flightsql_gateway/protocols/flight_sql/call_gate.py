@@ -1,8 +1,9 @@
-"""Pauses new Flight calls for a moment, so that none is in transit when gRPC shuts down.
+"""Briefly pauses new Flight calls, so that a shutdown does not make any of them fail.
 
-gRPC lets running calls finish and tells clients to reconnect. A call that a client sent before it
-received that notice fails with CANCELLED, which clients do not retry. A client that is waiting for
-a paused call sends nothing, so the notice reaches it before its next call.
+At shutdown, gRPC lets running calls finish and notifies clients that they must reconnect. If a
+client sends a call before the notice arrives, the call fails with CANCELLED, and clients do not
+retry that error. A client sends nothing while its call is paused. The notice therefore arrives
+before the client's next call.
 """
 
 from __future__ import annotations
@@ -13,12 +14,14 @@ from collections.abc import Callable
 from typing import Final
 
 _QUIET_SECONDS: Final = 0.2
-"""How long no call must arrive before the shutdown, and how long calls stay paused after it."""
+"""The shutdown starts when no call has arrived for this long. Paused calls resume this long after
+the shutdown starts.
+"""
 _MAX_WAIT_SECONDS: Final = 1.0
 
 
 class CallGate:
-    """The point that every Flight call passes before it runs. Thread-safe."""
+    """A gate that can pause Flight calls. Every call passes through it. Thread-safe."""
 
     def __init__(self) -> None:
         self._is_open = threading.Event()
@@ -32,7 +35,7 @@ class CallGate:
             self._is_open.wait()
 
     def shut_down(self, shutdown: Callable[[], None]) -> None:
-        """Call `shutdown` once no more calls arrive, and then let the paused calls run."""
+        """Pause calls until no new ones arrive. Then call `shutdown` and resume the calls."""
         self._is_open.clear()
         latest = time.monotonic() + _MAX_WAIT_SECONDS
         while (left := min(self._arrived_at + _QUIET_SECONDS, latest) - time.monotonic()) > 0:

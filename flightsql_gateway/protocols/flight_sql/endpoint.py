@@ -1,4 +1,4 @@
-"""The gateway's Flight SQL port, whose certificate can be replaced while it serves.
+"""The gateway's Flight SQL port. Its certificate can be replaced without a restart.
 
 pyarrow accepts a certificate only when a server is created. For each new certificate, a new server
 therefore takes over the listening socket. The previous server keeps serving its open connections.
@@ -20,8 +20,10 @@ from flightsql_gateway.protocols.flight_sql.server import FlightSqlServer, Serve
 from flightsql_gateway.protocols.flight_sql.shared_port import TEMPORARY_HOST, hand_over
 
 MAX_SERVERS: Final = 16
-"""The number of servers that keep running. pyarrow does not show whether a server still has
-connections, and shutting it down can cancel a call that is just starting.
+"""The maximum number of Flight servers that keep running after certificate changes.
+
+Old servers keep running until this limit is reached, because pyarrow does not reveal whether they
+still have connections. A shutdown can also cancel a call that is just starting.
 """
 
 
@@ -33,14 +35,14 @@ class FlightEndpoint:
         self._parts = parts
         self._lock = threading.Lock()
         self._obstacle = ""
-        """The reason why the certificate cannot be replaced any more, or empty if it can."""
+        """Why the certificate can no longer be replaced. Empty if replacing it is possible."""
         self._address = ServerAddress(
             host=parts.settings.host, port=parts.settings.port, is_shared=parts.siblings.share_ports
         )
         self._servers: list[FlightSqlServer] = []
-        """All servers, oldest first. None is ever freed; `thread_state` explains why."""
+        """All servers, oldest first. Servers are never freed; `thread_state` explains why."""
         self._stopping: list[threading.Thread] = []
-        """The threads that shut down the oldest servers, one for each."""
+        """The threads that are shutting down old servers. Each server has its own thread."""
         self.url: Final = self._start(self._address, parts.certificate.for_flight).url
         parts.certificate.use_in_flight = self._use_certificate
 
@@ -53,7 +55,7 @@ class FlightEndpoint:
             thread.join()
 
     def shut_down_between_calls(self) -> None:
-        """Shut down like `shutdown`, but let busy clients reconnect without a failed call."""
+        """Shut down at a moment between calls, so that busy clients reconnect without errors."""
         self._servers[0].gate.shut_down(self.shutdown)
 
     def _use_certificate(self, pem: Pem) -> None:
@@ -84,7 +86,7 @@ class FlightEndpoint:
         return server
 
     def _stop_all_but(self, newest: int) -> None:
-        """Start a graceful shutdown of all servers except the given number of newest ones."""
+        """Start a graceful shutdown of the old servers. `newest` is how many servers to keep."""
         for server in self._servers[len(self._stopping) : -newest or None]:
             thread = threading.Thread(target=server.shutdown, name="drain", daemon=True)
             thread.start()

@@ -1,7 +1,7 @@
 """Tickets and prepared-statement handles.
 
-Both are signed and self-contained, so any gateway can redeem them, and no gateway has to store or
-close them.
+Both are signed and self-contained. Any gateway can therefore accept them, and no gateway has to
+store them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class StatementHandle:
     """The parameter values, as an Arrow IPC stream with one row."""
     parameter_count: int = 0
     name: str = ""
-    """A unique name under which `Bindings` caches the parameter values.
+    """The statement's unique name. `Bindings` uses it as a cache key.
 
     Empty if the statement has no parameters.
     """

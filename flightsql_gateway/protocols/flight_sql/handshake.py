@@ -42,11 +42,14 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
     def __init__(self, login: Login, principal: Principal, headers: dict[str, list[str]]) -> None:
         self.login = login
         self.principal = principal
-        """The principal that the call runs as. It is not the login's if `AS_USER` is sent."""
+        """The principal that runs the call.
+
+        This is the logged-in user, unless the call has the `AS_USER` header.
+        """
         self.session_id = login.session_id
         self.headers = headers
         self.on_end: Callable[[], None] | None = None
-        """Runs when the RPC ends for any reason, before the RPC's context is destroyed."""
+        """A callback that runs when the RPC ends, while the RPC's context is still valid."""
         self._bearer = login.bearer
 
     @property
@@ -56,7 +59,7 @@ class SessionMiddleware(flight.ServerMiddleware):  # type: ignore[misc]
     def sending_headers(self) -> dict[str, str]:
         """Return the response headers.
 
-        Flight calls this method twice per call, and both results must be the same.
+        Flight calls this method twice for each RPC, and both results must be the same.
         """
         return {"authorization": self._bearer} if self._bearer else {}
 

@@ -67,7 +67,7 @@ def new(name: str, **fields: Any) -> Any:
 
 
 def decode(name: str, data: bytes) -> Any:
-    """Parse `data` as a message of type `name` that is not wrapped in `google.protobuf.Any`.
+    """Parse `data` as a message of type `name`, with no `google.protobuf.Any` wrapper.
 
     Raises:
         InvalidQuery: If `data` is not a valid message of that type.
@@ -87,7 +87,7 @@ def wrap(message: Any) -> bytes:
 
 
 def unwrap(data: bytes) -> tuple[str, Any]:
-    """Return the type name and the message inside a serialized `google.protobuf.Any`.
+    """Unpack a serialized `google.protobuf.Any`, and return its type name and its message.
 
     Raises:
         InvalidQuery: If `data` does not contain a known Flight SQL message.

@@ -1,6 +1,7 @@
 """Stores the Flight sessions that have begun a transaction or changed a session option.
 
-Other protocols store a session with its connection, but Flight does not expose connections.
+Other protocols attach the session to the connection. That is not possible here, because Flight does
+not expose connections.
 """
 
 from __future__ import annotations
@@ -19,12 +20,13 @@ from flightsql_gateway.tenant_state import TenantLocal
 MAX_PER_USER: Final = 1000
 """The maximum number of stored sessions per user.
 
-Flight does not report when a client has gone, so the least recently used session is evicted.
+Flight does not report disconnects, so sessions accumulate. At the limit, the least recently used
+session is evicted.
 """
 MAX_PER_TENANT: Final = 16_000
-"""The maximum number of stored sessions per tenant, which can have any number of users.
+"""The maximum number of stored sessions for all users of one tenant together.
 
-Above it, the sessions of the least recently active user are evicted.
+When the limit is exceeded, the sessions of the least recently active user are evicted.
 """
 
 
@@ -58,7 +60,7 @@ class OpenSessions:
         return session
 
     def store(self, session_id: str, session: FlightSession) -> None:
-        """Store `session`, so that `find` returns it to the client's later calls."""
+        """Store `session`, so that `find` returns it when the client calls again."""
         tenant, user = session.principal.owner
         with self._lock:
             users = self._by_user[tenant]

@@ -1,4 +1,4 @@
-"""Creation, binding and closing of prepared statements, which need no state on the gateway.
+"""Creates, binds and closes prepared statements. The gateway needs no state for them.
 
 A handle contains the statement and a signature. Binding returns a new handle that also contains the
 values. The `bindings` module supports clients that ignore the new handle.
@@ -49,8 +49,8 @@ def create(body: bytes, call: FlightCall) -> bytes:
 def _parameter_schema(plan: QueryPlan) -> pa.Schema:
     """Return the schema of the parameters.
 
-    A parameter that is compared with a column has the column's type. Any other parameter is a
-    string, which DuckDB casts.
+    A parameter that is compared with a column has the column's type. Any other parameter is
+    declared as a string, and DuckDB casts it as needed.
     """
     types = [arrow_type(kind) if kind else pa.string() for kind in plan.parameters]
     return pa.schema([(str(position), kind) for position, kind in enumerate(types)])

@@ -1,10 +1,8 @@
 """Converts errors to Flight errors that drivers display correctly.
 
 Drivers should show the right status, and should show the message only once. Flight appends a
-"detail" to each message. For Flight's own exceptions the detail is one word, but for other
-exceptions it repeats the message. Go drivers avoid the repetition if the response has a gRPC status
-trailer, because they then show the trailer instead. This module therefore sends that trailer to Go
-drivers.
+"detail" to each message. For most exceptions, the detail repeats the message. Go drivers show the
+gRPC status trailer instead if there is one, so this module sends them that trailer.
 """
 
 from __future__ import annotations
@@ -20,10 +18,10 @@ from flightsql_gateway.protocols.flight_sql import messages
 _CODE_TRAILER: Final = "x-accel-code"
 """The gRPC trailer that contains the error code of a failed call."""
 _RETRY_TRAILER: Final = "x-accel-retry-after-ms"
-"""The gRPC trailer with the milliseconds to wait before retrying after `RESOURCE_EXHAUSTED`."""
+"""The gRPC trailer that gives the retry delay in milliseconds for `RESOURCE_EXHAUSTED`."""
 _STATUS_TRAILER: Final = "grpc-status-details-bin"
 _READS_STATUS: Final = "grpc-go"
-"""A user agent substring. Clients that send it can read the gRPC status trailer.
+"""A client can read the gRPC status trailer if its user agent contains this string.
 
 Other clients must not receive the trailer. With the trailer, Arrow's own client would report every
 error as an internal error.
@@ -49,7 +47,7 @@ def refusal(
     prepares: bool = False,
     describes: bool = False,
 ) -> Exception:
-    """Return the exception that a handler should raise for `error`, and set the error trailers.
+    """Return the exception to raise for `error`. Also set the call's error trailers.
 
     Args:
         error: The error to report.
@@ -98,7 +96,7 @@ def _status(raised: Exception, code: int) -> bytes:
 
 
 def _single_message_class(base: type[Exception]) -> Any:
-    """Return a subclass of the exception class `base` that reports its message only once.
+    """Return a subclass of the exception class `base`. The subclass reports its message once.
 
     Arrow calls `str()` on an exception twice: first for the message, and then for the error's
     detail. The subclass omits the message from the second call, so the detail contains only the

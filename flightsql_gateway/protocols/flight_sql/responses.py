@@ -1,4 +1,4 @@
-"""Streams a query result over Flight, followed by its receipt in a trailer."""
+"""Streams a query result over Flight, and then sends the query's receipt in a trailer."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ log = logging.getLogger(__name__)
 _SMALL_ROWS: Final = 4096
 _SMALL_BYTES: Final = 256 * 1024
 _RECEIPT_TRAILER: Final = "x-accel-receipt"
-"""The gRPC trailer that contains the query's receipt as JSON, after a complete result."""
+"""The gRPC trailer that contains the query's receipt as JSON. It is sent only if the result is
+complete.
+"""
 _TRAILER_PARTS: Final = 16
 """The maximum number of query parts to list in the receipt trailer.
 
@@ -44,9 +46,8 @@ def stream_of(result: QueryResult, context: flight.ServerCallContext) -> flight.
 def _first_batches(result: QueryResult) -> list[pa.RecordBatch | None]:
     """Read the first batches of `result`, so that a small result can be sent in one piece.
 
-    Executors fill every batch except the last. If the first batch is small, the result has
-    therefore probably ended, and a second read confirms this. The list ends with None if the result
-    is complete.
+    Executors fill every batch except the last. A small first batch is therefore probably the last
+    one, and a second read checks this. The list ends with None if the result is complete.
     """
     fragments = result.plan.fragments
     if not fragments or fragments[0].kind is FragmentKind.OLAP:
@@ -60,7 +61,7 @@ def _first_batches(result: QueryResult) -> list[pa.RecordBatch | None]:
 def _batches(
     result: QueryResult, context: flight.ServerCallContext, first: list[pa.RecordBatch]
 ) -> Iterator[pa.RecordBatch]:
-    """Yield the batches in `first`, which were already read, and then the rest of `result`."""
+    """Yield the batches in `first`, and then the remaining batches of `result`."""
     try:
         yield from first
         yield from result.batches()

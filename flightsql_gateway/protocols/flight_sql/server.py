@@ -1,4 +1,4 @@
-"""The Flight server, which dispatches each call to the module that implements its command.
+"""The Flight server. It dispatches each call to the module for the call's command.
 
 Any exception from a handler is converted to a typed Flight error that reveals no internal details.
 """
@@ -154,7 +154,7 @@ class FlightSqlServer(flight.FlightServerBase):  # type: ignore[misc]
     def __init__(
         self, address: ServerAddress, parts: GatewayParts, previous: FlightSqlServer | None = None
     ) -> None:
-        """Start the server. It shares its sessions with the server `previous`, if there is one."""
+        """Start the server. If `previous` is given, the two servers share their sessions."""
         # Set the attributes first, because the base class accepts calls once it is constructed.
         self._pipeline = pipeline = parts.pipeline
         self._routing = parts.routing

@@ -66,9 +66,9 @@ def _options(call: FlightCall) -> dict[str, str]:
 
 
 def _state(value: Any) -> bool | None:
-    """Return whether a SessionOptionValue means on or off, or None if it means neither.
+    """Return True if a SessionOptionValue means on, False for off, and otherwise None.
 
-    In Flight SQL, an option without a value is reset to its default, which is on.
+    An empty value means on, because Flight SQL uses it to reset an option to the default.
     """
     if value.HasField("bool_value"):
         return bool(value.bool_value)

@@ -23,9 +23,9 @@ from flightsql_gateway.protocols.flight_sql.call import FlightCall
 def shards(body: bytes, call: FlightCall) -> bytes:
     """Return the shards that a query reads, with their column statistics.
 
-    The body is `{"sql": "..."}`. The query must read exactly one dataset. The shards come from the
-    epoch that the request pins, or else from the served epoch, and are listed in that epoch's
-    order.
+    The body is `{"sql": "..."}`. The query must read exactly one dataset. If the request pins an
+    epoch, the shards come from that epoch. Otherwise they come from the served epoch. They are
+    listed in the epoch's order.
     """
     sql = _string_field(body, "sql")
     with call.recording_errors(sql):
@@ -52,7 +52,7 @@ def shards(body: bytes, call: FlightCall) -> bytes:
 
 
 def ticket(body: bytes, call: FlightCall) -> bytes:
-    """Return a signed ticket for running a query on one shard, and the executors that accept it.
+    """Return a signed ticket to query one shard, and a list of executors that can run it.
 
     The body is `{"sql": "...", "shard": "flights@12/<shard id>"}`. The ticket is valid until the
     query's deadline. The list of executors is empty if no executor can run the query on its own.

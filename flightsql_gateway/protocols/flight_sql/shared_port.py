@@ -1,11 +1,11 @@
 """Lets the Flight servers of several processes listen on the same port.
 
-That takes the socket option SO_REUSEPORT, but Arrow turns the option off and has no way to accept a
-socket from its caller. The server therefore starts on a temporary port, and its listening socket
-is then exchanged for a shared one. gRPC notices nothing, because the new socket gets the same file
+Sharing a port requires the socket option SO_REUSEPORT. Arrow turns this option off, and cannot use
+an existing socket. The server therefore starts on a temporary port, and its listening socket is
+then exchanged for a shared one. gRPC notices nothing, because the new socket gets the same file
 descriptor and the same registration in gRPC's epoll instance.
 
-In the same way, `hand_over` passes a listening socket from one server of a process to another.
+In the same way, `hand_over` passes a listening socket between two servers in the same process.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _EPOLL_CTL_DEL: Final = 2
 _EVENT: Final = struct.Struct("=IQ" if platform.machine() == "x86_64" else "@IQ")
 """Linux's `struct epoll_event`, which has no padding on x86-64."""
 _ENTRY: Final = re.compile(r"^tfd: *(\d+) events: *(\w+) data: *(\w+) .*\bino:(\w+)", re.MULTILINE)
-"""A line of an epoll instance's file in /proc/self/fdinfo (see proc_pid_fdinfo(5))."""
+"""Matches a line in the /proc/self/fdinfo file of an epoll instance; see proc_pid_fdinfo(5)."""
 
 
 class _Registration(NamedTuple):
@@ -39,7 +39,7 @@ class _Registration(NamedTuple):
 
 
 def share_port(temporary_port: int, host: str, port: int) -> None:
-    """Make the gRPC server that listens on `temporary_port` listen on `host:port` instead.
+    """Move a gRPC server from `temporary_port` to the shared address `host:port`.
 
     Raises:
         OSError: If the address cannot be bound, or gRPC's socket cannot be found.
@@ -62,17 +62,17 @@ def share_port(temporary_port: int, host: str, port: int) -> None:
 
 
 def hand_over(port: int, temporary_port: int) -> None:
-    """Make the gRPC server on `temporary_port` accept the connections to `port`.
+    """Make a new gRPC server take over `port`. The new server is on `temporary_port`.
 
-    The server that accepted them so far accepts no more connections. The socket itself stays open,
-    so no connection is refused or lost.
+    The old server stops accepting connections. The socket itself stays open, so no connection is
+    refused or lost.
 
     Raises:
         OSError: If gRPC's sockets cannot be found.
     """
     found = [list(_registrations(port, is_temporary=False)), list(_registrations(temporary_port))]
     if [len(one) for one in found] != [1, 1]:
-        raise OSError(f"gRPC does not listen on port {port} with exactly one known socket")
+        raise OSError(f"the gRPC socket that listens on port {port} could not be identified")
     (old,), (new,) = found
     with socket.fromfd(old.descriptor, socket.AF_INET6, socket.SOCK_STREAM) as listening:
         for registration in (old, new):
@@ -90,7 +90,7 @@ def _control(operation: int, registration: _Registration) -> None:
 
 
 def _registrations(port: int, *, is_temporary: bool = True) -> Iterator[_Registration]:
-    """Yield the epoll registrations of this process's sockets that listen on `port`.
+    """Yield the epoll registration of each socket in this process that listens on `port`.
 
     If `is_temporary` is set, only sockets on `TEMPORARY_HOST` count.
     """

@@ -23,7 +23,7 @@ def handle_of(command: Any, call: FlightCall) -> StatementHandle:
 def ticket(handle: StatementHandle, call: FlightCall) -> bytes:
     """Validate the statement and return a Flight ticket for running it.
 
-    The query is planned when the ticket is redeemed, using the routing table at that time.
+    The query is planned later, when the client sends the ticket back.
     """
     call.pipeline.check(_request(handle, call), call.is_cancelled)
     signed = issue(handle, call.handle_keys[0])

@@ -21,7 +21,7 @@ from typing import Any, Final
 _LOCKED: Final = 0
 """The value of PyGILState_LOCKED.
 
-Passing it to PyGILState_Release makes the calling thread keep the GIL.
+With this argument, PyGILState_Release does not release the GIL.
 """
 
 _thread_local: Final = threading.local()
@@ -31,7 +31,7 @@ _allowed: Final = threading.Event()
 def _release_state(_: object) -> None:
     """Release the Python thread state that `pin_thread_state` kept alive.
 
-    This runs when the thread exits. It needs the GIL, which ctypes acquires for the callback.
+    This runs when the thread exits. ctypes acquires the GIL before it calls this function.
     """
     ctypes.pythonapi.PyGILState_Release(_LOCKED)
 

@@ -2,9 +2,9 @@
 
 `server` handles login, `commands` handles command packets, and `statements` runs the SQL.
 
-The mysql-mimic package provides the protocol's constants and builds its packets. Its server is not
-used, because it evaluates SQL in its own process, encodes results row by row, and does not enforce
-the gateway's limits on input size.
+The mysql-mimic package provides the protocol's constants and builds its packets. The package's own
+server is not used. That server evaluates SQL in its own process and encodes results row by row. It
+also does not enforce the gateway's limits on input size.
 """
 
 from __future__ import annotations

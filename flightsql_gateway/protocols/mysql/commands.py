@@ -41,7 +41,7 @@ class Responder:
     ) -> None:
         """Create a responder.
 
-        `allows_multi_statements` is whether the client set the flag CLIENT_MULTI_STATEMENTS.
+        `allows_multi_statements` must be True if the client set the flag CLIENT_MULTI_STATEMENTS.
         """
         self._channel = channel
         self._session = session
@@ -54,7 +54,8 @@ class Responder:
     def handle(self, packet: bytes) -> None:
         """Run one command and send its response.
 
-        If the command fails, an error packet is sent, even if some rows were already sent.
+        If the command fails, the client receives an error packet. This can happen after some rows
+        were sent.
 
         Raises:
             OSError: If the client has disconnected.

@@ -82,7 +82,7 @@ def decoded(data: bytes) -> str:
 
 
 class Channel:
-    """A packet stream that buffers output until `flush`, so a small response needs one write."""
+    """A stream of packets. Output is buffered until `flush`, so that small responses are cheap."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
@@ -152,7 +152,7 @@ class Channel:
         self._link.write(data)
 
     def flush_if_full(self) -> None:
-        """Write the buffered output if the buffer is full, blocking while the client is slow."""
+        """Write the buffered output if the buffer is full. This blocks if the client is slow."""
         if len(self._pending) >= _FLUSH_BYTES:
             data, self._pending = self._pending, bytearray()
             self._is_whole = False

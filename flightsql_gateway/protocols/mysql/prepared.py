@@ -22,7 +22,7 @@ _MAX_CHARACTERS: Final = 1 << 20
 _LAST: Final = 0xFFFFFFFF
 """The statement ID that refers to the most recently prepared statement.
 
-MariaDB drivers use it to execute a statement without waiting for its real ID.
+MariaDB drivers use this ID to execute a statement before they have received the real ID.
 """
 _UNSIGNED: Final = 0x80
 _WIDTHS: Final = {
@@ -42,7 +42,7 @@ class _Statement:
     count: int
     """The number of parameters."""
     types: bytes = b""
-    """The parameter types that the client last sent, two bytes each.
+    """The most recent parameter types from the client. Each type takes two bytes.
 
     Clients send the types again only if they change.
     """
@@ -53,7 +53,7 @@ class _Statement:
 
 
 class PreparedStatements:
-    """The prepared statements of a connection. Methods take the fields of a command packet."""
+    """The prepared statements of a connection. Methods receive a command packet as `Fields`."""
 
     def __init__(self) -> None:
         self._statements: dict[int, _Statement] = {}
@@ -91,7 +91,8 @@ class PreparedStatements:
     def append(self, fields: Fields) -> None:
         """Append the data of a COM_STMT_SEND_LONG_DATA packet to a parameter.
 
-        This command has no response, so if the data is too large, `bind` reports the error later.
+        The protocol has no response to this command. If the data is too large, the error is
+        reported later by `bind`.
         """
         statement, index = self._statements[self._id(fields)], fields.integer(2)
         size = fields.remaining + 16
@@ -154,8 +155,8 @@ def _string(data: bytes) -> str | bytes:
     """Return a parameter value as a string if possible, and otherwise as bytes.
 
     The value is decoded if it is valid UTF-8 without NUL bytes. The declared type is ignored,
-    because drivers send strings as blobs and bytes as strings. Comparisons are bytewise in both
-    cases.
+    because drivers often confuse strings and blobs. The choice does not affect comparisons, which
+    are always bytewise.
     """
     try:
         return data if b"\0" in data else data.decode()

@@ -57,7 +57,7 @@ class Processes:
         return [one for one in self._open.copy().values() if one.owner == principal.owner]
 
     def kill(self, principal: Principal, number: int, *, query_only: bool) -> None:
-        """Cancel a connection's command, and close the connection unless `query_only` is set.
+        """Cancel a connection's command. Also close the connection, unless `query_only` is set.
 
         Raises:
             InvalidQuery: If the connection does not exist or belongs to another user. The message

@@ -1,4 +1,4 @@
-"""Encodes record batches, column by column, as rows of MySQL's text and binary protocols."""
+"""Encodes record batches as MySQL rows, in the text or binary protocol."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from flightsql_gateway.protocols.rows.text import as_text, plain, without_nanose
 _NULL: Final = 0xFB
 """The byte that is sent instead of a length to mark a NULL value.
 
-Any length that is smaller than this byte's value is encoded in one byte.
+Lengths below 251 (0xFB) are encoded in a single byte.
 """
 _DATE: Final = [("size", "u1"), ("year", "<u2"), ("month", "u1"), ("day", "u1")]
 _CLOCK: Final = [("hour", "u1"), ("minute", "u1"), ("second", "u1"), ("fraction", "<u4")]
@@ -56,7 +56,7 @@ def text_rows(batch: pa.RecordBatch, types: Sequence[MySqlType]) -> pa.Array | l
 
 
 def binary_rows(batch: pa.RecordBatch, types: Sequence[MySqlType]) -> pa.Array:
-    """Return the packet payload of each row in the binary protocol of prepared statements."""
+    """Return the packet payload of each row in binary format. Prepared statements use this."""
     # A row starts with a zero byte and a NULL bitmap, whose first two bits are unused.
     nulls = np.zeros((batch.num_rows, 10 + len(types)), bool)
     parts = []

@@ -172,7 +172,9 @@ def _greet(process: Process, channel: Channel) -> _HandshakeResponse:
     fields.take(28)
     user, proof = fields.terminated(), fields.counted()
     database = fields.terminated() if Capabilities.CLIENT_CONNECT_WITH_DB in negotiated else ""
-    if user == JWT_USER:  # A scramble cannot carry a token that the server does not know yet.
+    # A JWT must be sent in clear text. Checking a scrambled password would require the server to
+    # know the token in advance.
+    if user == JWT_USER:
         if not link.is_confidential or Capabilities.CLIENT_PLUGIN_AUTH not in negotiated:
             raise Unauthenticated(
                 f"Logging in with a JWT requires TLS and a client that has the {_CLEARTEXT_PLUGIN} "

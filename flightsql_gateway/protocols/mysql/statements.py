@@ -97,7 +97,7 @@ class Statements:
 
     @property
     def state(self) -> object | None:
-        """The session state that affects responses, or None inside a transaction."""
+        """The part of the session's state that affects responses. None during a transaction."""
         return None if self._session.in_transaction else (self.variables.changed, self._database)
 
     def use(self, database: str) -> None:
@@ -134,7 +134,7 @@ class Statements:
 
     @contextmanager
     def run(self, statement: str, values: Sequence[Constant] = ()) -> Iterator[Result | None]:
-        """Run `statement` and yield its result, or None if it returns no rows."""
+        """Run `statement` and yield its result. Yield None for a statement without a result set."""
         self._session.refresh()  # One command can contain many statements.
         self._process.statement = statement
         try:

@@ -1,4 +1,4 @@
-"""The simple and extended query protocols, which handle a client's messages after login."""
+"""Handles a client's messages after login, in the simple and extended query protocols."""
 
 from __future__ import annotations
 
@@ -50,14 +50,14 @@ class Backend:
         """The SQL text that the current message refers to."""
         self.shortcuts: Final = Shortcuts(runner.session, "postgres")
         self._is_at_rest = True
-        """Whether the last message ended a query cycle outside a transaction."""
+        """Whether the session is between queries and has no open transaction."""
         self._is_repeatable = False
-        """Whether the response to the current Query message may be stored as a shortcut."""
+        """Whether the response to the current Query message can be stored for repeated requests."""
 
     def repeat(self, received: Sequence[tuple[bytes, bytes]], table: RoutingTable) -> bytes | None:
         """Return the stored response to the messages in `received`, or None if there is none.
 
-        A response is stored only for a query that has hit the result cache before.
+        A response is stored only after its query has been served from the result cache.
         """
         if not self._is_simple_query(received):
             self.shortcuts.skip()
@@ -109,7 +109,7 @@ class Backend:
         return output
 
     def ready(self) -> bytes:
-        """End a query cycle, and return the messages that announce the end to the client.
+        """End a query cycle, and return the final messages for the client.
 
         These are a ParameterStatus message for each changed setting, followed by ReadyForQuery.
         """

@@ -1,4 +1,4 @@
-"""Backend keys, which let one connection cancel the statement of another."""
+"""Backend keys, which let a client cancel a statement from another connection."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ from flightsql_gateway.siblings import Siblings
 
 
 class BackendKeys:
-    """Finds a connection by its process ID, in any process of this gateway. Thread-safe."""
+    """Finds a connection by its process ID, even in another gateway process. Thread-safe."""
 
     def __init__(self, siblings: Siblings) -> None:
         self.open: Final[dict[int, BackendKey]] = {}
-        """The keys of this process's connections, by process ID."""
+        """The key of each connection in this gateway process, indexed by its process ID."""
         self._siblings = siblings
         siblings.handle("postgres.cancel", self._cancel_here)
         siblings.handle("postgres.signal", self._signal_here)
 
     def cancel(self, process_id: int, secret: bytes) -> None:
-        """Cancel the running statement of a connection, if `secret` is its secret key."""
+        """Cancel a connection's running statement, if `secret` matches the connection's key."""
         if not self._cancel_here(process_id, secret):
             self._siblings.any_accepts("postgres.cancel", process_id, secret)
 
     def signal(self, sender: Principal, process_id: int, *, hang_up: bool) -> bool:
-        """Do what `BackendKey.signal` describes on behalf of the user `sender`."""
+        """Cancel or close a connection on behalf of `sender`; see `BackendKey.signal`."""
         arguments = sender.user, sender.tenant, process_id, hang_up
         return self._signal_here(*arguments) or (
             0 < process_id < 2**31 and self._siblings.any_accepts("postgres.signal", *arguments)
@@ -58,7 +58,7 @@ class BackendKey:
     """A connection's process ID, secret key and cancellation state. Thread-safe."""
 
     def __init__(self, keys: BackendKeys, link: Link, principal: Principal) -> None:
-        """Register the key in `keys` under its process ID until `close` is called."""
+        """Create the key and register it in `keys`. It stays registered until `close`."""
         self.secret: Final = secrets.token_bytes(4)
         self.principal: Final = principal
         self.link: Final = link
@@ -92,7 +92,7 @@ class BackendKey:
         return self._is_cancelled or self.link.is_gone()
 
     def signal(self, process_id: int, *, hang_up: bool) -> bool:
-        """Cancel the running statement of the connection that has the given process ID.
+        """Cancel the statement that is running on the connection `process_id`.
 
         If `hang_up` is set, also close that connection. Return False if the connection does not
         exist or belongs to another user.

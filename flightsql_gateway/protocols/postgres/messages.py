@@ -1,4 +1,4 @@
-"""Parses client messages and builds server messages of PostgreSQL protocol version 3.0."""
+"""Parses client messages and builds server messages, for version 3.0 of the protocol."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ STALE_STATEMENT: Final = "cached plan must not change result type; prepare it ag
 _RAISED: Final = re.compile(r"Could not convert string ['\"]error: ([^'\"]+)")
 """A pattern that extracts the message from a DuckDB error.
 
-It matches only the errors that translated SQL raises on purpose; see `translate.values.raising`.
+Translated SQL raises some errors on purpose, and the pattern matches only these; see
+`translate.values.raising`.
 """
 
 
@@ -98,7 +99,7 @@ def command_complete(tag: str) -> bytes:
 
 
 def error_response(error: AccelError, severity: str = "ERROR") -> bytes:
-    """Build an ErrorResponse, with the code of `error` in the detail field."""
+    """Build an ErrorResponse. Its detail field contains the code of `error`."""
     raised = _RAISED.search(str(error))
     text = raised[1] if raised else str(error)[:4000]
     # This routine name makes asyncpg and PgJDBC prepare the statement again.

@@ -1,4 +1,4 @@
-"""The named objects of a session: prepared statements, and portals with their unread rows."""
+"""A session's prepared statements and portals. A portal holds the unread rows of a result."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _MAX_TOTAL_BYTES: Final = 2 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """A prepared statement, and the parameter and column types reported to the client."""
+    """A prepared statement. It includes the parameter and column types sent to the client."""
 
     sql: str
-    """The SQL text. It is stored instead of the syntax tree, which is 100 times larger."""
+    """The SQL text. The syntax tree is not stored, because it is 100 times larger."""
     parameters: tuple[PgType, ...]
     columns: tuple[Field, ...]
 
@@ -44,7 +44,7 @@ class Rows:
         self._rest = next(self._batches, None)
 
     def take(self, count: int | None) -> Batches:
-        """Yield the next `count` rows in non-empty batches, or all rows if `count` is None.
+        """Yield the next `count` rows as non-empty batches. If `count` is None, yield all rows.
 
         Raises:
             AccelError: If the query fails, or failed during an earlier fetch.
@@ -83,7 +83,7 @@ class Rows:
 
 @dataclass(frozen=True, slots=True)
 class Portal:
-    """A statement with bound parameters that is ready to run."""
+    """A statement that is ready to run, because its parameters are bound."""
 
     command: Statement | None
     """The session command to run. None if the statement is a query or is empty.
@@ -95,7 +95,9 @@ class Portal:
     declared: Portal | None = None
     """For DECLARE, the cursor that the statement opens."""
     held_from: int | None = None
-    """For a cursor WITH HOLD, the sequence number of the transaction that declared it."""
+    """The sequence number of the transaction that declared the cursor. It is set only for a cursor
+    WITH HOLD.
+    """
     sql: str = ""
     """The prepared statement's SQL text. If the statement fails, the receipt shows this text."""
 
@@ -113,8 +115,7 @@ class Portal:
 class Registry(Generic[T]):
     """A session's prepared statements or portals, by name.
 
-    Their number and total size are limited. The limits never reject the unnamed statement or
-    portal.
+    Their number and total size are limited. The unnamed statement or portal is always accepted.
     """
 
     def __init__(
@@ -131,7 +132,7 @@ class Registry(Generic[T]):
         return self._entries[name][0]
 
     def add(self, name: str, entry: T, size: int) -> None:
-        """Register `entry` under `name`. `size` is the number of bytes the client sent for it.
+        """Register `entry` under `name`. `size` is the size of the client's request in bytes.
 
         Raises:
             QueryError: If the name is already in use or the registry is full.
@@ -156,7 +157,7 @@ class Registry(Generic[T]):
             self.discard(name)
 
     def discard(self, name: str | None = None) -> None:
-        """Close and remove the entry `name` if it exists, or all entries if `name` is None."""
+        """Close and remove the entry `name`, if it exists. If `name` is None, remove them all."""
         for key in list(self._entries) if name is None else self._entries.keys() & {name}:
             entry, size = self._entries.pop(key)
             self._bytes -= size

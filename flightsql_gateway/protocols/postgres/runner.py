@@ -58,7 +58,9 @@ class Runner:
         """The record of the last query whose result was read completely."""
         self.session: Final = session
         self._principal, self._access = session.principal, NO_DEFINITIONS
-        """The principal, and the tenant's roles and views, under which the portals were bound."""
+        """The principal and the tenant's access definitions at the time that the portals were
+        bound.
+        """
         self.transaction: Final = TransactionState(self.session, settings)
         self.statements: Final = Registry[Prepared](
             "prepared statement",
@@ -72,9 +74,9 @@ class Runner:
         )
 
     def refresh(self) -> None:
-        """Update the session's principal, and revoke all portals if its permissions have changed.
+        """Update the session's principal. If the user's permissions changed, revoke all portals.
 
-        A portal may contain rows and column names that the user is no longer allowed to read.
+        A portal could contain rows and column names that the user is no longer allowed to read.
         """
         self.session.refresh()
         principal, before = self.session.principal, self._access
@@ -94,7 +96,8 @@ class Runner:
     def split(self, sql: str) -> tuple[Sequence[Statement | None], str]:
         """Split `sql` into statements.
 
-        Return the statements, and the trailing AS OF clause or an empty string.
+        Return two values: the statements, and the trailing AS OF clause. The clause is empty if
+        there is none.
         """
         statements, pins = split_as_of(sql)
         context = self.session.translation_context(self._backend.is_cancelled, sql)
@@ -106,9 +109,9 @@ class Runner:
         self.session.pipeline.record_error(self.session.principal, "postgres", sql, error)
 
     def bind(self, statement: Statement | None, parameters: Parameters, as_of: str) -> Portal:
-        """Validate `statement` and return a portal for it, without running it.
+        """Validate `statement` and return a portal for it. The statement does not run yet.
 
-        This also infers the types of its parameters.
+        This also infers the types of the statement's parameters.
         """
         self.refresh()
         self.transaction.check(statement)

@@ -1,7 +1,7 @@
 """The server side of SCRAM-SHA-256 (RFC 5802, RFC 7677), without channel binding.
 
-Existing libraries check a proof against a single password, but a user has several valid tokens
-during token rotation.
+No existing library is used, because they all check a proof against a single password. A user has
+several valid tokens while a token is being rotated.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The life cycle of a PostgreSQL connection: TLS, login, and then messages for the `Backend`."""
+"""The life cycle of a PostgreSQL connection. After TLS and login, `Backend` takes over."""
 
 from __future__ import annotations
 
@@ -58,7 +58,8 @@ class _Server:
             requested = _startup(link, code, body)
             user = requested.pop("user", "")
             login = _log_in(link, connections, user)
-            if requested.get("database") == user:  # Clients default to the login name.
+            # Clients use the user name as the default database.
+            if requested.get("database") == user:
                 del requested["database"]
             yield from self._run_session(link, login, _settings(login.principal, requested))
         except AccelError as error:
@@ -133,7 +134,8 @@ def _startup(link: Link, version: int, body: Body) -> dict[str, str]:
 
 
 def _log_in(link: Link, connections: ConnectionLimiter, user: str) -> Login:
-    if user == JWT_USER:  # SCRAM cannot carry a token that the server does not know yet.
+    # A JWT must be sent in clear text. SCRAM would require the server to know the token in advance.
+    if user == JWT_USER:
         if not link.is_confidential:
             raise State.INVALID_AUTHORIZATION_SPECIFICATION.error(
                 "Logging in with a JWT requires TLS. Ask an operator to give the gateway a "
@@ -178,7 +180,7 @@ def _settings(principal: Principal, requested: dict[str, str]) -> Settings:
 
 
 def _next_messages(link: Link) -> list[tuple[bytes, bytes]]:
-    """Read the available messages, up to the first one that requires a response.
+    """Read the available messages. Stop after the first message that requires a response.
 
     Return an empty list if the client sends Terminate.
     """

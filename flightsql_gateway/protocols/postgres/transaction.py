@@ -14,7 +14,10 @@ _MAX_SAVEPOINTS: Final = 256
 
 
 class _Mark(NamedTuple):
-    """A rollback target: a savepoint, or the start of the transaction if the name is empty."""
+    """A point to which a transaction can roll back.
+
+    This is a savepoint if it has a name, and otherwise the start of the transaction.
+    """
 
     name: str
     settings: Settings
@@ -22,7 +25,10 @@ class _Mark(NamedTuple):
 
 
 class TransactionState:
-    """A session's transaction and settings. A command in the wrong state raises InvalidQuery."""
+    """Tracks a session's transaction and settings.
+
+    Methods raise InvalidQuery if a command is not allowed in the current state.
+    """
 
     def __init__(self, session: Session, settings: Settings) -> None:
         self.settings = settings
@@ -43,7 +49,7 @@ class TransactionState:
         return b"E" if self.has_failed else b"T" if self.is_open else b"I"
 
     def check(self, statement: Statement | None) -> None:
-        """Raise an error if the transaction has failed, unless `statement` ends the transaction."""
+        """In a failed transaction, reject every statement that does not end the transaction."""
         ends = isinstance(statement, TransactionControl) and statement.tag in ("COMMIT", "ROLLBACK")
         if self.has_failed and not ends:
             raise State.IN_FAILED_SQL_TRANSACTION.error(

@@ -19,7 +19,7 @@ _DECIMAL: Final = pa.decimal128(1).id
 
 
 def is_small(batch: pa.RecordBatch) -> bool:
-    """Return whether `batch` has so few rows that plain Python encodes it fastest.
+    """Return whether `batch` is so small that plain Python encodes it faster than Arrow.
 
     Arrow's compute functions have a high fixed cost per call.
     """
@@ -42,7 +42,7 @@ def python_text(column: pa.Array) -> list[bytes | None] | None:
 def slices(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
     """Split `batch` into slices of about 1 MiB.
 
-    The caller can then encode one slice at a time, at the pace at which the client reads.
+    The caller can then encode each slice only when the client is ready for it.
     """
     if batch.num_rows == 1:
         yield batch
@@ -69,7 +69,7 @@ def packed(values: NDArray[Any], nulls_of: pa.Array | None = None) -> pa.Array:
 
 
 def lengths(cells: pa.Array, null: int = -1) -> NDArray[np.int32]:
-    """Return the length of each cell in bytes. For a NULL cell, return the `null` argument."""
+    """Return the length of each cell in bytes. The length of a NULL cell is given by `null`."""
     return np.asarray(pc.binary_length(cells).fill_null(null), dtype=np.int32)
 
 
@@ -80,7 +80,7 @@ def joined(*parts: pa.Array | bytes) -> pa.Array:
 
 
 def contiguous(rows: pa.Array) -> memoryview:
-    """Return the concatenated bytes of all values in a binary column, without copying them."""
+    """Return all values of a binary column as one block of bytes. No data is copied."""
     _, offsets, data = rows.buffers()
     ends = np.frombuffer(offsets, np.int32, len(rows) + 1, rows.offset * 4)
     return memoryview(data).cast("B")[ends[0] : ends[-1]]

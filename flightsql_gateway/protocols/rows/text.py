@@ -13,11 +13,11 @@ from accel_dask.errors import UnsupportedQuery
 
 _INTERVAL: Final = np.dtype([("months", "i4"), ("days", "i4"), ("nanoseconds", "i8")])
 _PLAIN_SCALE: Final = 6
-"""The largest decimal scale for which Arrow never uses exponent notation."""
+"""Arrow formats decimals without an exponent if their scale is at most this value."""
 
 
 def plain(column: pa.Array) -> pa.Array:
-    """Convert dictionary, extension, large and view types to their plain equivalents."""
+    """Convert `column` to a plain type if it has a dictionary, extension, large or view type."""
     if isinstance(column, pa.ExtensionArray):
         return plain(column.storage)
     if pa.types.is_dictionary(column.type):
@@ -44,9 +44,10 @@ def as_text(column: pa.Array) -> pa.Array:
     """Format `column` as strings, preserving NULLs.
 
     Booleans are formatted like `true`, and floats like `1e+20`, `nan` or `-inf`. Decimals keep
-    their full scale. Timestamps are in UTC with the precision of their unit, like `2026-01-31
-    12:00:00.000000` or `infinity`. Intervals look like `P1M2DT3.000000S`. Binary values become
-    hexadecimal digits, and lists, structs and maps become JSON.
+    their full scale. Timestamps are in UTC, and their unit determines the number of fractional
+    digits. They look like `2026-01-31 12:00:00.000000` or `infinity`. Intervals look like
+    `P1M2DT3.000000S`. Binary values become hexadecimal digits, and lists, structs and maps become
+    JSON.
 
     Raises:
         UnsupportedQuery: If the type cannot be formatted, or a year exceeds 32767.
@@ -69,7 +70,7 @@ def as_text(column: pa.Array) -> pa.Array:
 
 
 def as_json(column: pa.Array) -> pa.Array:
-    """Format each value as JSON, preserving NULLs. Types that JSON lacks become strings."""
+    """Format each value as JSON, preserving NULLs. Values with no JSON type become strings."""
     column = plain(column)
     kind = column.type
     if pa.types.is_union(kind):

@@ -1,7 +1,7 @@
 """Recognizes DuckDB's session commands: transaction control, USE, SET and RESET.
 
-A setting is accepted only if it cannot change any result. For example, a change of the time zone is
-rejected, because ignoring the change would produce wrong results.
+A setting is accepted only if it cannot change any result. For example, the time zone cannot be
+changed.
 """
 
 from __future__ import annotations

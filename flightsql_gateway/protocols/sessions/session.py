@@ -1,4 +1,4 @@
-"""The state that all protocols keep for a client: its principal and its transaction."""
+"""The state that every protocol keeps for a client: the principal and the transaction."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Session:
     def refresh(self) -> None:
         """Update `principal`. Call this before each statement. Never blocks.
 
-        The object is replaced only if the user's roles or claims have changed.
+        The principal is replaced only if the user's roles or claims have changed.
 
         Raises:
             Unauthenticated: If the session's login is no longer valid.

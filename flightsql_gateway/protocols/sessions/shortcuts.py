@@ -1,4 +1,4 @@
-"""A session's access to the stored responses for repeated requests."""
+"""Lets a session reuse stored responses for repeated requests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from flightsql_gateway.protocols.sessions.session import Session
 
 _STREAK: Final = 3
 _COMMENT: Final = re.compile(rb"(?:/\* [ -)+-~]{0,1000}(?<!/)\*/|-- [ -~]{0,1000}\n)[ \n]{0,8}")
-"""A comment that means nothing in any dialect: it has no hint and no nested comment.
+"""Matches a plain SQL comment, which contains no hint and no nested comment.
+
+Such a comment has no effect in any dialect.
 
 BI tools put such a comment in front of each statement, to identify the viewer.
 """
@@ -22,14 +24,14 @@ BI tools put such a comment in front of each statement, to identify the viewer.
 class Shortcuts:
     """Finds and stores the encoded responses to repeated requests.
 
-    All sessions with the same principal and settings share these responses, and so do requests that
-    differ only in a leading comment. Use this class only outside a transaction. In `find` and
-    `add`, the `repr` of `state` must show all session state that affects a response. The caller
-    must never mutate a state that it has passed.
+    All sessions with the same principal and settings share these responses. Requests that differ
+    only in a leading comment also share a response. Use this class only outside a transaction.
+    `find` and `add` identify the session's state by `repr(state)`. That text must include
+    everything that affects a response. Do not mutate `state` after passing it.
     """
 
     def __init__(self, session: Session, protocol: str, text_offset: int = 0) -> None:
-        """Create a session's access. The SQL text of a request starts at byte `text_offset`."""
+        """Create the lookup for one session. A request's SQL text starts at byte `text_offset`."""
         self._text_offset = text_offset
         self._results = session.pipeline.results
         self._turns = session.pipeline.turns
@@ -44,15 +46,15 @@ class Shortcuts:
 
     @property
     def is_repeating(self) -> bool:
-        """Whether all recent requests had a stored response, so the next one probably has one."""
+        """Whether the client is repeating itself: all recent requests had a stored response."""
         return self._streak >= _STREAK
 
     def skip(self) -> None:
-        """Note a request of a kind that never has a stored response."""
+        """Record that the client sent a request that cannot have a stored response."""
         self._streak = 0
 
     def find(self, request: bytes, state: object, table: RoutingTable) -> bytes | None:
-        """Return the response to `request` and count it as a query, or None if none is stored."""
+        """Return the stored response to `request`, or None. A hit is counted as a query."""
         if not self._results.is_enabled:
             return None
         started = time.monotonic()
@@ -76,14 +78,17 @@ class Shortcuts:
         record: QueryRecord,
         response: bytes | bytearray,
     ) -> None:
-        """Store the response to `request` if it was a cache hit; see `ResultCache.add_shortcut`."""
+        """Store the response to `request` if the result came from the result cache.
+
+        See `ResultCache.add_shortcut`.
+        """
         if self._results.is_enabled and record.query.principal == self._session.principal:
             request, comment = self._split_comment(request)
             key = self._digest_of(state), request
             self._results.add_shortcut(key, comment, table, record, response)
 
     def _split_comment(self, request: bytes) -> tuple[bytes, str]:
-        """Return `request` without its leading comment, and that comment."""
+        """Split off the leading comment of `request`, and return `(rest, comment)`."""
         found = _COMMENT.match(request, self._text_offset)
         if found is None or b"traceparent" in found[0]:  # Only the pipeline records traces.
             return request, ""

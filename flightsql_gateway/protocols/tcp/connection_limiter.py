@@ -39,7 +39,7 @@ class ConnectionLimiter:
         """The number of connections of each tenant and of each user."""
 
     def add(self, link: Link) -> None:
-        """Track a new connection, and close it unless it logs in within `login_seconds`."""
+        """Track a new connection. It is closed if it does not log in within `login_seconds`."""
         link.read_deadline = time.monotonic() + self._settings.login_seconds
         with self._lock:
             if len(self._pending) >= MAX_PENDING:
@@ -80,8 +80,9 @@ class ConnectionLimiter:
         with self._lock:
             if limit is not None and self._counts[principal.owner] >= limit:
                 raise ResourceExhausted(
-                    f"User {principal.user} is at the limit of {limit} connections. Close unused "
-                    "connections, or raise the identity provider's setting connections."
+                    f"User {principal.user} is at the limit of {limit} connections. Close "
+                    "unused connections, or raise the `connections` setting of the user's "
+                    "identity provider."
                 )
             self._check_limits(principal.tenant)
             self.remove(link)
@@ -91,7 +92,7 @@ class ConnectionLimiter:
         return login
 
     def close_revoked(self) -> None:
-        """Close the connections whose tokens are no longer valid, even during a query."""
+        """Close each connection whose token is no longer valid, even if it is running a query."""
         for link, login in self._logins.copy().items():
             try:
                 self._authenticator.check(login)

@@ -1,7 +1,8 @@
 """A client's TCP connection, which can switch to TLS at any point.
 
-TLS uses memory buffers instead of `ssl.SSLSocket`. That way, bytes that arrived before the
-handshake are never mistaken for decrypted ones, and other threads can safely close the connection.
+TLS uses memory buffers instead of `ssl.SSLSocket`. This has two benefits. Bytes that arrived before
+the handshake are never mistaken for decrypted data. Also, other threads can safely close the
+connection.
 """
 
 from __future__ import annotations
@@ -22,15 +23,15 @@ from flightsql_gateway.pipeline.requests.cancellation import ClientLimit
 T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
 StoredResponses = Callable[[bytes], bytes | None]
-"""A function that looks up the stored response for the bytes received from a client.
+"""A function that takes the bytes of a request and returns the stored response.
 
-It returns None unless the bytes are exactly one request and that request has a stored response. It
-never blocks.
+It returns None if no response is stored, or if the bytes are not exactly one request. It never
+blocks.
 """
 
 _READ_BYTES: Final = 64 * 1024
 _WRITE_BYTES: Final = 256 * 1024
-"""The minimum number of bytes that a client must read within the timeout `Link.write_limit`."""
+"""A client counts as stalled if it reads fewer bytes than this within `Link.write_limit`."""
 _TLS_RECORD_BYTES: Final = 16 * 1024
 """The maximum number of bytes to pass to OpenSSL at once.
 
@@ -39,14 +40,15 @@ OpenSSL's buffers never shrink, so larger writes would increase each connection'
 _DEFAULT_WRITE_LIMIT: Final = ClientLimit(60.0, "The client did not read the result for 60 s.")
 _FAREWELL_LIMIT: Final = ClientLimit(1.0, "The client did not read its last response for 1 s.")
 _FAREWELL_SECONDS: Final = 0.25
-"""The minimum time between a session's last response and the error that ends the session.
+"""The pause between a session's last response and the error that ends the session.
 
-If libpq receives both at once, it treats the error as a notice, and its caller sees no SQLSTATE.
+Without the pause, libpq would treat the error as a notice, and the application would see no
+SQLSTATE.
 """
 _STALL_SECONDS: Final = 3600.0
 """How long a connection stays open after its client has stopped reading.
 
-If the client resumes in that time, it receives the error message.
+If the client resumes reading within that time, it learns why its query failed.
 """
 _MAX_POLL_SECONDS: Final = 86_400.0
 NO_DEADLINE: Final = float("inf")
@@ -71,10 +73,9 @@ class Link:
         self.peer: Final = peer
         """The client's IP address."""
         self.write_limit = _DEFAULT_WRITE_LIMIT
-        """How long a write may make no progress before the connection counts as stalled."""
+        """The connection counts as stalled if a write makes no progress for this long."""
         self.read_deadline = NO_DEADLINE
-        """The deadline for reads, in monotonic seconds. After it, a read fails instead of waiting.
-        """
+        """The deadline for reads, in monotonic seconds. Later reads fail instead of waiting."""
         self._socket = connected
         self._closing = threading.Lock()
         self._readable = select.poll()
@@ -93,7 +94,7 @@ class Link:
 
     @property
     def needs_tls(self) -> bool:
-        """Whether the gateway has a certificate and `start_tls` has not been called yet."""
+        """Whether TLS is configured but has not been started on this connection."""
         return self._context is not None and self._tls is None
 
     @property
@@ -108,7 +109,7 @@ class Link:
 
     @property
     def has_buffered_input(self) -> bool:
-        """Whether bytes have been received but not yet read. Polling does not report these."""
+        """Whether the read buffer contains data. Polling the socket does not detect such data."""
         tls = self._tls
         return bool(self._unread or (tls is not None and (tls.pending() or self._incoming.pending)))
 
@@ -153,8 +154,9 @@ class Link:
     def respond_now(self, stored: StoredResponses) -> bool:
         """Read a request and send its stored response, without blocking.
 
-        Return False if either step cannot be completed now. No data is lost in that case. Either
-        the request remains unread, or `finish_backlog` sends the rest of the response later.
+        Return False if reading or sending would block. No data is lost in that case. An incomplete
+        request stays in the read buffer, and `finish_backlog` sends the rest of an incomplete
+        response.
 
         Raises:
             OSError: If the connection has failed.
@@ -204,7 +206,7 @@ class Link:
             self._socket.close()
 
     def begin_idle(self) -> None:
-        """Mark the connection as waiting for a command, which allows `drain` to end the session.
+        """Mark the connection as waiting for a command. `drain` can then end the session.
 
         Raises:
             GatewayShuttingDown: If `drain` was called. Until `end_idle` returns, reads raise this
@@ -219,7 +221,7 @@ class Link:
         self._check_not_draining()
 
     def drain(self) -> None:
-        """End the session once the connection is idle or its client has stopped reading."""
+        """End the session as soon as the connection is idle or the client stops reading."""
         self._is_draining = True
         if self._is_stalled:
             self.hang_up()
@@ -239,7 +241,7 @@ class Link:
     def _receive_now(self) -> bool:
         """Move received data into the read buffer, without blocking.
 
-        Return True if data arrived and none of it is still waiting to be decrypted.
+        Return True if data arrived and all of it is now in the read buffer.
         """
         try:
             data = self._socket.recv(_TLS_RECORD_BYTES)

@@ -1,12 +1,12 @@
 """Accepts the connections of all TCP protocols, and gives each active connection a thread.
 
-That thread reads a statement, runs it through the pipeline and writes the result, so a query is
-never handed from one thread to another. After `LINGER_SECONDS` without a command the thread exits,
-and the listener watches the connection until the next command arrives.
+That thread reads a statement, runs it and writes the result. A query never moves between threads.
+The thread exits if no command arrives for `LINGER_SECONDS`. The listener then watches the
+connection until the next command arrives.
 
 The listener also takes over a connection that keeps repeating cached queries, and sends the stored
-responses itself. With one thread for each of these connections, switching the GIL between the
-threads would take longer than sending the responses.
+responses itself. This is faster than a thread per connection, because the threads would compete for
+the GIL.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ connection's reads and writes fail.
 
 LINGER_SECONDS: Final = 2.0
 _MAX_LINGERING: Final = 64
-"""The maximum number of idle threads that wait the full `LINGER_SECONDS` for a command.
+"""At most this many idle threads wait the full `LINGER_SECONDS` for their next command.
 
 Additional idle threads exit sooner, because each thread uses memory.
 """
@@ -164,7 +164,7 @@ class Listener:
             self._start_thread(link, conversation)
 
     def _sweep(self) -> None:
-        """Close the connections whose tokens were revoked or that have been idle for too long."""
+        """Close each connection that has a revoked token or has been idle for too long."""
         self._connections.close_revoked()
         now = time.monotonic()
         for key in self._selector.get_map().values():
@@ -234,7 +234,7 @@ class Listener:
 
 
 def _bind(host: str, endpoint: Endpoint, *, is_shared: bool) -> tuple[socket.socket, str]:
-    """Return a listening socket for `endpoint` and its URL."""
+    """Open a listening socket for `endpoint`. Return the socket and its URL."""
     is_v6 = ":" in host
     address = f"{endpoint.scheme}://[{host}]" if is_v6 else f"{endpoint.scheme}://{host}"
     family = socket.AF_INET6 if is_v6 else socket.AF_INET

@@ -24,7 +24,9 @@ TABLE, VIEW = TABLE_TYPES = "table", "view"
 """The types of tables. They are lowercase, because SQLAlchemy's ADBC dialect expects that."""
 
 SORT_BY = "accel:sort_by"
-"""The schema metadata key that lists the dataset's sort columns, separated by U+001F."""
+"""The schema metadata key for a dataset's sort columns. The column names are separated by the
+character U+001F.
+"""
 
 NAN = "accel:nan"
 """The column metadata key that says whether a float column contains NaN.
@@ -48,7 +50,7 @@ The default is UTC. Query results are always in UTC.
 NA = "accel:na"
 """The column metadata key that marks a nullable pandas type, such as `Int64`.
 
-Its value is `1` if the column was written from such a type.
+Its value is `1` if the column had such a type when pandas wrote it.
 """
 
 TYPE_NAME = "ARROW:FLIGHT:SQL:TYPE_NAME"
@@ -124,8 +126,8 @@ def _serialized(route: DatasetRoute) -> bytes:
 def _type_metadata(column: Column) -> dict[str, str]:
     """Return the metadata that describes the type of `column`, such as its time zone.
 
-    A result column that copies `column` can use the same metadata. Metadata about NULLs is left
-    out, because it may not be true of such a result column.
+    This metadata also applies to a result column that is a copy of `column`. Metadata about NULLs
+    is omitted, because an outer join can add NULLs.
     """
     return {
         **({ZONE: column.zone} if column.zone else {}),
@@ -135,7 +137,7 @@ def _type_metadata(column: Column) -> dict[str, str]:
 
 
 def annotated(result: pa.Schema, lineage: Lineage) -> pa.Schema:
-    """Return the schema of a query's result, with metadata from the datasets' columns added.
+    """Add the datasets' column metadata to the schema of a query's result.
 
     Metadata about missing values and sort order is added only if the rows come from a single
     dataset.

@@ -9,8 +9,8 @@ from functools import lru_cache
 def matches(pattern: str | None, name: str) -> bool:
     """Return whether `name` matches `pattern`. A pattern of None matches every name.
 
-    An overlong pattern matches nothing and raises no error. This is needed because some clients
-    send an entire SQL statement as the pattern, to check whether the statement is a table name.
+    A pattern that is too long matches nothing. It is not an error, because some clients send a
+    whole SQL statement as the pattern to check whether it is a table name.
     """
     if pattern is None:
         return True

@@ -48,7 +48,7 @@ def binary_cells(column: pa.Array, kind: PgType) -> pa.Array:
 
 
 def _with_lengths(cells: pa.Array) -> tuple[pa.Array, pa.Array]:
-    """Return the four-byte length of each cell (-1 for NULL), and `cells` itself."""
+    """Return a pair: the cells' lengths as four-byte values (-1 for NULL), and `cells`."""
     return packed(lengths(cells).astype(">i4")), cells
 
 
@@ -63,7 +63,8 @@ def _datetimes(column: pa.Array, kind: PgType) -> pa.Array:
 def _numerics(column: pa.Array) -> pa.Array:
     """Encode decimals in PostgreSQL's binary format for `numeric`.
 
-    Each value consists of a header and base-10,000 digits, without leading or trailing zero digits.
+    Each value consists of a header followed by digits in base 10,000. Leading and trailing zero
+    digits are omitted.
     """
     scale = column.type.scale
     is_negative, groups = _digit_groups(column)
@@ -86,9 +87,9 @@ def _numerics(column: pa.Array) -> pa.Array:
 
 
 def _digit_groups(column: pa.Array) -> tuple[NDArray[Any], NDArray[Any]]:
-    """Return the signs and the base-10,000 digits, aligned at the decimal point.
+    """Split decimals into their signs and their digits in base 10,000.
 
-    The array of digits has the shape (digits, rows).
+    The digits are aligned at the decimal point. Their array has the shape (digits, rows).
     """
     unscaled = column.view(pa.decimal128(column.type.precision, 0))
     zeros = -column.type.scale % 4

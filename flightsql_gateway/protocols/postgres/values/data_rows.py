@@ -40,7 +40,7 @@ _ARROW: Final = {
 def data_rows(
     batch: pa.RecordBatch, columns: Sequence[types.Field], zone: str
 ) -> bytes | memoryview:
-    """Return one DataRow message for each row of `batch`, which must not be empty.
+    """Return one DataRow message for each row of `batch`. The batch must not be empty.
 
     Raises:
         UnsupportedQuery: If a value cannot be converted to the declared type of its column.
@@ -74,8 +74,7 @@ def _framed(cells: Sequence[pa.Array]) -> memoryview:
     """Build the DataRow messages from the encoded cells.
 
     Each cell must be preceded by its length. The cells are joined with four-byte gaps, and the
-    lengths are then written into the gaps. Joining the lengths as separate columns would double the
-    number of pieces to join.
+    lengths are then written into the gaps. This halves the number of pieces that must be joined.
     """
     head = pa.scalar(b"D\0\0\0\0" + len(cells).to_bytes(2), pa.binary())
     columns = (column.view(pa.binary()) for column in cells)

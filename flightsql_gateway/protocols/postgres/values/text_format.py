@@ -1,4 +1,7 @@
-"""Encodes columns in PostgreSQL's text format, with DateStyle ISO and IntervalStyle postgres."""
+"""Encodes columns in PostgreSQL's text format.
+
+The output corresponds to the settings `DateStyle = ISO` and `IntervalStyle = postgres`.
+"""
 
 from __future__ import annotations
 
