@@ -1,8 +1,7 @@
 """Finds the roles and views that a change to the cluster would make invalid.
 
-A definition can already be invalid, for example after a race between a grant and a publish. Such a
-definition must not block unrelated changes, so only the problems that a change adds are reported.
-Nothing is parsed for a tenant that has no roles and no views.
+A role or view can be invalid already, for example after a race between a grant and a publish. It
+must not block unrelated changes, so only new problems are reported.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from accel_dask.access.check import Problem
 
 Columns = Mapping[str, Sequence[Column] | None]
-"""The columns of datasets, by the dataset's name. None means that the columns are unknown."""
+"""The columns of each dataset, by dataset name. None means that the columns are unknown."""
 
 MAX_REPORTED: Final = 5
 """The maximum number of problems in one error message."""
@@ -36,7 +35,7 @@ def has_definitions(view: ClusterView, tenant: TenantId) -> bool:
 
 
 def current_problems(view: ClusterView, tenant: TenantId) -> list[Problem]:
-    """Return the problems of the tenant's definitions with the columns that are being served."""
+    """Check the tenant's views and grants against the served columns, and return any problems."""
     definitions, served = definitions_of(view, tenant), _served_columns(view, tenant)
     return _added(tenant, NO_DEFINITIONS, {}, definitions, served)
 
@@ -56,7 +55,10 @@ def added_problems(before: ClusterView, after: ClusterView, tenant: TenantId) ->
 
 
 def column_error(view: ClusterView, tenant: TenantId, new: Columns) -> SchemaIncompatible | None:
-    """Return the reason why datasets cannot switch to the columns `new` together, or None."""
+    """Return an error if switching to the columns in `new` would break a view or a grant.
+
+    Otherwise, return None. The check assumes that all datasets in `new` switch at the same time.
+    """
     if not has_definitions(view, tenant):
         return None
     served = _served_columns(view, tenant)
@@ -80,7 +82,7 @@ def column_error(view: ClusterView, tenant: TenantId, new: Columns) -> SchemaInc
 
 
 def explain(tenant: TenantId, problem: Problem) -> str:
-    """Return a sentence that names the definition and states its problem."""
+    """Describe `problem` in a sentence that names the affected view or role."""
     subject = f"View {tenant}.{problem.name}"
     if problem.kind == Role.KIND:
         subject = f"The grant of role {tenant}.{problem.name} on {problem.table}"
@@ -99,7 +101,10 @@ def definition_with(definitions: TenantAccess, problem: Problem) -> Grant | SqlV
 def _added(
     tenant: TenantId, old: TenantAccess, was: Columns, new: TenantAccess, now: Columns
 ) -> list[Problem]:
-    """Return the problems of `new`, except those of unchanged definitions that were invalid."""
+    """Return the problems of the views and grants in `new`.
+
+    Skip a view or grant that was already invalid in `old` and has not changed.
+    """
     # Imported lazily because it loads sqlglot and DuckDB, which most commands do not need.
     from accel_dask.access.check import find_problems
 

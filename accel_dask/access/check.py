@@ -1,4 +1,4 @@
-"""Finds the views and grants that do not fit a tenant's datasets."""
+"""Checks a tenant's views and grants against its datasets."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from accel_dask.query_planner.plan import TableReference
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A view, or a grant of a role, that cannot be applied."""
+    """A view or a grant that cannot be applied."""
 
     kind: Literal["role", "view"]
     name: str
@@ -40,8 +40,8 @@ def find_problems(
     """Check every view and grant of a tenant.
 
     `columns` has the columns of each of the tenant's datasets, or None for a dataset that has never
-    been published. Only the syntax and the table names of a definition that reads such a dataset
-    are checked.
+    been published. If a definition reads an unpublished dataset, only the definition's syntax and
+    table names are checked.
     """
     datasets = {name: tuple(listed) if listed else None for name, listed in columns.items()}
     schema = FullSchema(tenant, definitions, datasets)

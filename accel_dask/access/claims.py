@@ -1,4 +1,4 @@
-"""Converts a user's claims to SQL constants, for the places in which a policy uses them."""
+"""Converts a user's claims to the SQL constants that replace `claim(...)` in a policy."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ _PATTERNS: Final = {
 
 
 def claim_use(name: str, column_type: str, *, is_list: bool) -> str:
-    """Describe one use of the claim `name`, in a string that `claim_sql` accepts.
+    """Encode how a policy uses the claim `name`. `claim_sql` takes the resulting string.
 
-    `column_type` is the type of the column that the claim is compared with, or ''. `is_list` says
-    whether the claim is in an IN list, where it may have several values.
+    `column_type` is the type of the compared column, or empty if the claim is not compared with a
+    column. `is_list` is true in an IN list, where the claim can have several values.
     """
     kind = _INTEGER if column_type in INTEGERS else _UUID if column_type == "UUID" else _TEXT
     return f"{kind}{_LIST if is_list else _ONE}{name}"
@@ -36,10 +36,12 @@ def is_checked(column_type: str) -> bool:
 
 
 def claim_sql(use: str, principal: Principal) -> str | None:
-    """Return the value of a claim as SQL constants, separated by commas.
+    """Return the value of the user's claim as comma-separated SQL constants.
 
-    Return None if the user lacks the claim, if it is an empty list, or if its value does not fit
-    the use. The claim `sub` defaults to the user's name.
+    `use` comes from `claim_use`. The claim `sub` defaults to the user's name.
+
+    Return None if the claim is missing, is an empty list, or has the wrong type. Also return None
+    if the policy needs one value and the claim has several.
     """
     kind, count, name = use[0], use[1], use[2:]
     default = (principal.user,) if name == _SUBJECT else ()

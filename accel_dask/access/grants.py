@@ -1,4 +1,4 @@
-"""Checks the SQL of row policies and masks, and compiles it to text with holes."""
+"""Checks row policies and masks, and compiles them to SQL with placeholders (see `holes`)."""
 
 from __future__ import annotations
 
@@ -23,11 +23,14 @@ from accel_dask.query_planner.physical import SplicedText, apply_edits, placehol
 from accel_dask.query_planner.plan import Edit, ParsedQuery, TableReference
 
 Lookup = Callable[[TableReference], Relation]
-"""Returns the relation that a table name refers to for a user with full access, or raises."""
+"""A function that finds the relation for a table name, without applying any grants.
+
+It raises an error if the table does not exist or cannot be read.
+"""
 
 
 def compile_grant(grant: Grant, table: Relation, lookup: Lookup) -> CompiledGrant:
-    """Return `grant` in the form in which it is applied to `table`.
+    """Compile the row policy and the masks of `grant` for `table`.
 
     Raises:
         QueryError: If the grant names an unknown column, or its SQL is invalid or not allowed.
@@ -44,7 +47,10 @@ def compile_grant(grant: Grant, table: Relation, lookup: Lookup) -> CompiledGran
     for mask in grant.masks:
         name = folded(mask.column)
         if name not in columns:
-            raise InvalidQuery(f"The column {mask.column} has a mask, but is not granted.")
+            raise InvalidQuery(
+                f"The column {mask.column} has a mask, but is not granted. Add the column to "
+                "the grant, or remove the mask."
+            )
         columns[name] = _Expression(mask.expression, table, lookup).mask(without_enums(types[name]))
     policy = _Expression(grant.where, table, lookup) if grant.where is not None else None
     conditions = tuple(policy.conjuncts()) if policy else ()
@@ -74,7 +80,10 @@ def parse_expression(sql: str, table: DatasetId) -> tuple[ParsedQuery, list[str]
         if lexeme.text in {"?", "$"}:
             raise InvalidQuery("Parameters are not allowed. Use claim('name') instead.")
         if lexeme.word in RANDOM_FUNCTIONS and call and call[0].text == "(":
-            raise InvalidQuery(f"{lexeme.word}() is not allowed, because it is not repeatable.")
+            raise InvalidQuery(
+                f"{lexeme.word}() is not allowed in a row policy or mask, because its result is "
+                "not repeatable."
+            )
         if lexeme.word != "claim" or not call or call[0].text != "(":
             continue
         if len(call) < 3 or call[1].kind is not LexemeKind.TEXT or call[2].text != ")":
@@ -86,7 +95,10 @@ def parse_expression(sql: str, table: DatasetId) -> tuple[ParsedQuery, list[str]
     statement = f"FROM {quoted(table.name)} WHERE ({apply_edits(sql, edits)}\n)"
     parsed = parse_definition(statement, table.tenant)
     if any(not edit.replacement.startswith(" AS ") for edit in parsed.edits):
-        raise InvalidQuery("Session functions are not allowed. Use claim('sub') for the user.")
+        raise InvalidQuery(
+            "Session functions are not allowed in a row policy or mask. For the user's name, "
+            "use claim('sub')."
+        )
     return parsed, claims
 
 
@@ -113,7 +125,10 @@ class _Expression:
         self._text = SplicedText(parsed, [*tables, *self._column_edits(), *self._claim_edits()])
 
     def conjuncts(self) -> Iterator[str]:
-        """Yield the conjuncts of a policy. One that fails on a row hides that row."""
+        """Split the policy at AND, and yield the SQL of each condition.
+
+        A condition that fails on a row hides that row, unless the condition has a subquery.
+        """
         conditions = Conditions(
             self._names,
             lambda _: True,
@@ -122,12 +137,13 @@ class _Expression:
         )
         parts = conjuncts_of(self._root)
         for part in parts if all(map(self._text.span, parts)) else [self._root]:
-            # The message of an error would quote the hidden row. TRY does not accept subqueries.
+            # TRY suppresses errors, because an error message would quote the hidden row. TRY does
+            # not accept subqueries.
             is_kept = part.find(exp.Query) is not None or conditions.is_leakproof(part)
             yield f"({self._sql(part)})" if is_kept else f"TRY({self._sql(part)})"
 
     def mask(self, column_type: str) -> str:
-        """Return a mask's value, which is NULL for a row on which the expression fails."""
+        """Return the SQL of the masked value. If the mask fails on a row, the value is NULL."""
         if self._root.find(exp.Query) is not None:
             raise InvalidQuery("A mask cannot contain a subquery.")
         if isinstance(self._root.unnest(), exp.Null):
@@ -151,14 +167,15 @@ class _Expression:
         has_star = any(isinstance(node, exp.Star) for node in own_nodes(self._root))
         if not bindings.is_complete or has_star or self._root.find(exp.Columns, exp.Lambda):
             raise InvalidQuery(
-                "The columns that the expression reads cannot be determined. Do not use *, "
+                "Cannot determine which columns the expression reads. Do not use *, "
                 "COLUMNS, lambda functions, or a column as the unit of a date function."
             )
 
     def _column_edits(self) -> Iterator[Edit]:
-        """Yield a hole for each of the table's columns.
+        """Yield edits that replace the table's columns with placeholders.
 
-        Every name must be resolved here. Otherwise it could refer to the user's statement.
+        Every name must be resolved here. An unresolved name could later refer to a column of the
+        user's statement.
         """
         bindings, text = self._names.bindings, SplicedText(self._parsed, ())
         for node_id, (column, scope) in bindings.columns.items():

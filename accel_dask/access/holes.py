@@ -1,7 +1,7 @@
-"""Placeholders in generated SQL, which are filled in when their values are known.
+"""Placeholders ("holes") in generated SQL. Each hole is filled in once its value is known.
 
-A hole is a kind and a name between two NUL characters. Statements, names and claims cannot contain
-that character, so text from a user is never mistaken for a hole.
+A hole consists of a NUL character, a kind, a name and another NUL. Statements, names and claims
+cannot contain NUL, so text from a user is never mistaken for a hole.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from collections.abc import Callable
 from typing import Final
 
 ALIAS: Final = "a"
-"""The kind of hole for the alias under which a SELECT reads a dataset."""
+"""Marks a hole that stands for a dataset's alias in a SELECT."""
 COLUMN: Final = "v"
-"""The kind of hole for the value of a column. Its name is the column's name in lowercase."""
+"""Marks a hole that stands for a column's value. The hole has the column's lowercase name."""
 CLAIM: Final = "c"
 LITERAL: Final = "l"
-"""The kind of hole for one of the statement's literals. Its name is the literal's position."""
+"""Marks a hole that stands for a literal. The hole's name is the position of the literal."""
 
 
 def hole(kind: str, name: object = "") -> str:
@@ -24,7 +24,7 @@ def hole(kind: str, name: object = "") -> str:
 
 
 def filled(sql: str, kind: str, value_of: Callable[[str], str]) -> str:
-    """Return `sql` with each hole of one kind replaced by the value for the hole's name."""
+    """Return `sql` with each hole of the given kind replaced by `value_of(name of the hole)`."""
     pieces = sql.split("\0")
     pieces[1::2] = [value_of(p[1:]) if p[0] == kind else f"\0{p}\0" for p in pieces[1::2]]
     return "".join(pieces)

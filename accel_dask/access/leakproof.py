@@ -1,12 +1,12 @@
 """Decides whether a condition may be evaluated on rows that the user must not see.
 
-An optimizer may evaluate a statement's conditions before a row policy. That is harmless if they are
-*leakproof*, which means that they cannot fail on any row. Otherwise an error, or the absence of
-one, would reveal something about a hidden row. The term is PostgreSQL's.
+An optimizer may evaluate a statement's conditions before a row policy. That is harmless if the
+conditions cannot fail on any row. PostgreSQL calls such conditions *leakproof*. With any other
+condition, an error could reveal something about a hidden row.
 
 Only the constructs that this module lists are leakproof. Both sides of a comparison matter. The
-implicit cast of a column can fail on a hidden value. A constant that fails is evaluated only if
-some row reaches it, and that row could be a hidden one.
+implicit cast of a column can fail on a hidden value. An invalid constant fails only when a row is
+compared with it, so its error could reveal that a hidden row exists.
 """
 
 from __future__ import annotations
@@ -30,14 +30,17 @@ from accel_dask.sql_text.forms import DUCKDB, Form
 
 
 class Constant(NamedTuple):
-    """What is known about a value that does not depend on any row, and that cannot fail."""
+    """The known properties of a constant expression that cannot fail."""
 
     kind: str
-    """`null`, `boolean`, `number`, `text`, `time`, or `iso` for a string literal that is a time."""
+    """One of `null`, `boolean`, `number`, `text`, `time` and `iso`.
+
+    `iso` is a string literal that contains a date or timestamp in ISO 8601 format.
+    """
     scale: int = 0
     """For a number, the digits after the decimal point."""
     days: float = 0
-    """For a time, how many days it may lie outside `_YEARS`."""
+    """For a time, how many days it can lie outside the range `_YEARS`."""
 
 
 NULL: Final = Constant("null")
@@ -48,7 +51,7 @@ PARAMETERS: Final = {
     "text": Constant("text"),
     "time": Constant("time", days=3e6),
 }
-"""What is known about a parameter whose value is of a given kind. Decimals have no entry."""
+"""The `Constant` that describes each kind of parameter value. Decimals have no entry."""
 
 _COMPARISONS: Final = (
     exp.EQ, exp.NEQ, exp.GT, exp.GTE, exp.LT, exp.LTE, exp.NullSafeEQ, exp.NullSafeNEQ,
@@ -74,7 +77,7 @@ _ISO: Final = re.compile(
 _INTERVAL: Final = re.compile(r"(-?[0-9]{1,9}) ([a-z]+?)s?")
 _YEARS: Final = range(1900, 2201)
 _NANOSECOND_MARGIN_DAYS: Final = 20_000
-"""TIMESTAMP_NS holds every time that is at most this far outside `_YEARS`."""
+"""The range of TIMESTAMP_NS extends at least this many days beyond each end of `_YEARS`."""
 _MAX_DAYS: Final = 1e7
 _SMALL_DIGITS: Final = 4
 _DAYS: Final = {
@@ -83,10 +86,10 @@ _DAYS: Final = {
 }  # fmt: skip
 _PARTS: Final = (exp.Year, exp.Quarter, exp.Month, exp.Day, exp.DayOfMonth)
 _PART_DECIMAL: Final = "DECIMAL(18, 0)"
-"""The type to which the translation of PostgreSQL's `extract` casts a part of a date."""
+"""The result type of PostgreSQL's `extract` after translation to DuckDB's SQL."""
 _ZONE_CHANGES: Final = {"TIMESTAMP": _ZONED, _ZONED: "TIMESTAMP"}
 _NATIVE_TIMES: Final = ("DATE", "TIMESTAMP", _ZONED)
-"""The types that date functions accept without a conversion, which could overflow."""
+"""The types that date functions accept directly. Other types need a cast, which could overflow."""
 _MAX_UNIX_TIME: Final = 7e9
 _INFINITY: Final = (
     "CASE WHEN ISINF(DATE_TRUNC('DECADE', {0})) "
@@ -96,10 +99,10 @@ _zones = cache(available_timezones)
 
 
 def literal_classes(form: Form) -> tuple[object, ...]:
-    """Return the properties of a statement's literals on which this module's decisions depend.
+    """Classify each literal of a statement, for example as a small number or an ISO time.
 
-    A decision for one statement holds for any other statement of the same form, if both have the
-    same classes and the same fixed literals.
+    This module treats all literals of one class alike. Two statements therefore get the same
+    decision if they have the same form, classes and fixed literals.
     """
     classes: list[object] = []
     for kind, value in zip(form.types, DUCKDB.values(form), strict=True):
@@ -111,7 +114,7 @@ def literal_classes(form: Form) -> tuple[object, ...]:
 
 
 def _number_class(text: str) -> tuple[bool, int] | None:
-    """Return whether the number is small and its scale, or None if it is too long."""
+    """Return `(is_small, scale)` for a number literal, or None if it has too many digits."""
     match = _NUMBER.fullmatch(text)
     return (len(match[1]) <= _SMALL_DIGITS, len(match[2] or "")) if match else None
 
@@ -141,7 +144,7 @@ class Conditions:
             names: The statement's resolved names.
             is_safe: Returns whether a table's column can be computed for any row without failing.
             parameters: What is known about each parameter, by the ID of its syntax node.
-            trusts_constants: Whether to assume that no constant expression for a time fails. This
+            trusts_constants: Whether to assume that constant time expressions never fail. This
                 is appropriate for an operator's SQL, but not for a user's.
         """
         self._types: dict[int, str] = {}
@@ -153,10 +156,11 @@ class Conditions:
         self._on_groups: dict[int, bool] = {}
 
     def are_all_leakproof(self) -> bool:
-        """Return whether nothing that an optimizer could evaluate before a filter can fail.
+        """Return whether every expression that could run before a filter is leakproof.
 
-        Select lists, groups and sort keys are computed after the filters of their SELECT. They move
-        only if a condition refers to them, and such a condition is not leakproof.
+        Select lists, grouping keys and sort keys are not checked, because they normally run after
+        the filters. They can run earlier if a condition refers to them, but that condition is never
+        leakproof.
         """
         return self._bindings.is_complete and all(map(self._allows, self._names.parsed.nodes))
 
@@ -187,7 +191,10 @@ class Conditions:
                 return True
 
     def _may_be_outer(self, column: exp.Column) -> bool:
-        """Return whether an unresolved name may be an outer column, as in `(SELECT -x AS x)`."""
+        """Return whether an unresolved name might refer to a column of an outer query.
+
+        An example is the first `x` in `(SELECT -x AS x)`.
+        """
         known = self._bindings.columns.get(id(column))
         if known is None or known[1].outer is None or known[1].type_of(column):
             return False
@@ -209,7 +216,7 @@ class Conditions:
         return True
 
     def is_leakproof(self, node: exp.Expr) -> bool:
-        """Return whether the condition `node` cannot fail, whatever rows it is evaluated on."""
+        """Return whether the condition `node` is guaranteed not to fail on any row."""
         try:
             return self._is_leakproof(node)
         except RecursionError:
@@ -263,7 +270,7 @@ class Conditions:
         return bool(kind) and all(self._is_comparable(kind, other) for other in others)
 
     def _is_comparable(self, kind: str, node: exp.Expr) -> bool:
-        """Return whether a value of type `kind` and `node` convert to a common type safely."""
+        """Return whether `node` can be compared with a value of type `kind` without an error."""
         if other := self._type(node):
             return other == kind or {kind, other} <= INTEGERS or {kind, other} <= _TIMES
         constant, is_time = self._constant(node), kind in _TIMES or kind == _NANOSECONDS
@@ -289,13 +296,16 @@ class Conditions:
     # Values that depend on rows
 
     def _type(self, node: exp.Expr) -> str:
-        """Return the type of a value that is computed from a column without failing, or ''."""
+        """Return the type of an expression on a column, or '' if it is constant or could fail."""
         if id(node) not in self._types:  # Nested conditions would otherwise take exponential time.
             self._types[id(node)] = self._choice_type(node) or self._call_type(node)
         return self._types[id(node)]
 
     def _choice_type(self, node: exp.Expr) -> str:
-        """Return the type of a COALESCE or CASE that neither fails nor casts a value, or ''."""
+        """Return the type of a COALESCE or CASE expression.
+
+        Return '' if `node` is another kind of expression, could fail, or casts a column's value.
+        """
         if isinstance(node, exp.Coalesce):
             values = [node.this, *node.expressions]
         elif (time := _infinity_of(node)) is not None:
@@ -341,9 +351,10 @@ class Conditions:
         return column.type if column.copy_of and all(map(self._is_safe, column.copy_of)) else ""
 
     def _is_on_groups(self, node: exp.Expr) -> bool:
-        """Return whether `node` reads only aggregates and window functions, and at least one.
+        """Return whether `node` is computed from the results of aggregates or window functions.
 
-        Such an expression cannot be evaluated before the filters have been applied.
+        For example, `sum(x) + 1` qualifies, but `sum(x) + y` does not. A qualifying expression
+        always runs after the filters.
         """
         if id(node) not in self._on_groups:
             self._on_groups[id(node)] = False  # An alias may refer to itself.
@@ -419,7 +430,7 @@ class Conditions:
         return Constant("number") if _is_integer_cast(node) and _is_small(node.this) else None
 
     def _time(self, node: exp.Expr) -> Constant | None:
-        """Classify arithmetic on a constant time, a truncation or a change of time zone."""
+        """Classify a time that is computed from constants, such as a date plus an interval."""
         argument, days = node.args.get("this"), None
         match node:
             case exp.Date() if argument is not None and has_only(node, "this"):
@@ -452,7 +463,10 @@ def _literal(node: exp.Expr) -> Constant | None:
 
 
 def _type_after(node: exp.Expr, kind: str) -> str:
-    """Return the type of the function `node` of a value of type `kind`, or '' if it can fail."""
+    """Return the result type of the function `node` for an argument of type `kind`.
+
+    Return '' if the function can fail.
+    """
     is_time = kind in _TIMES or kind == _NANOSECONDS
     match node:
         case exp.Paren():
@@ -462,7 +476,8 @@ def _type_after(node: exp.Expr, kind: str) -> str:
         case exp.Lower() | exp.Upper() | exp.Trim() if kind == _TEXT and has_only(node, "this"):
             return kind
         case exp.Extract() if is_time and isinstance(node.this, exp.Var | exp.Literal):
-            is_converted = kind in {"TIMESTAMP_S", "TIMESTAMP_MS"}  # That fails for extreme values.
+            # These types are converted first, which fails for extreme values.
+            is_converted = kind in {"TIMESTAMP_S", "TIMESTAMP_MS"}
             return "BIGINT" if node.this.name.lower() in _DAYS and not is_converted else ""
         case exp.DateTrunc() | exp.TimestampTrunc() if is_time and has_only(node, "this", "unit"):
             return "TIMESTAMP" if node.text("unit").lower() in _DAYS else ""
@@ -483,7 +498,10 @@ def _type_after_cast(kind: str, target: exp.DType, *, is_time: bool) -> str:
 
 
 _Call = tuple[exp.Expr, Mapping[str, str]]
-"""The one argument of a call that depends on rows, and the result type for each of its types."""
+"""Describes a function call in which only one argument depends on rows.
+
+The first item is that argument. The second item gives the result type for each safe argument type.
+"""
 
 
 def _time_call(node: exp.Expr) -> _Call | None:
@@ -504,7 +522,7 @@ def _time_call(node: exp.Expr) -> _Call | None:
 
 
 def _text_call(node: exp.Expr) -> _Call | None:
-    """Recognize the functions of a string that cannot fail, and never make the string longer."""
+    """Recognize a call of a string function that cannot fail and never lengthens its argument."""
     others = [part for part in node.iter_expressions() if part.arg_key != "this"]
     match node:
         case exp.Length() if not others:
@@ -521,9 +539,9 @@ def _text_call(node: exp.Expr) -> _Call | None:
 
 
 def _infinity_of(node: exp.Expr) -> exp.Expr | None:
-    """Return the column whose infinite values `node` converts to DOUBLE, if it does only that.
+    """Return the column in `CASE WHEN isinf(column) ...`, or None for any other expression.
 
-    This CASE is part of the translation of PostgreSQL's `extract(year FROM column)`.
+    Only one such CASE is recognized: the translation of PostgreSQL's `extract(year FROM column)`.
     """
     if not isinstance(node, exp.Case) or not isinstance(node.args["ifs"][0].this, exp.IsInf):
         return None
@@ -535,7 +553,7 @@ def _infinity_of(node: exp.Expr) -> exp.Expr | None:
 
 
 def _has_valid_escapes(node: exp.Escape) -> bool:
-    """Return whether the pattern of `LIKE ... ESCAPE` cannot end in the escape character."""
+    """Return whether a `LIKE ... ESCAPE` pattern is known not to end in the escape character."""
     pattern, escape = node.this.args.get("expression"), node.expression
     if pattern is None or not escape.is_string or escape.name != "\\":
         return False
@@ -546,7 +564,7 @@ def _has_valid_escapes(node: exp.Escape) -> bool:
 
 
 def _is_unix_time(node: exp.Expr) -> bool:
-    """Return whether `node` is a literal number of seconds that gives a time within `_YEARS`."""
+    """Return whether `node` is a literal Unix time, in seconds, within `_YEARS`."""
     if type(node) is exp.Cast and node.to.this is exp.DType.DOUBLE:
         node = node.this
     is_number = isinstance(node, exp.Literal) and _NUMBER.fullmatch(node.name)
@@ -565,7 +583,10 @@ def _is_small(node: exp.Expr) -> bool:
 
 
 def _days_of(node: exp.Expr) -> float | None:
-    """Return an upper bound on the days of an interval or of a number of days, or None."""
+    """Return an upper bound on the length of `node` in days, or None if no bound is known.
+
+    `node` is an interval or a number of days.
+    """
     node = node.unnest()
     if _is_small(node):
         return float(10**_SMALL_DIGITS)
@@ -581,7 +602,7 @@ def _zone_days(zone: exp.Expr) -> int | None:
 
 
 def _may_be_alias(column: exp.Expr, names: Names) -> bool:
-    """Return whether DuckDB may read `column` as an alias, although a table has such a column."""
+    """Return whether DuckDB might resolve `column` to an alias in the select list."""
     clause = column.find_ancestor(exp.Having, exp.Qualify, exp.Select)
     if not isinstance(clause, exp.Having | exp.Qualify) or column.args.get("table"):
         return False

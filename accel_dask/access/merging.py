@@ -1,9 +1,9 @@
-"""Merges the definition of a table into the SELECT that reads it, if that changes nothing.
+"""Inlines a table's definition into a SELECT, if doing so does not change the query's result.
 
-`SELECT sum(x) FROM v`, with `v` defined as `SELECT a * b AS x FROM t WHERE c`, becomes
-`SELECT sum(a * b) FROM t WHERE c`. This brings the source's columns into the scope of the user's
-text, including hidden ones. A merge is therefore made only if every name in the SELECT is resolved,
-and none of them could refer to something else afterwards.
+Suppose that `v` is defined as `SELECT a * b AS x FROM t WHERE c`. Then `SELECT sum(x) FROM v`
+becomes `SELECT sum(a * b) FROM t WHERE c`. After a merge, all columns of the source `t` are in
+scope for the user's SQL, including hidden columns. A merge is therefore allowed only if every name
+in the SELECT is resolved and keeps its meaning.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ _CLAUSES: Final = (
 _COLUMNS_FIRST: Final = frozenset(["expressions", "joins", "where", "group"])
 """The clauses in which a column takes precedence over an alias of the same name."""
 _VALUE_WORD: Final = re.compile(r"\b(?:current_\w+|localtime(?:stamp)?|session_user)\b")
-"""Matches a word such as `current_date`, over which a column or an alias takes precedence."""
+"""Matches a word such as `current_date`, which a column or alias of the same name would hide."""
 _LAST_WORD: Final = re.compile(r"(\w+)\s*$")
 _STRING: Final = re.compile(r"'[^']*'")
 
 
 class Table:
-    """One table name in a statement, and what it stands for."""
+    """A table name in a statement, together with the table's definition."""
 
     def __init__(
         self, reference: TableReference, relation: Relation, selection: Selection, names: Names
@@ -49,20 +49,26 @@ class Table:
         self.selection: Final = selection
         self.names: Final = names
         self.select: Final = _filtering_select(reference.node, names)
-        """The SELECT whose WHERE clause can be applied to this table first, or None."""
+        """The SELECT that reads this table, or None if its WHERE cannot filter the table."""
         unchanged = [
             folded(column.name)
             for column in relation.columns
             if selection.values[folded(column.name)] == column_value(column.name)
         ]
         self.changed_names: Final = frozenset({*selection.names, *selection.values} - {*unchanged})
-        """The names that mean one thing in the table and another, or nothing, in its source."""
+        """The names whose meaning differs between the table and its source.
+
+        Examples are the names of masked, computed and hidden columns.
+        """
         self.has_source_columns: Final = (
             not self.changed_names and tuple(unchanged) == selection.names
         )
 
     def value_edit(self, column: exp.Expr, text: SplicedText) -> Edit | None:
-        """Return the edit that replaces `column` with its value, or None if it is not ours."""
+        """Return the edit that replaces `column` with the SQL that computes its value.
+
+        Return None if `column` does not refer to a column of this table.
+        """
         key = self.names.bindings.find(column)
         if not isinstance(column, exp.Column) or key is None:
             return None
@@ -87,7 +93,7 @@ class Merge:
 
     edits: tuple[Edit, ...]
     renaming: tuple[Edit, ...]
-    """Further edits, which may change the implicit names of result columns."""
+    """Additional edits that might rename result columns that have no alias."""
     conditions: tuple[str, ...]
     """The conjuncts to add to the SELECT's WHERE clause."""
 
@@ -101,7 +107,8 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
     if _may_capture(table, select) or (selection.is_join and not _is_alone(table, select, text)):
         return None
     values = [] if table.has_source_columns else _values(table, select, text)
-    if values is None or (values and table.relation.mappings):  # A value may contain the policy.
+    # A column's value may contain the row policy, including its subqueries.
+    if values is None or (values and table.relation.mappings):
         return None
     if table.relation.grants and _has_stray_name(table, [edit for _, edit in values], text):
         return None
@@ -128,8 +135,8 @@ def merge(table: Table, text: SplicedText) -> Merge | None:
 def _has_stray_name(table: Table, edits: Sequence[Edit], text: SplicedText) -> bool:
     """Return whether a token outside `edits` could name a hidden column, or the whole row.
 
-    The other checks rely on the syntax tree, and DuckDB's grammar and scopes differ from it in
-    places. This check reads the tokens of the whole statement, and is therefore independent.
+    The other checks rely on sqlglot's syntax tree, but DuckDB parses and resolves some statements
+    differently. As a safeguard, this check reads the statement's tokens.
     """
     if not table.changed_names:
         return False
@@ -156,7 +163,10 @@ def _has_stray_name(table: Table, edits: Sequence[Edit], text: SplicedText) -> b
 
 
 def _may_capture(table: Table, select: exp.Select) -> bool:
-    """Return whether a name in the table's definition could refer to something of the user's."""
+    """Return whether an alias or column in the user's SQL could hide a name in `table`'s SQL.
+
+    A merge would then change the meaning of the table's definition.
+    """
     alias, selection = folded(table.reference.node.alias_or_name), table.selection
     if any(alias in grant.inner_names for grant in table.relation.grants):
         return True
@@ -166,7 +176,7 @@ def _may_capture(table: Table, select: exp.Select) -> bool:
 
 
 def _is_alone(table: Table, select: exp.Select, text: SplicedText) -> bool:
-    """Return whether FROM consists of the table's name, and at most an alias that follows it."""
+    """Return whether FROM contains only the table's name and an optional alias."""
     span = text.span(select.args["from_"])
     assert span is not None
     before = text.text[span[0] : table.reference.start]
@@ -176,7 +186,10 @@ def _is_alone(table: Table, select: exp.Select, text: SplicedText) -> bool:
 def _values(
     table: Table, select: exp.Select, text: SplicedText
 ) -> list[tuple[exp.Column, Edit]] | None:
-    """Return the edit for each column that is not the source's own, or None to prevent a merge."""
+    """Return the edits that replace masked or computed columns with their SQL.
+
+    Return None if a merge is not safe.
+    """
     bindings = table.names.bindings
     if id(table.reference.node) in bindings.whole or opaque_part(select):
         return None
@@ -204,7 +217,7 @@ def _values(
 
 
 def _outer_sort_keys(select: exp.Select) -> Iterator[exp.Expr]:
-    """Yield the sort keys that are outside `select`, but which DuckDB may resolve inside it.
+    """Yield the outer sort keys that DuckDB might resolve against the tables of `select`.
 
     An example is `x` in `(SELECT y FROM t) ORDER BY x`.
     """
@@ -229,7 +242,10 @@ def _can_replace(column: exp.Column, select: exp.Select, names: Names) -> bool:
 
 
 def _looks_like_call(edit: Edit, text: SplicedText) -> bool:
-    """Return whether the gate would take the edit for a call, as in `AT TIME ZONE (a || b)`."""
+    """Return whether the gate would mistake the edited SQL for a function call.
+
+    For example, `AT TIME ZONE (a || b)` looks like a call of `ZONE`.
+    """
     word = _LAST_WORD.search(text.text, max(edit.start - 20, 0), edit.start)
     is_name = word is not None and folded(word[1]) not in KEYWORDS_BEFORE_PARENTHESIS
     return is_name and edit.replacement.startswith("(")
@@ -239,11 +255,13 @@ def _keeps_groups(edit: Edit, select: exp.Select, names: Names) -> bool:
     """Return whether `select` forms the same groups after `edit` has replaced a column."""
     group = select.args.get("group")
     if group is not None and group.find(exp.Rollup, exp.Cube, exp.GroupingSets):
-        return False  # DuckDB takes equal expressions for one key, and sets them to NULL together.
-    if '."' in _STRING.sub("", edit.replacement):  # It reads a column, which is always qualified.
+        # DuckDB treats equal expressions as one grouping key, and sets them to NULL together.
+        return False
+    # The replacement reads a column, because a column's name is always qualified.
+    if '."' in _STRING.sub("", edit.replacement):
         return True
-    # GROUP BY ALL skips a constant. An aggregate of constants and outer columns would belong to the
-    # outer query.
+    # The replacement is a constant, which GROUP BY ALL would skip. Also, an aggregate of only
+    # constants and outer columns would belong to the outer query.
     is_by_all = group is not None and bool(group.args.get("all"))
     return not is_by_all and names.bindings.scopes[id(select)].outer is None
 
@@ -255,7 +273,7 @@ def _ancestors(node: exp.Expr, select: exp.Select) -> Iterator[exp.Expr]:
 
 
 def _keeps_meaning(node: exp.Expr, table: Table) -> bool:
-    """Return whether `node`, apart from its children, means the same after a merge."""
+    """Return whether a merge preserves the meaning of `node`. Child nodes are not checked."""
     if isinstance(node, exp.Identifier):
         return folded(node.name) not in table.changed_names or (
             node.arg_key == "table" and folded(node.name) not in table.selection.names
@@ -276,7 +294,7 @@ def _keeps_meaning(node: exp.Expr, table: Table) -> bool:
 
 
 def _where_offset(select: exp.Select, text: SplicedText) -> tuple[int, int] | None:
-    """Return the span of the condition in WHERE, or an empty span at which WHERE can be added."""
+    """Return the span of the WHERE condition. Without WHERE, return an empty span in its place."""
     source = text.span(select.args["from_"])
     if source is None:
         return None

@@ -22,19 +22,24 @@ from accel_dask.query_planner.plan import ParsedQuery, PlanContext, QueryDraft, 
 ALIAS: Final = holes.hole(holes.ALIAS)
 _NO_ROUTES: Final = RoutingTable(0, {}, {}, {}, b"")
 _ANY_SIZE: Final = Quota(max_joins=1000, max_set_operations=1000)
-"""The tenant's limits are checked later, on the statement in which a definition is expanded."""
+"""A quota for parsing views and policies.
+
+The tenant's real limits are checked later, after the views and policies have been expanded into the
+user's statement.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """The clauses of a SELECT that computes each of its rows from one row of its source."""
+    """The clauses of a SELECT that turns each source row into at most one result row."""
 
     source: str
-    """The contents of FROM. Unless it `is_join`, it is one item without an alias."""
+    """The contents of FROM. If `is_join` is false, this is one item without an alias."""
     values: Mapping[str, str]
-    """The SQL of each column, in order and by lowercase name.
+    """The SQL of each column, keyed by lowercase name and kept in column order.
 
-    A value refers to the source by a hole for its alias, and can be used as an operand.
+    The SQL contains a placeholder (`ALIAS`) for the source's alias. The SQL needs no parentheses
+    when used as an operand.
     """
     conditions: tuple[str, ...] = ()
     names: tuple[str, ...]
@@ -43,35 +48,41 @@ class Selection:
 
     @classmethod
     def of_all(cls, source: str, columns: Sequence[Column]) -> Selection:
-        """Return the selection of all rows and `columns` of `source`."""
+        """Return a selection that reads `columns` from every row of `source`."""
         values = {folded(column.name): column_value(column.name) for column in columns}
         return cls(source=source, values=values, names=tuple(values))
 
 
 def column_value(name: str) -> str:
-    """Return the value that passes on the source's column `name` unchanged."""
+    """Return the SQL that reads the source's column `name` unchanged."""
     return f"{ALIAS}.{quoted(name)}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CompiledGrant:
-    """A grant whose SQL has holes for the table's columns and for claims."""
+    """A grant whose SQL has placeholders (see `holes`) for the table's columns and for claims."""
 
     conditions: tuple[str, ...]
-    """The row policy's conjuncts. There are none if the grant includes every row."""
+    """The conditions that the row policy joins with AND. Empty if the grant includes every row."""
     columns: Mapping[str, str]
-    """The SQL of each granted column by lowercase name, which is either its hole or a mask."""
+    """The SQL of each granted column, by lowercase name.
+
+    The SQL is the mask's expression, or the column's placeholder if the column has no mask.
+    """
     mappings: frozenset[str]
     """The datasets that the policy's subqueries read."""
     inner_names: frozenset[str]
-    """The lowercase names in the policy's subqueries that would hide a table of the same name."""
+    """The lowercase names of the tables and columns in the policy's subqueries.
+
+    Inside the subqueries, each of these names would hide an outer table of the same name.
+    """
     claims: frozenset[str]
     """The uses of claims; see `claim_use`."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Relation:
-    """A dataset or view as a user with certain roles sees it."""
+    """A dataset or view, restricted to what a user's roles allow."""
 
     id: DatasetId
     columns: tuple[Column, ...]
@@ -81,20 +92,20 @@ class Relation:
     unmerged: Selection
     """The same rows as `base`, selected from a single dataset or subquery."""
     safe: frozenset[str]
-    """The lowercase names of the columns whose computation cannot fail on any row."""
+    """The lowercase names of the columns that can be computed for any row without an error."""
     datasets: frozenset[str]
     """The datasets that `base` reads."""
     is_view: bool = False
     grants: tuple[CompiledGrant, ...] = ()
-    """The grants that limit what the user sees, or none if the user has full access."""
+    """The grants that limit what the user sees. Empty if the user has full access."""
     hides_rows: bool = False
-    """Whether the source has rows that the user must not learn anything about."""
+    """Whether the source has rows that must stay hidden from the user."""
     cast: frozenset[str] = field(default_factory=frozenset)
-    """The columns whose ENUM type is replaced, because its labels could reveal hidden values."""
+    """The ENUM columns that need a cast, because their labels would reveal hidden values."""
 
     @property
     def is_plain(self) -> bool:
-        """Whether this is a dataset to which the user has full access."""
+        """Whether this relation is a dataset that no grant restricts."""
         return not self.is_view and not self.grants
 
     @cached_property
@@ -114,8 +125,9 @@ class Relation:
         return frozenset[str]().union(*(grant.mappings for grant in self.grants))
 
     def restricted_to(self, grants: Sequence[CompiledGrant]) -> Relation:
-        """Return the part of this relation that at least one of `grants` includes."""
-        # A grant without a policy includes no rows either, if its mask needs a missing claim.
+        """Return this relation, limited to the data that any of `grants` includes."""
+        # Even a grant without a policy can hide rows. It includes no rows if its mask needs a claim
+        # that the user lacks.
         hides_rows = self.is_view or all(grant.conditions or grant.claims for grant in grants)
         columns, cast, safe = [], set(), set(self.safe)
         for column in self.columns:
@@ -148,7 +160,7 @@ class Relation:
         )
 
     def selection(self, missing_claims: Set[str]) -> Selection:
-        """Return the SELECT that produces what the user sees.
+        """Return a SELECT of the rows and columns that the user is allowed to see.
 
         A grant includes no rows if it needs one of `missing_claims`.
         """
@@ -169,7 +181,10 @@ class Relation:
         )
 
     def _value(self, column: Column, grants: Sequence[CompiledGrant]) -> str:
-        """Return a column's value, which is clear only in the rows of a grant without a mask."""
+        """Return the SQL of a column's value.
+
+        A row shows the real value only if some grant includes the row and does not mask the column.
+        """
         name = folded(column.name)
         clear = holes.hole(holes.COLUMN, name)
         granting = sorted(
@@ -196,8 +211,8 @@ def _policy(grant: CompiledGrant) -> str:
 
 
 def dataset_relation(dataset: DatasetId, columns: tuple[Column, ...]) -> Relation:
-    """Return a dataset as a user with full access sees it."""
-    # With its schema, the name cannot refer to a CTE of the user's statement.
+    """Return the unrestricted relation for a dataset."""
+    # The name is qualified with its schema, so it cannot refer to a CTE of the user's statement.
     everything = Selection.of_all(f"{quoted(dataset.tenant)}.{quoted(dataset.name)}", columns)
     return Relation(
         id=dataset,
@@ -222,9 +237,10 @@ def parse_definition(sql: str, tenant: TenantId) -> ParsedQuery:
 
 
 def names_of(parsed: ParsedQuery, relations: Sequence[Relation]) -> Names:
-    """Resolve the names of `parsed`, given the relation of each of its tables.
+    """Resolve the names in `parsed`. `relations` has one relation for each of `parsed.tables`.
 
-    The bindings are complete only if they have every column reference that DuckDB will find.
+    The syntax tree can lack a column reference that DuckDB would read. If that is possible here,
+    `bindings.is_complete` is false in the result.
     """
     scans = tuple(
         Scan(reference=reference, route=relation.route, shards=())

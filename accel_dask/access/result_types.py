@@ -1,4 +1,4 @@
-"""Has DuckDB determine the result columns of an operator's SQL, using empty tables."""
+"""Determines the result columns of an operator's SQL. DuckDB checks it against empty tables."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ def result_types(
 ) -> tuple[tuple[str, str], ...]:
     """Return the name and type of each result column of `sql`, without running it.
 
-    `sql` must have passed the gate, and must never come from a client. It reads `datasets`, each of
-    which is a name and its columns, from the schema `tenant`.
+    `sql` must have passed the gate, and must never come from a client. `datasets` has the name and
+    the columns of each dataset that `sql` reads. These datasets are in the schema `tenant`.
 
     Raises:
         InvalidQuery: If DuckDB rejects the statement.

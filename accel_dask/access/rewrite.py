@@ -2,8 +2,8 @@
 
 Each table name is replaced in one of three ways. The first that applies is used:
 
-1. The table's definition is *merged* into the SELECT that reads it; see `merging`. The result is
-   the statement that one would write by hand, so it is pruned, rolled up and distributed alike.
+1. The table's definition is *merged* into the SELECT that reads it; see `merging`. Pruning, rollups
+   and distribution then work as they do for a handwritten statement.
 2. The name is replaced with a subquery.
 3. If the table has hidden rows and the statement is not leakproof, the subquery ends in `OFFSET 0`.
    DuckDB moves nothing across this *barrier*, so the user's expressions see only visible rows.
@@ -38,20 +38,27 @@ from accel_dask.query_planner.plan import Edit, ParsedQuery
 _SOURCE: Final = "policy_source"
 """The alias of the table inside a generated subquery.
 
-It must not start with `accel_`, because the planner does not distribute such a statement.
+It must not start with `accel_`. That prefix would stop the planner from distributing the statement.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Rewritten:
-    """A rewritten statement. It fits every statement of the same form and literal classes."""
+    """A statement with its views expanded and its grants applied.
+
+    It can be reused for every statement that has the same form and the same `literal_classes`.
+    """
 
     sql: str
     """The statement, with holes for claims and for the literals in `ParsedQuery.places`."""
     has_barrier: bool
 
     def filled(self, literals: Sequence[str], claims: Mapping[str, str]) -> str:
-        """Return the SQL for a statement's literals, and the SQL of each use of a claim."""
+        """Return the statement's SQL with all placeholders filled in.
+
+        `literals` has the SQL of each literal, by position. `claims` has the SQL for each use of a
+        claim.
+        """
         pieces = self.sql.split("\0")
         pieces[1::2] = [
             literals[int(piece[1:])] if piece[0] == holes.LITERAL else claims[piece[1:]]
@@ -71,7 +78,7 @@ def rewrite(
     Args:
         parsed: A statement that has passed the gate.
         relations: The relation for each of `parsed.tables`.
-        missing_claims: The uses of claims for which the user has no value.
+        missing_claims: The claims that the user lacks, in the format of `claim_use`.
         parameters: What is known about the value of each parameter.
 
     Raises:
@@ -138,9 +145,10 @@ class _Rewriter:
         return folded(relation.columns[place.column].name) in relation.safe
 
     def _has_safe_aggregates(self, relation: Relation) -> bool:
-        """Return whether no aggregate could be computed on a hidden row of `relation` and fail.
+        """Return whether the statement's aggregates are safe to run on hidden rows of `relation`.
 
-        A policy with a subquery becomes a join, and an optimizer may aggregate before it joins.
+        A subquery in a policy becomes a join, and the optimizer can aggregate before that join. The
+        aggregates then see hidden rows, and must not fail on them.
         """
         if not relation.mappings:
             return True
@@ -175,7 +183,10 @@ class _Rewriter:
             )
 
     def _own_filters(self, table: Table) -> Iterator[str]:
-        """Yield copies of the leakproof conditions on `table`, to prune it below the barrier."""
+        """Yield copies of the user's leakproof conditions on `table`.
+
+        The copies go inside the `OFFSET 0` subquery, so that the table can still be pruned.
+        """
         where = table.select.args.get("where") if table.select is not None else None
         for condition in conjuncts_of(where.this) if where is not None else ():
             span = self._text.span(condition)

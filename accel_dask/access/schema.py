@@ -1,4 +1,4 @@
-"""The tables that a set of roles can read, derived from a tenant's definitions and datasets."""
+"""Determines which of a tenant's datasets and views a set of roles can read."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from accel_dask.query_planner.bind.resolve import own_name, unknown_table_messag
 from accel_dask.query_planner.plan import TableReference
 
 DatasetColumns = Mapping[str, tuple[Column, ...] | None]
-"""The columns of each of a tenant's datasets, or None for one that has never been published."""
+"""The columns of each dataset of a tenant. The value is None for an unpublished dataset."""
 
 _serial_numbers = itertools.count()
 
 
 class Schema:
-    """The datasets and views that a user can name. Immutable once it is built."""
+    """The datasets and views that a user can refer to in SQL. A schema is immutable once built."""
 
     def __init__(self, tenant: TenantId) -> None:
         self.tenant: Final = tenant
@@ -43,7 +43,7 @@ class Schema:
         self.relations: Final[dict[str, Relation]] = {}
         """The tables that can be read now, by lowercase name."""
         self.errors: Final[dict[str, AccelError]] = {}
-        """Why each of the other tables cannot be read, by lowercase name."""
+        """The error to raise for each unreadable table, by lowercase name."""
 
     def lookup(self, reference: TableReference) -> Relation:
         """Return the relation that `reference` names.
@@ -59,7 +59,7 @@ class Schema:
         return self.relation(name)
 
     def relation(self, name: str) -> Relation:
-        """Return the relation whose lowercase name is `name`, which must be one of `names`."""
+        """Return the relation called `name`. The name must be a key of `names`."""
         if (error := self.errors.get(name)) is not None:
             raise type(error)(str(error))
         return self.relations[name]
@@ -88,7 +88,9 @@ class FullSchema(Schema):
 
     def relation(self, name: str) -> Relation:
         if name in self._compiling:
-            raise InvalidQuery(f"The view {self.names[name]} refers to itself.")
+            raise InvalidQuery(
+                f"The view {self.names[name]} refers to itself, directly or through other views."
+            )
         self._compile(name)
         return super().relation(name)
 
@@ -115,9 +117,9 @@ class FullSchema(Schema):
             )
 
     def restricted_to(self, roles: Iterable[str]) -> Schema:
-        """Return the part of this schema that at least one of `roles` may read.
+        """Return this schema, limited to what any of `roles` is allowed to read.
 
-        A table cannot be read at all if one of the grants on it cannot be applied.
+        A single invalid grant makes its table unreadable.
         """
         grants: dict[str, list[Grant]] = {}
         for role in filter(None, map(self.definitions.roles.get, roles)):
@@ -129,7 +131,10 @@ class FullSchema(Schema):
             try:
                 schema.relations[key] = self.granted(key, grants[key])
             except NotResident:
-                schema.errors[key] = NotResident(f"The data of table {name} is not in memory.")
+                schema.errors[key] = NotResident(
+                    f"The data of table {name} is not in memory. It can be queried as soon as a "
+                    "publish has finished loading."
+                )
             except QueryError:
                 schema.errors[key] = PermissionDenied(
                     f"Table {name} cannot be read, because a view or grant does not fit the "
@@ -139,11 +144,13 @@ class FullSchema(Schema):
         return schema
 
     def granted(self, name: str, grants: list[Grant]) -> Relation:
-        """Return the part of the table with the lowercase `name` that `grants` include.
+        """Return the rows and columns of a table that `grants` include.
+
+        `name` is the table's lowercase name.
 
         Raises:
             QueryError: If a grant or the table's definition is invalid.
-            NotResident: If a dataset that is needed has never been published.
+            NotResident: If a required dataset has never been published.
         """
         table = self.relation(name)
         if complete := [grant for grant in grants if grant.is_complete]:

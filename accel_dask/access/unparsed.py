@@ -1,8 +1,8 @@
-"""Detects column references that DuckDB reads, but that are missing from the syntax tree.
+"""Detects column references that sqlglot misses but DuckDB reads.
 
-sqlglot takes `x` in `date_trunc(x, day)` for a unit, and drops the arguments that it does not
-expect, such as the second one of `decode`. A rewrite that relied on the tree would miss such a
-reference, and DuckDB would read it from the unmasked table. The tokens are therefore checked too.
+For example, sqlglot mistakes `x` in `date_trunc(x, day)` for a unit. It also drops unexpected
+arguments, such as the second argument of `decode`. DuckDB would read a missed column from the
+unmasked table, so this module checks the tokens as well as the syntax tree.
 """
 
 from __future__ import annotations
@@ -23,13 +23,17 @@ _NAME: Final = re.compile(r'[^\W\d][\w$]*|".*"', re.DOTALL)
 _KEYWORDS: Final = KEYWORDS | CLOCK_WORDS
 _BEFORE_TYPE: Final = frozenset(["as", "::", "collate"])
 _OPERAND_END: Final = re.compile(r"[)?'0-9]")
-"""Matches the start of a token after which a name is a keyword, as in `INTERVAL 3 DAY`."""
+"""Matches the first character of a token that ends an operand.
+
+A name after such a token is a keyword, such as `DAY` in `INTERVAL 3 DAY`.
+"""
 
 
 def has_unparsed_columns(parsed: ParsedQuery, columns: Set[str]) -> bool:
-    """Return whether the statement may read a column for which its tree has no node.
+    """Return whether the statement might read a column that is missing from its syntax tree.
 
-    `columns` has the lowercase names of all columns of its tables, including the hidden ones.
+    `columns` has the lowercase names of all columns of the statement's tables, including the hidden
+    columns.
     """
     tokens = [folded(parsed.text[start:end]) for start, end in parsed.token_spans]
     expansions = sum(pair == ("columns", "(") for pair in pairwise(tokens))
@@ -43,7 +47,7 @@ def has_unparsed_columns(parsed: ParsedQuery, columns: Set[str]) -> bool:
 
 
 def _unparsed_names(parsed: ParsedQuery, tokens: list[str]) -> Iterator[str]:
-    """Yield the names that have no node, and are in a position where a column could be."""
+    """Yield the names that are missing from the syntax tree and could be column references."""
     known = {node.meta.get("start") for node in parsed.find_all(exp.Identifier)}
     # Only DISTINCT ON (...) lets an operand follow a parenthesis.
     has_distinct_on = ("distinct", "on") in pairwise(tokens)

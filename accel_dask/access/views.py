@@ -1,4 +1,4 @@
-"""Compiles a view: expands the views that it reads, and determines its columns."""
+"""Compiles a view by expanding any nested views and determining the result columns."""
 
 from __future__ import annotations
 
@@ -51,13 +51,13 @@ def parse_view(view: SqlView) -> ParsedQuery:
 def compile_view(
     view: SqlView, lookup: Lookup, datasets: Mapping[str, tuple[Column, ...] | None]
 ) -> Relation:
-    """Return `view` as a user with full access sees it.
+    """Return the unrestricted relation for `view`.
 
     `datasets` has the columns of each of the tenant's datasets.
 
     Raises:
         QueryError: If the view's statement is invalid.
-        NotResident: If it reads a dataset that has never been published.
+        NotResident: If the view reads a dataset that has never been published.
     """
     parsed = parse_view(view)
     tables = [lookup(reference) for reference in parsed.tables]
@@ -93,9 +93,10 @@ def compile_view(
 
 
 def _check_outer_columns(names: Names) -> None:
-    """Reject a subquery that refers to a column of an outer query without naming its table.
+    """Reject an unqualified reference from a subquery to a column of an outer query.
 
-    Otherwise `a IN (SELECT a FROM m)` would be true for every row as soon as `m` lost its column.
+    Consider `a IN (SELECT a FROM m)`. If `m` lost its column `a`, the inner `a` would refer to the
+    outer query, and the condition would match every row.
     """
     for column, scope in names.bindings.columns.values():
         is_own = column.table or not scope.members or scope.key_of(column) is not None
@@ -107,7 +108,7 @@ def _check_outer_columns(names: Names) -> None:
 
 
 def _copied_columns(names: Names) -> Iterator[tuple[int, Column]]:
-    """Yield the position of each result column that copies a dataset's column, and that column."""
+    """Yield `(position, dataset column)` for each result column that copies a dataset's column."""
     if not names.bindings.is_complete:
         return
     for at, column in enumerate(names.columns_of(names.parsed.tree.unnest()).columns):
@@ -117,7 +118,10 @@ def _copied_columns(names: Names) -> Iterator[tuple[int, Column]]:
 
 
 def _selection(names: Names, columns: Sequence[Column]) -> Selection | None:
-    """Return the clauses of a view that only joins, filters and projects, or else None."""
+    """Return the clauses of a view's SELECT.
+
+    Return None if the view does anything other than join, filter and project.
+    """
     select, text = names.parsed.tree, SplicedText(names.parsed, ())
     if not isinstance(select, exp.Select) or not _is_row_wise(select, names):
         return None
@@ -185,7 +189,10 @@ def _is_row_wise(select: exp.Select, names: Names) -> bool:
 
 
 def _starred(item: exp.Expr, select: exp.Select, names: Names) -> list[tuple[Source, str] | None]:
-    """Return the source column of each column that `*` or `t.*` stands for. None is unknown."""
+    """Return the source and name of each column that `*` or `t.*` expands to.
+
+    If the columns cannot be determined, the list contains None.
+    """
     star = item if isinstance(item, exp.Star) else item.this
     joined = names.bindings.scopes[id(select)]
     if not isinstance(star, exp.Star) or not has_only(star) or joined.star is None:
@@ -204,7 +211,7 @@ def _item_sql(item: exp.Expr, text: SplicedText) -> str | None:
 
 
 def _read_columns(select: exp.Select, names: Names) -> Iterator[bool]:
-    """Yield, for each result column of `select`, whether it depends on a column."""
+    """Yield one flag per result column of `select`: whether it reads any table column."""
     for item in select.expressions:
         if item.is_star:
             yield from (True for _ in _starred(item, select, names))

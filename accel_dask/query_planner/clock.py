@@ -1,11 +1,12 @@
 """Replaces `now()`, `current_date` and similar calls with constants, before planning.
 
-A statement with constants can prune shards, and its result can be cached. Each call is replaced
-together with the arithmetic around it, so `date_trunc('day', now()) - INTERVAL 7 DAY` becomes one
-constant that changes once a day. This module reads no clock; the caller passes the time.
+With constants, the planner can prune shards and the gateway can cache the result. Each call is
+replaced together with the arithmetic around it, so `date_trunc('day', now()) - INTERVAL 7 DAY`
+becomes one constant that changes once a day. This module reads no clock; the caller passes the
+time.
 
-Either all calls of a statement are replaced or none is, so that all of them see the same time. Time
-zones are left to DuckDB, because its rules for some zones differ from Python's.
+All calls in a statement must see the same time. If one call cannot be replaced, none is. DuckDB
+still performs all time zone conversions, because Python has different rules for some zones.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ _USES: Final = re.compile(
     rf"""\b(?:(?:{"|".join(CLOCK_WORDS)})\b|(?:{"|".join(CLOCK_FUNCTIONS)})"?\s*\()""",
     re.IGNORECASE,
 )
-"""Matches every use of the clock, and also some names and strings."""
+"""Matches every reference to the current time, and also some unrelated names and strings."""
 
 _SHORT_CAST: Final = re.compile(r"\s*::\s*\w+(?!\w|\s*with)", re.IGNORECASE)
 _SHIFT: Final = re.compile(
@@ -64,7 +65,7 @@ _SECONDS: Final = {"second": 1, "minute": 60, "hour": 3600, "day": 86_400, "week
 _MONTHS: Final = {"month": 1, "quarter": 3, "year": 12}
 
 _CONSTANT_LENGTH: Final = 60
-"""An upper bound on the length of a call of the clock, and of the constant that replaces it."""
+"""The maximum length of a call such as `now()`, and of the constant that replaces the call."""
 
 _Step = Callable[[dt.datetime], dt.datetime]
 
@@ -111,15 +112,16 @@ class ClockTemplate(NamedTuple):
     sql: SqlTemplate
     moments: tuple[_Moment, ...]
     words: frozenset[str]
-    """The words such as `current_date` that were replaced.
+    """The keywords that were replaced, such as `current_date`.
 
-    The template must not be used if a table in `tables` has a column named like one of these words.
+    A column can have the same name as a keyword. The template must not be used if any of `tables`
+    has such a column.
     """
     tables: frozenset[str]
     """The names of the statement's datasets, in lowercase."""
 
     def fill(self, now: dt.datetime) -> str:
-        """Return the statement as of `now`, which is a time in UTC without a time zone.
+        """Return the statement with the time `now` filled in. `now` is a naive datetime in UTC.
 
         Raises:
             ValueError, OverflowError: If a value is outside the years 1 to 9999.
@@ -128,22 +130,22 @@ class ClockTemplate(NamedTuple):
 
 
 class ClockForm(NamedTuple):
-    """Derives the `ClockTemplate` of a statement from that of another one, without parsing.
+    """Builds a `ClockTemplate` without parsing, by adapting the template of a similar statement.
 
-    The statements may differ in the values of their conditions, and in the numbers of units that
-    they add to the current time.
+    The two statements can have different values in their conditions. They can also have different
+    time offsets, such as the 7 in `INTERVAL '7 days'`.
     """
 
     first: ClockTemplate
     sql: SqlTemplate
-    """The first slots are for the statement's literals, and the others are for the moments."""
+    """The SQL template. The first slots take the literals, and the rest take computed times."""
     fixed: tuple[tuple[int, str], ...]
-    """The index and the SQL of each literal that must be equal in both statements."""
+    """The literals that must be the same in both statements, as (index, SQL) pairs."""
     amounts: tuple[tuple[_Shift, int, re.Pattern[str]], ...]
-    """For each shift, the index of its literal and a pattern that finds the number in it."""
+    """The time shifts. Each comes with its literal's index and a pattern that finds its number."""
 
     def template(self, form: Form) -> ClockTemplate | None:
-        """Return the template for another statement of this form, or None if none follows."""
+        """Return the template for another statement of this form, or None if that fails."""
         literals, first = form.literals, self.first
         if any(literals[number] != literal for number, literal in self.fixed):
             return None
@@ -158,9 +160,10 @@ class ClockForm(NamedTuple):
 
 
 def clock_form(form: Form, parsed: ParsedQuery, template: ClockTemplate) -> ClockForm | None:
-    """Generalize `template`, which was made from `parsed`, to the statements of the same form.
+    """Generalize `template` to all statements that have the same form as `parsed`.
 
-    Return None if the parser has changed the statement's spacing, so that the offsets differ.
+    `template` must have been made from `parsed`. Return None if the parser has changed the
+    statement's spacing. The offsets in `parsed` then differ from those in `form`.
     """
     if parsed.text != form.text:
         return None
@@ -191,9 +194,9 @@ def may_read_clock(sql: str) -> bool:
 def clock_template(parsed: ParsedQuery) -> ClockTemplate | None:
     """Return the statement as a template with placeholders for calls such as `now()`.
 
-    Return None if the statement must stay unchanged. That is the case if it reads no dataset, or if
-    a replacement would rename a column. It is also the case if a continuously changing value would
-    force the planner to parse the statement again for every run.
+    Return None if the statement must stay unchanged. This happens in three cases: the statement
+    reads no dataset, a replacement would rename a column, or the changing time would force a new
+    parse on every run.
     """
     text = SplicedText(parsed, ())
     unexplained = {use.start() for use in _USES.finditer(parsed.text)}
@@ -235,7 +238,10 @@ def _calls(text: SplicedText) -> Iterator[tuple[exp.Expr, _Moment]]:
 
 
 def _widened(node: exp.Expr, moment: _Moment, text: SplicedText) -> tuple[exp.Expr, _Moment]:
-    """Return the largest enclosing expression that this module can evaluate, and its value."""
+    """Find the largest expression around `node` that this module can evaluate.
+
+    Return that expression and its value.
+    """
     last = node, moment
     while node.parent is not None and (wider := _with_parent(node, moment, text)):
         node, moment = node.parent, wider
@@ -247,7 +253,7 @@ def _widened(node: exp.Expr, moment: _Moment, text: SplicedText) -> tuple[exp.Ex
 
 
 def _with_parent(node: exp.Expr, moment: _Moment, text: SplicedText) -> _Moment | None:
-    """Return the value of the parent of `node`, or None if it is not recognized with certainty."""
+    """Evaluate the parent of `node`. Return None if the parent is not a supported expression."""
     parent, sql = node.parent, text.text
     if parent is None or node.arg_key != "this":
         return None
@@ -320,7 +326,7 @@ def _shifted(node: exp.Add | exp.Sub, moment: _Moment, written: str) -> _Moment 
 
 
 def _gives_local_hour_or_day(node: exp.Expr) -> bool:
-    """Return whether `node` is converted to a time zone and then truncated to an hour or more."""
+    """Return whether `node` is converted to local time and truncated to hours or a larger unit."""
     zoned = node.parent
     is_call = isinstance(zoned, exp.Anonymous) and folded(zoned.name) == "timezone"
     is_operator = isinstance(zoned, exp.AtTimeZone) and node.arg_key == "this"
@@ -333,7 +339,7 @@ def _gives_local_hour_or_day(node: exp.Expr) -> bool:
 
 
 def _quarter_hour(at: dt.datetime) -> dt.datetime:
-    """Round `at` down to a quarter hour, which keeps its local hour in every time zone.
+    """Round `at` down to a quarter hour. This does not change the local hour in any time zone.
 
     Since 2012, all zones have had offsets of whole quarter hours, and have changed their offsets
     only at the start of a quarter hour. Earlier times are returned unchanged.

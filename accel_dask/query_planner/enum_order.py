@@ -1,8 +1,8 @@
-"""Casts a string to an ENUM type when the two are compared. Runs between passes 2 and 3.
+"""Casts strings that are compared with an ENUM to the ENUM's type. Runs between passes 2 and 3.
 
 DuckDB sorts an ENUM in label order. However, it compares an ENUM with a string as VARCHAR, so
-`priority >= 'medium'` would compare alphabetically. As in PostgreSQL, this pass gives the literal
-or parameter the type of the ENUM. It rejects `<`, `>` and similar operators between an ENUM and any
+`priority >= 'medium'` would compare alphabetically. This pass casts the literal or parameter to the
+ENUM's type, as PostgreSQL does. It rejects `<`, `>` and similar operators between an ENUM and any
 other type. Equality needs no cast.
 """
 
@@ -62,7 +62,7 @@ _FILTER_QUERY: Final = "SELECT 1 FROM t WHERE "
 
 
 def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Cast each string literal or parameter to an ENUM type if it is used with that ENUM.
+    """Cast the string literals and parameters that are used with an ENUM to the ENUM's type.
 
     This applies to comparisons such as `priority < 'high'`. It also applies to expressions that
     choose between values, such as `coalesce(priority, 'low')`.
@@ -86,14 +86,14 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         return rewritten(draft, [*edits, *name_preserving_edits(draft.parsed, edits)], context)
     except TextLimit as error:
         raise TextLimit(
-            f"{error} The query grew because each string that is compared or combined with an "
+            f"{error} ENUM casts made the query longer. Each string that is used with an "
             "ENUM is cast to a type that lists all of the ENUM's labels. Use fewer such "
             "strings, or use = and IN, which need no cast."
         ) from error
 
 
 def filter_with_enum_order(dataset: DatasetId, row_filter: str, columns: Sequence[Column]) -> str:
-    """Return a dataset's row filter with the casts that `keep_enum_order` adds to a query.
+    """Return a dataset's row filter with ENUM casts added, as in `keep_enum_order`.
 
     Raises:
         QueryError: If `keep_enum_order` or the gate rejects the filter.
@@ -118,7 +118,7 @@ def filter_with_enum_order(dataset: DatasetId, row_filter: str, columns: Sequenc
 
 
 class _Casts:
-    """Finds the casts that one statement needs, from the types of its expressions."""
+    """Infers the types of a statement's expressions to find the ENUM casts that are needed."""
 
     def __init__(self, draft: QueryDraft) -> None:
         names = Names(draft)
@@ -128,9 +128,9 @@ class _Casts:
         self._types: dict[int, str] = {}
         self._casts: dict[int, tuple[exp.Expr, str]] = {}
         self.depends_on_values = False
-        """Whether the validity of the statement depends on the values of its literals.
+        """Whether different literal values could make the statement invalid.
 
-        If so, its plan must not be reused for other values.
+        If so, the plan must not be reused for other values.
         """
 
     def edits(self) -> list[Edit]:
@@ -267,7 +267,7 @@ class _Casts:
 
     @cached_property
     def _has_lists(self) -> bool:
-        """Whether a lambda could be applied to a list of ENUM values."""
+        """Whether the statement may contain a list of ENUM values."""
         lists = self._parsed.tree.find_all(exp.ArrayAgg, exp.Array)
         return any(_labels_in(c.type) and parts_of(c.type) for c in self._columns) or any(
             self._type(node) for node in lists

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class RedactedError(Exception):
-    """A substitute for an error whose message may quote the statement."""
+    """An exception that is logged in place of an error that could contain the user's SQL."""
 
 
 def without_text(error: Exception) -> RedactedError:

@@ -21,7 +21,7 @@ from accel_dask.query_planner.gate.implicit_names import is_part_of_name
 from accel_dask.query_planner.plan import Fragment, ParsedQuery, PlanContext, QueryDraft
 
 _DAY_OF: Final = {"month": "day", "year": "dayofyear"}
-"""The DuckDB function that returns the day of the month or the day of the year, for each unit."""
+"""Maps "month" and "year" to the DuckDB function that numbers the days in that unit."""
 _CALLS: Final = (exp.DateTrunc, exp.TimestampTrunc)
 _REASON: Final = "date_trunc of a date is computed by subtracting days"
 
@@ -64,8 +64,7 @@ def _replaceable_columns(parsed: ParsedQuery) -> frozenset[str]:
     """Return the lowercase names of the columns for which `date_trunc` can be replaced.
 
     A column qualifies only if all `date_trunc` calls on it are in a select list, GROUP BY or ORDER
-    BY. In other clauses, DuckDB may optimize the original call. A replacement there might also no
-    longer match other occurrences of the call.
+    BY. Calls in other clauses are left for DuckDB to optimize.
     """
     if "trunc" not in parsed.text.lower():
         return frozenset()
@@ -93,7 +92,7 @@ def _unit(call: exp.Expr) -> str:
 
 
 def _is_replaceable(call: exp.Expr, compared: Set[str]) -> bool:
-    """Return whether the position of the `date_trunc` call allows it to be replaced.
+    """Return whether the `date_trunc` call is in a clause where it can be replaced.
 
     The call must be a GROUP BY key, an ORDER BY key, or a select-list item with an alias. The alias
     must not be in `compared`, which lists the names used in WHERE, HAVING and join conditions.

@@ -28,11 +28,11 @@ from accel_dask.query_planner.plan import (
 )
 
 SPAN: Final = "span"
-"""The key in a syntax node's `meta` dictionary for the indexes of its first and last token."""
+"""The `meta` key that stores the indexes of a syntax node's first and last token."""
 OPERAND_SPAN: Final = "operand_span"
-"""The `meta` key for an operand's first and last token in a comparison or BETWEEN."""
+"""The `meta` key that stores the first and last token of a comparison or BETWEEN operand."""
 FIRST_TOKEN: Final = "first_token"  # noqa: S105 - a token of SQL
-"""The key in a SELECT node's `meta` dictionary for the index of its first token.
+"""The `meta` key that stores the index of a SELECT node's first token.
 
 That token is SELECT, or FROM if the query uses DuckDB's FROM-first syntax.
 """
@@ -165,8 +165,8 @@ def parameter_edits(parsed: ParsedQuery) -> list[Edit]:
 def number_parameters(sql: str) -> tuple[str, tuple[int, ...]]:
     """Replace the temporary markers from `parameter_edits` with `$1`, `$2` and so on.
 
-    Return the new SQL and a tuple with one element for each new parameter. Each element is the
-    0-based index of that parameter in the user's query.
+    Return (new SQL, indexes). For each new parameter, `indexes` gives its 0-based index in the
+    user's query.
     """
     order: dict[str, int] = {}
 
@@ -178,7 +178,7 @@ def number_parameters(sql: str) -> tuple[str, tuple[int, ...]]:
 
 
 def restore_parameters(sql: str) -> str:
-    """Replace the temporary markers from `parameter_edits` with the parameters' own numbers."""
+    """Replace each temporary marker from `parameter_edits` with the original `$n` parameter."""
     return _MARK.sub(lambda match: f"${int(match[1]) + 1}", sql)
 
 
@@ -214,8 +214,9 @@ def scan_relation(
 ) -> str:
     """Return the SQL for a FROM item that reads `scan`, restricted to `shards`.
 
-    Unlike `relation_of`, this function includes a rollup's edges, the time buckets that are read
-    from the dataset's rows. Parameters in the edges' bounds are written as in `parameter_edits`.
+    Unlike `relation_of`, this function includes a rollup's edges. An edge is a partly selected time
+    bucket, which is read from the dataset's rows. Parameters in an edge's bounds are written as
+    temporary markers; see `parameter_edits`.
     """
     if scan.edges is None:
         return relation_of(scan.route, shards, columns)
@@ -253,8 +254,8 @@ def _outside(bucket: EdgeBucket) -> str:
 def _edge_select(edges: Edges, names: Sequence[str], source: str) -> str:
     """Return a SELECT that computes the rollup columns `names` from the dataset rows in `source`.
 
-    The rows are not grouped, because aggregating them twice would cost more. Times are not
-    truncated, so the query's conditions apply to each row's exact time.
+    The SELECT does not group the rows, because the outer query aggregates them anyway. It does not
+    truncate times either, so the query's conditions apply to each row's exact time.
     """
     items = (
         f"{edges.measures[name]} AS {quoted(name)}" if name in edges.measures else quoted(name)

@@ -42,7 +42,10 @@ PASSES: Final[tuple[Pass, ...]] = (
     parse, *_PRUNING, use_rollups, work_around_engine_bugs, bound, route, split,
     optimize_date_trunc,
 )  # fmt: skip
-"""The passes in order. `cache.outlines` skips the later passes that only rewrite the SQL text."""
+"""The planner passes, in the order in which they run.
+
+`cache.outlines` skips some of the later passes, which only rewrite the SQL text.
+"""
 
 
 def plan_query(sql: str, context: PlanContext) -> QueryPlan:
@@ -69,7 +72,7 @@ def drafted(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def pruned(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Run the passes that precede the choice of rollups on a `draft` that has been parsed.
+    """Run the passes on a parsed `draft`, but stop before rollups are chosen.
 
     Raises:
         QueryError, NotResident: See `plan_query`.
@@ -114,7 +117,7 @@ def shards_to_read(sql: str, context: PlanContext) -> tuple[Scan, ...]:
 
 
 def result_lineage(sql: str, context: PlanContext) -> Lineage:
-    """For each result column of `sql`, return the dataset columns that it is copied from.
+    """Return the dataset columns that each result column of `sql` is copied from.
 
     Raises:
         QueryError, NotResident: See `plan_query`.

@@ -27,7 +27,7 @@ CATALOG = "accel"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlanContext:
-    """The tenant that sends a query, and the routing table on which the query is planned."""
+    """The tenant that sent a query, and the routing table to use for planning it."""
 
     tenant: TenantId
     routing: RoutingTable
@@ -37,7 +37,7 @@ class PlanContext:
     use_rollups: bool = True
     """Whether the plan may read rollups instead of the datasets' rows."""
     seed: str = ""
-    """The string whose hash determines the order in which executors are tried.
+    """A string that is hashed to decide the order in which executors are tried.
 
     Queries with the same seed prefer the same executors.
     """
@@ -117,7 +117,7 @@ class UsedDataset:
     content: tuple[ShardId, ...] = ()
     """The dataset's shards that remain after pruning.
 
-    A shard is listed even if the query reads its rollup instead of its rows.
+    The list includes shards for which the query reads a rollup instead of the rows.
     """
 
 
@@ -142,7 +142,7 @@ class PartInput:
     name: str
     parts: tuple[Part, ...]
     max_rows: int
-    """The maximum number of rows that the coordinator may receive from all inputs together.
+    """The maximum number of rows that the coordinator is allowed to receive from all inputs.
 
     `max_bytes` is the corresponding limit in bytes.
     """
@@ -160,7 +160,7 @@ class PartInput:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fragment:
-    """The SQL for one executor, together with the queries that other executors run to feed it."""
+    """The SQL for one executor, and the queries on other executors that provide its inputs."""
 
     kind: FragmentKind
     sql: str
@@ -197,11 +197,11 @@ class QueryPlan:
     routes: tuple[DatasetRoute, ...]
     """The routes on which the plan is based. The plan is valid while they are unchanged."""
     parameters: tuple[str, ...] = ()
-    """For each parameter, the type of the column that it is compared with, or '' if unknown."""
+    """The type of the column that each parameter is compared with, or '' where it is unknown."""
     rollups: tuple[str, ...] = ()
     """See `QueryDraft.rollups`."""
     not_repeatable: str = ""
-    """The reason why the result could change between runs on unchanged data, or '' if it cannot."""
+    """The reason why two runs on the same data could give different results, or '' if none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -249,7 +249,7 @@ class ValuePlace:
     start: int
     end: int
     node: exp.Literal | exp.In
-    """The node of the literal, or the IN node if the whole list is replaced as one value."""
+    """The literal's node. If a whole IN list is treated as one value, this is the IN node."""
 
 
 class FormFacts:
@@ -284,7 +284,7 @@ class ParsedQuery:
     nodes: tuple[exp.Expr, ...] = field(repr=False, compare=False)
     """The nodes of `tree` in breadth-first order, so that passes need not traverse the tree.
 
-    The elements of an IN list are not updated when new literals are substituted for them.
+    The list is not updated when the elements of an IN list are replaced with new literals.
     """
     token_spans: tuple[tuple[int, int], ...]
     """The start and end offsets of each parser token in `text`."""
@@ -295,9 +295,9 @@ class ParsedQuery:
     series: tuple[exp.Expr, ...] = ()
     """The calls of `range` and `generate_series`."""
     form: tuple[str, ...] = ()
-    """The key of the statement form, which is the statement with placeholders for its literals.
+    """The key that identifies the statement's form (its text with placeholders for literals).
 
-    `parse_with_places` sets this field, `places` and `fixed`.
+    `parse_with_places` sets `form`, `places` and `fixed`.
     """
     places: tuple[ValuePlace, ...] = ()
     fixed: tuple[tuple[int, str], ...] = ()
@@ -322,17 +322,17 @@ class Limit(NamedTuple):
 
     node: exp.Expr
     is_after: bool
-    """True if the comparison's result changes just after the constant, as for `<=`.
+    """Whether the constant itself compares like the times before it.
 
-    False if the result changes at the constant, as for `<`.
+    For example, this is True for `t <= c` and False for `t < c`.
     """
     is_lower: bool | None
     """True if the limit is the start of the query's period, and False if it is the end.
 
-    It is None if the query also reads rows that fail the comparison.
+    It is None if the comparison does not limit the rows that the query reads.
     """
     partner: exp.Expr | None = None
-    """For BETWEEN, the other limit. It affects the type in which the values are compared."""
+    """The other end of a BETWEEN. Its type affects how the values are compared."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -350,7 +350,7 @@ class Period:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EdgeBucket:
-    """A time bucket that a filter selects only in part.
+    """A time bucket that is only partly inside the query's time range.
 
     The query reads such a bucket from the dataset's rows instead of the rollup.
     """
@@ -358,28 +358,35 @@ class EdgeBucket:
     column: str
     start: str
     end: str
-    """`start` and `end` are SQL expressions, in which parameters are written as in
-    `physical.parameter_edits`. The bucket does not include `end`.
+    """The exclusive end of the bucket.
+
+    `start` and `end` are SQL expressions. Their parameters are written as temporary markers; see
+    `physical.parameter_edits`.
     """
     shards: tuple[int, ...]
     """The indexes of the shards that may have rows in the bucket."""
     is_lower: bool | None
-    """True if the query's WHERE clause rejects the start of the bucket, False if it rejects all
-    times after the bucket, and None if neither is known.
+    """Which end of the bucket the query's WHERE clause is known to exclude.
+
+    True means that the start of the bucket is excluded. False means that all times after the bucket
+    are excluded. None means that neither is known.
     """
     number: int
-    """The position of this bucket in the list of all edges of `QueryDraft.periods`."""
+    """The index of this bucket among all edge buckets of `QueryDraft.periods`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Edges:
-    """The dataset rows that a scan reads in place of a rollup's partly selected time buckets."""
+    """The dataset rows that a scan reads in addition to a rollup.
+
+    These rows belong to time buckets that are only partly inside the query's time range.
+    """
 
     route: DatasetRoute
     """The route of the base dataset. A base shard and its rollup file have the same index."""
     buckets: tuple[EdgeBucket, ...]
     measures: Mapping[str, str]
-    """For each measure column of the rollup, the SQL that computes it for a single row."""
+    """Maps each measure column of the rollup to SQL that computes the measure for a single row."""
 
     @property
     def shards(self) -> tuple[ShardSummary, ...]:
@@ -424,7 +431,7 @@ class Series:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Share:
-    """A group of shards that are not on the coordinator, and the executors that have the group."""
+    """A group of shards that the coordinator lacks, and the executors that have these shards."""
 
     shards: frozenset[Attachment]
     executors: tuple[ExecutorRoute, ...]
@@ -443,7 +450,7 @@ class SpreadRoute:
     shares: tuple[Share, ...]
     """The shards that the coordinator lacks, in groups. Each shard is in exactly one group."""
     everywhere: frozenset[DatasetId]
-    """The datasets whose required shards are all present on every participating executor."""
+    """The datasets for which every participating executor has all required shards."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -467,7 +474,7 @@ class QueryDraft:
     """The shards that are not in memory on any executor, and are read from the source files."""
     fragments: tuple[Fragment, ...] = ()
     rollups: tuple[str, ...] = ()
-    """Notes that name the rollups in use, and explain why other declared rollups are not used."""
+    """Notes that say which rollups are used, and why the other declared rollups are not."""
     periods: tuple[Period, ...] = ()
     """The time ranges (periods) that the planner examined when it chose the rollups."""
     before_rollups: QueryDraft | None = None

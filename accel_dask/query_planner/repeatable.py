@@ -1,11 +1,11 @@
-"""Decides whether a statement's result depends only on its text, its parameters and its rows.
+"""Decides whether a statement is repeatable, which is required for caching its result.
 
-Only such a result may be cached. Executors run in UTC with locked settings, so a function that
-depends on the session's time zone or on a setting is still repeatable.
+A statement is repeatable if its result depends only on its text, its parameters and the rows that
+it reads. The time zone and other settings do not matter, because they are fixed on executors.
 
 SQL leaves some results unspecified, such as the rows that LIMIT returns without ORDER BY, or the
-last digits of a sum of doubles. These count as repeatable, because the cached result is one of the
-valid results.
+last digits of a sum of doubles. Such statements count as repeatable, because the cached result is
+one of the valid results.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _WORD: Final = re.compile(r"\w+")
 _SUSPECTS: Final = frozenset(
     {*FUNCTIONS, *SIZED} - {*REPEATABLE} | {*CLOCK_WORDS, "make_time", "timezone"}
 )
-"""The words that the analysis looks for. A statement without any of them is not tokenized."""
+"""Words that can make a statement unrepeatable. Statements without them are not tokenized."""
 _TODAYS_OFFSET: Final = "it may convert a time of day to a time zone, which uses today's offset"
 
 
@@ -36,14 +36,15 @@ class _Findings:
     """The results of analyzing one statement form."""
 
     reason: str | None = None
-    """Why statements of this form are not repeatable, whatever tables they read. None if the form
-    has not been analyzed yet.
+    """The reason why this statement form is not repeatable, regardless of its tables.
+
+    It is None if the form has not been analyzed yet.
     """
     converts_zones = False
 
 
 def check_repeatable(draft: QueryDraft, context: PlanContext) -> QueryDraft:  # noqa: ARG001
-    """Record in the draft why its result must not be cached, if there is a reason."""
+    """If the result of `draft` must not be cached, record the reason in the draft."""
     assert draft.parsed is not None
     columns = (column for scan in draft.scans for column in scan.route.columns)
     reason = why_not_repeatable(draft.parsed, columns)
@@ -51,7 +52,7 @@ def check_repeatable(draft: QueryDraft, context: PlanContext) -> QueryDraft:  # 
 
 
 def why_not_repeatable(parsed: ParsedQuery, columns: Iterable[Column]) -> str:
-    """Return why two runs of a statement on the same rows could differ, or '' if they could not.
+    """Return the reason why a statement is not repeatable, or '' if it is repeatable.
 
     `columns` are the columns of the statement's datasets. The reason contains no literals.
     """
@@ -67,7 +68,7 @@ def why_not_repeatable(parsed: ParsedQuery, columns: Iterable[Column]) -> str:
 
 
 def _words(sql: str) -> list[str]:
-    """Return the tokens of `sql` in lowercase, with names unquoted and literals left empty."""
+    """Return the lowercase tokens of `sql`. Names lose their quotes, and literals become ''."""
     return [
         "" if kind == "value" else folded(text.strip('"') if text[1:-1].isidentifier() else text)
         for kind, text in tokens(sql)

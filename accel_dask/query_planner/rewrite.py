@@ -1,4 +1,4 @@
-"""Parses and validates a statement again after a planner pass has rewritten its SQL text."""
+"""Reparses and revalidates a statement after a planner pass has rewritten its SQL text."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _MAX_KNOWN: Final = 4
 
 
 class _CachedRewrites(list[ParsedQuery]):
-    """The parse results of the most recent rewrites of one statement form, kept for reuse."""
+    """A cache of the most recently parsed rewrites of one statement form."""
 
 
 def rewritten(draft: QueryDraft, edits: Iterable[Edit], context: PlanContext) -> QueryDraft:

@@ -1,4 +1,4 @@
-"""Planner pass 8: chooses the executors that run the query, and the shards that are read cold."""
+"""Planner pass 8: chooses the query's executors, and the shards to read from source files."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def route(draft: QueryDraft, context: PlanContext) -> QueryDraft:
     is also the last resort when executors fail.
 
     Raises:
-        NotResident: If a shard is on no executor and cannot be read cold at the moment.
+        NotResident: If no executor has a shard, and a cold read is not currently possible.
         ScanLimit: If the cold read would exceed the tenant's limit.
     """
     placement = _placement(draft, context)
@@ -201,7 +201,7 @@ def executors_of(context: PlanContext) -> tuple[ExecutorRoute, ...]:
 
 
 def in_order(executors: Iterable[ExecutorRoute], seed: str) -> list[ExecutorRoute]:
-    """Sort executors by rendezvous hashing, so that each seed consistently prefers one host.
+    """Sort executors by rendezvous hashing. The same seed always puts the same host first.
 
     Among the executors of one host, the newest generation comes first. Unreachable executors come
     last.
@@ -243,7 +243,7 @@ def _check_cold(placement: _Placement, missing: _Shards, context: PlanContext) -
             )
             raise NotResident(
                 f"The query needs {len(required)} shards of {dataset}@{dataset_route.epoch}, "
-                f"but {len(required & absent)} of them are on no executor of tenant "
+                f"but {len(required & absent)} of them are missing from the executors of tenant "
                 f"{context.tenant} at the moment ({_why_missing(dataset_route)}). {remedy}."
             )
     size = placement.bytes_of(missing)
@@ -273,7 +273,7 @@ def _check_cold(placement: _Placement, missing: _Shards, context: PlanContext) -
 
 
 def _cold_reasons(placement: _Placement, missing: _Shards) -> Iterable[str]:
-    """Yield a note for each dataset with cold reads. It gives the shard count and the reason."""
+    """Yield a note for each dataset with cold reads, saying how many shards are cold and why."""
     for dataset, required in placement.needed.items():
         cold = required & missing
         if not cold:
@@ -332,7 +332,7 @@ def _excluding(executors: list[ExecutorRoute], excluded: ExecutorRoute) -> list[
 def _cover(
     missing: _Shards, attached: dict[str, _Shards], others: list[ExecutorRoute]
 ) -> list[ExecutorRoute]:
-    """Return a small set of executors that together have all `missing` shards, chosen greedily."""
+    """Greedily choose a small set of executors that together have all `missing` shards."""
     chosen = []
     while missing:
         peer = max(others, key=lambda executor: len(missing & attached[executor.address]))
@@ -346,8 +346,8 @@ def _everywhere(
 ) -> frozenset[DatasetId]:
     """Return the datasets for which the coordinator and all `peers` have every required shard.
 
-    Each executor can join its own shards with such a dataset locally. However, every cold peer must
-    then read its own copy of the dataset from the source files. A dataset is omitted if these extra
+    Such a dataset can be joined locally on each executor. However, each cold executor must then
+    read its own copy of the dataset from the source files. The dataset is omitted if these extra
     reads would exceed `max_cold_scan_bytes`.
     """
     common = [
@@ -375,7 +375,7 @@ def _all_shares(
     peers: list[ExecutorRoute],
     coordinator: ExecutorRoute,
 ) -> tuple[Share, ...]:
-    """Assign the shards that are not on the coordinator to other executors, in groups.
+    """Group the shards that the coordinator lacks, and assign each group to other executors.
 
     A shard in memory is assigned to the executors that have it, with a cold read as the last
     resort. The shards in `missing` are not in memory, so they are assigned to executors that read
@@ -412,8 +412,8 @@ def _shares(
 ) -> tuple[Share, ...]:
     """Assign the `missing` shards to the executors in `peers`, with one `Share` per group.
 
-    Each peer's shards are grouped by the set of `capable` executors that have replicas of them. If
-    the peer fails, any executor in that set can read the whole group.
+    Shards on one peer form a group if their replicas are on the same `capable` executors. If the
+    peer fails, any of those executors can read the whole group.
     """
     shares: list[Share] = []
     for peer in peers:

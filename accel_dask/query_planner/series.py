@@ -20,7 +20,7 @@ from accel_dask.query_planner.plan import Edit, Series
 from accel_dask.query_planner.prune.constants import constant_of, least_length
 
 MAX_OPEN_SERIES: Final = 1_000_000
-"""The maximum row count of a series in FROM, if the series has non-constant bounds."""
+"""The maximum row count of a series in a FROM clause when its bounds are not constant."""
 MAX_UNNESTED: Final = 100_000
 """The maximum total length of all `range` and `generate_series` calls inside `unnest`.
 
@@ -53,7 +53,7 @@ def counted_series(calls: Sequence[exp.Expr], spare_rows: int) -> tuple[Series, 
 
 
 def guard_edits(series: Sequence[Series], text: SplicedText) -> list[Edit]:
-    """Return edits that add a run-time length check to each series whose bounds are not constant.
+    """Return edits that check the length of a series at run time if its bounds are not constant.
 
     The check repeats the arguments of the call. The parameters in `text` must therefore be written
     as `$1`, `$2` and so on, because repeating a `?` would add a parameter.
@@ -134,7 +134,7 @@ def _check_list(call: exp.Expr, count: int | None, max_values: int) -> None:
 
 
 def _is_unnested(call: exp.Expr) -> bool:
-    """Return whether `call` is the argument of `unnest`, and that `unnest` is evaluated only once.
+    """Return whether `call` is the argument of an `unnest` that is evaluated only once.
 
     An `unnest` is evaluated once if it is in a FROM clause, or in a SELECT that has no FROM clause.
     Anywhere else, it is evaluated for each table row.

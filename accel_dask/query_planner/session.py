@@ -28,7 +28,7 @@ _ANY_WORD: Final = re.compile(rf"\b(?:{'|'.join(_WORDS)})\b", re.IGNORECASE)
 
 
 def replace_session_values(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Replace the words that refer to the session's user, schema or catalog with their values."""
+    """Replace words such as `current_user` and `current_schema` with the session's values."""
     parsed = draft.parsed
     assert parsed is not None
     if _ANY_WORD.search(parsed.text) is None:

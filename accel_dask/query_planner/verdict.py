@@ -26,7 +26,7 @@ _MAX_DEPTH: Final = 64
 
 @dataclass(slots=True)
 class _CachedAnalysis:
-    """The literal-independent parts of a cost estimate, cached for each statement form."""
+    """The parts of a cost estimate that do not depend on literals. Cached per statement form."""
 
     shape: str = ""
     """See `Verdict.shape`."""
@@ -178,7 +178,7 @@ class _Rows:
             rows = rows * other + (0 if is_inner else rows + other)
             if rows > _MAX_ROWS:
                 raise _Unbounded(
-                    "no useful upper bound on the rows of the join is known",
+                    "the join's row count has no useful upper bound",
                     f"JOIN {join.alias_or_name or 'a subquery'}",
                 )
         return rows
@@ -234,8 +234,8 @@ def _unpivoted(pivot: exp.Pivot) -> int:
 def _kind_of(select: exp.Select) -> tuple[tuple[str, str] | None, bool]:
     """Return a pair (unbounded, is_single_row) that classifies the row count of `select`.
 
-    `unbounded` is (reason, clause) if a construct such as UNNEST makes the row count impossible to
-    bound, and None otherwise. `is_single_row` is true for an aggregation without GROUP BY.
+    `unbounded` is usually None. It is (reason, clause) if the row count has no known maximum, for
+    example because of UNNEST. `is_single_row` is true for an aggregation without GROUP BY.
     """
     group = select.args.get("group")
     if group is not None and group.find(exp.Cube, exp.Rollup, exp.GroupingSets):

@@ -1,1 +1,1 @@
-"""The SQL, types and system catalogs of PostgreSQL and MySQL, translated to those of DuckDB."""
+"""Translates PostgreSQL's and MySQL's SQL, types and system catalogs for DuckDB."""

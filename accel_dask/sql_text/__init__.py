@@ -1,1 +1,1 @@
-"""Lexical operations on SQL strings that need no parser."""
+"""Operations on SQL text that work without a parser."""

@@ -17,19 +17,20 @@ Turn = Callable[[], AbstractContextManager[object]]
 """A function that returns a context manager for limiting expensive work.
 
 A cache enters the context manager before it parses, translates or plans. The caller can thus limit
-how much of that work runs at once. A cache hit never calls the function. Any exception from the
-function propagates, and the caller can then repeat the lookup.
+how much of that work runs at once. A cache hit never calls the function. If the function raises an
+exception, the lookup fails with that exception and can be retried.
 """
 
 MAX_INLINE_LENGTH: Final = 2048
-"""The maximum total length of a statement's literals, in characters, for a fast cache lookup.
+"""The length above which a statement's literals count as expensive to analyze.
 
-Analyzing longer literals counts as expensive work, so the cache first enters its `Turn`.
+The length is the total number of characters in all literals. Above it, the cache enters its `Turn`
+before analyzing them.
 """
 TREE_BYTES_PER_CHARACTER: Final = 200
-"""The estimated memory of a syntax tree, per character of its statement."""
+"""The estimated size of a syntax tree, in bytes per character of SQL."""
 _MAX_SHARE: Final = 8
-"""An entry is not cached if it is larger than `1 / _MAX_SHARE` of the cache's size in bytes."""
+"""One entry can use at most `1 / _MAX_SHARE` of the cache's bytes. Larger ones are skipped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +42,10 @@ class CacheBudget:
     """The limit on the estimated memory of all entries."""
 
     def split(self, parts: int, taken: int = 1) -> CacheBudget:
-        """Return a budget with the same number of entries and `taken / parts` of the bytes."""
+        """Return a budget whose byte limit is scaled by `taken / parts`.
+
+        The entry limit is kept.
+        """
         return CacheBudget(self.entries, self.bytes * taken // parts)
 
 
@@ -78,7 +82,7 @@ class BoundedCache(Generic[_K, _V]):
     def put(self, key: _K, value: _V, size: int = 0) -> None:
         """Store `value`, whose estimated memory use is `size` bytes.
 
-        A value that would occupy too large a part of the cache is not stored.
+        The value is not stored if it is too large for this cache.
         """
         if size <= self._max_size:
             with self._lock:

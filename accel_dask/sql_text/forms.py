@@ -1,10 +1,10 @@
-"""Statement forms: statements without comments, and with placeholders for their literals.
+"""Computes a statement's form by removing comments and replacing literals with placeholders.
 
 For example, `SELECT x FROM t WHERE y = 1` and `SELECT x FROM t WHERE y = 2` have the same form.
 
 A form is found with regular expressions, so that a cache can be searched without parsing. A cache
-must still confirm with its parser that each placeholder is a literal. If it cannot substitute a
-literal, it must include that literal's value in its cache key.
+must still confirm with its parser that each placeholder is a literal. Any literal that the cache
+cannot substitute must be part of the cache key.
 
 Literals with an unusual spelling (`1e5`, `E'\\n'`, `$$a$$`) remain part of the form. A statement
 that is too long, or that the dialect's tokenizer might read differently, has no placeholders.
@@ -59,8 +59,10 @@ class Form(NamedTuple):
     text: str
     """The statement without comments."""
     key: tuple[str, ...]
-    """The statement with each literal replaced by its type, such as `("SELECT ", "number", "")` for
-    `SELECT 1`. Two statements have the same form if their keys are equal.
+    """The statement's text, with each literal replaced by its type.
+
+    For example, `SELECT 1` has the key `("SELECT ", "number", "")`. Two statements have the same
+    form if their keys are equal.
     """
     literals: Sequence[str]
     """The literals as they are written, including quotes."""
@@ -139,7 +141,7 @@ class Lexicon:
         return tuple(map(self.value, self._item.findall(literal)))
 
     def _without_comments(self, sql: str) -> str:
-        """Return `sql` with each comment and the whitespace around it replaced by one space.
+        """Replace each comment in `sql`, including the surrounding whitespace, with one space.
 
         No space is left at the start or end. `sql` is returned unchanged if a comment is not
         terminated or the text is ambiguous.
@@ -165,8 +167,9 @@ DUCKDB: Final = Lexicon(
     comment=rf"(?!/\*\+|(?<=/)/)(?:{_COMMENT})",
     ambiguous=r"""['"`$\#]|/\*""",
 )
-"""The lexical rules for DuckDB's SQL as the planner accepts it: without escape strings, dollar
-quotes and hints.
+"""The lexical rules for DuckDB's SQL.
+
+They omit escape strings, dollar quotes and hints, which the planner does not accept.
 """
 
 POSTGRES: Final = Lexicon(

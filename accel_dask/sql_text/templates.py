@@ -1,4 +1,4 @@
-"""Generated SQL with slots, which caches fill with the values of each statement."""
+"""SQL templates. A cache fills a template's slots with the values of each statement."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ _MARKER: Final = re.compile("'\0#([0-9]{1,9})\"''\0'")
 def marker(slot: int) -> str:
     """Return a placeholder for slot number `slot`, to be used in the SQL of a template.
 
-    The placeholder is a string literal with NUL characters, so it cannot occur in a valid
-    statement. It also contains both kinds of quotes. Inside another string or a quoted name, those
-    quotes are escaped, so `SqlTemplate.parse` does not find a slot there. As a result, an unescaped
-    value is never inserted into a string or a name.
+    The placeholder is a string literal that contains NUL characters, so no valid statement can
+    contain it. It also contains a single and a double quote. If the placeholder ends up inside
+    another string or a quoted name, one of those quotes gets escaped. `SqlTemplate.parse` then no
+    longer recognizes the placeholder, so no value is ever inserted there.
     """
     return f"'\0#{slot}\"''\0'"
 
@@ -24,14 +24,15 @@ class SqlTemplate(NamedTuple):
     """SQL text with numbered slots."""
 
     pieces: tuple[str, ...]
-    """The SQL split at its slots. Even indexes hold the fixed text, and `fill` puts the values at
-    the odd indexes.
+    """The SQL text, split at its slots.
+
+    The even indexes hold the fixed text. `fill` puts the values at the odd indexes.
     """
     slots: tuple[int, ...]
 
     @classmethod
     def parse(cls, sql: str) -> SqlTemplate:
-        """Return the template that has a slot for each `marker` in `sql`."""
+        """Create a template from `sql`, turning each `marker` into a slot."""
         pieces = _MARKER.split(sql)
         return cls(tuple(pieces), tuple(map(int, pieces[1::2])))
 

@@ -31,7 +31,10 @@ def tokens(sql: str) -> Iterator[tuple[str, str]]:
 
 
 def comment_end(sql: str, start: int) -> int | None:
-    """Return the end of the possibly nested comment at `start`, or None if it is not terminated."""
+    """Return the offset at which the comment at `start` ends, allowing for nested comments.
+
+    Return None if the comment is not terminated.
+    """
     depth = 0
     for delimiter in _COMMENT_DELIMITER.finditer(sql, start):
         depth += 1 if delimiter[0] == "/*" else -1

@@ -1,4 +1,4 @@
-"""Name resolution, performed once per statement for all passes.
+"""Name resolution. It runs once per statement, and all planner passes share the result.
 
 Start reading at `scopes.Names`.
 """

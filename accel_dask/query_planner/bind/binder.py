@@ -1,9 +1,8 @@
 """Resolves the names in a query and determines which conditions filter which tables.
 
-Pushing a condition down to a table skips some of the table's rows. This is safe if the condition
-would have rejected every result row derived from the skipped rows. On the null-supplying side of an
-outer join, the condition must also reject a row of NULLs, because the join pads unmatched rows with
-NULLs.
+Pushing a condition down to a table skips some of the table's rows. This is safe if the skipped rows
+could not have reached the result anyway. An outer join needs more care, because it pads unmatched
+rows with NULLs. A condition on the padded table must therefore also reject a row of NULLs.
 
 If a condition refers to a column of a subquery or CTE, the column is traced to the underlying
 table. Tracing stops at any operator that depends on the unfiltered rows, such as LIMIT or a window
@@ -91,7 +90,7 @@ class Filter(NamedTuple):
     expression: exp.Expr
     resolver: Resolver
     tables: frozenset[int]
-    """The tables that need not be read if the condition is never true, as in `WHERE 1 = 0`.
+    """The tables that can be skipped entirely if the condition is always false, like `1 = 0`.
 
     Each table is identified by its index in `Bindings.nodes`.
     """
@@ -100,8 +99,8 @@ class Filter(NamedTuple):
 class Bindings(NamedTuple):
     """The resolved names of a query, and the conditions that filter each table instance.
 
-    A table instance is one use of a dataset: a table in a CTE that is referenced twice has two
-    instances. Bindings do not depend on the values of literals.
+    A table instance is one use of a dataset. For example, if a CTE is referenced twice, each of its
+    tables has two instances. Bindings do not depend on the values of literals.
     """
 
     nodes: tuple[exp.Table, ...] = ()
@@ -112,15 +111,13 @@ class Bindings(NamedTuple):
     scopes: Mapping[int, Joined] = MappingProxyType({})
     """The join tree of each SELECT, by node ID."""
     columns: Mapping[int, tuple[exp.Column, Joined]] = MappingProxyType({})
-    """The column references by node ID, each paired with the tables that are in scope for it."""
+    """Each column reference, paired with the tables in its scope. The key is the node ID."""
     item_names: Set[int] = frozenset()
-    """The node IDs of the ORDER BY elements that name a select-list item by its position or alias,
-    as in `ORDER BY 2`.
-    """
+    """The node IDs of the sort keys that are a position or an alias, as in `ORDER BY 2`."""
     whole: Set[int] = frozenset()
-    """The node ID of each table whose columns are all used, for example through `*`."""
+    """The node IDs of the tables from which the query reads every column, as with `*`."""
     sources: Mapping[int, Source] = MappingProxyType({})
-    """The `Source` that describes each table or subquery in FROM, by the ID of its syntax node."""
+    """The `Source` of each table or subquery in FROM, keyed by node ID."""
     outputs: Mapping[int, Output] = MappingProxyType({})
     """The output columns of each SELECT and set operation, by node ID."""
     is_complete: bool = False
@@ -140,10 +137,10 @@ class Bindings(NamedTuple):
         return known[1].type_of(known[0]) if known is not None else ""
 
     def names_of(self, types: Set[str]) -> frozenset[str]:
-        """Return the lowercase names of the columns and struct fields whose type is in `types`.
+        """Return the lowercase names of the columns and struct fields that have one of `types`.
 
-        If the query reads several columns with the same name, the name is returned only if all of
-        them are known to have a type in `types`.
+        Several columns can share a name. The name is then returned only if all of them have one of
+        `types`.
         """
         found: dict[str, bool] = {}
         for column, joined in self.columns.values() if self.is_complete else ():
@@ -152,7 +149,7 @@ class Bindings(NamedTuple):
         return frozenset(name for name, are_all in found.items() if are_all)
 
     def keeps_rows(self, table: exp.Table, select: exp.Select) -> bool:
-        """Return whether each input row of `select` is derived from one row of `table`.
+        """Return whether each row that enters `select` contains exactly one row of `table`.
 
         Return False if an outer join can put NULLs in place of a row of `table`. Also return False
         if a join chooses among the rows of `table`, as ASOF JOIN does.
@@ -204,8 +201,8 @@ def bind(
     If name resolution fails, the error is logged and empty bindings are returned.
     """
     cached = facts.of(CachedBindings)
-    # A new epoch has new column objects. They replace the old ones, which makes the next comparison
-    # a test of identity.
+    # A new epoch has new column objects, even if the columns are equal. Cache the new objects, so
+    # that the next comparison is a fast test of identity.
     before, cached.bound_columns = cached.bound_columns, tuple(route.columns for _, route in tables)
     if cached.bindings is not None and before == cached.bound_columns:
         return cached.bindings
@@ -229,7 +226,7 @@ def datasets_of(tables: Sequence[tuple[exp.Table, DatasetRoute]]) -> str:
 
 
 class _Binder:
-    """Traverses a query, visiting FROM before WHERE, and collects its table instances."""
+    """Collects the table instances of a query. It visits FROM before WHERE."""
 
     def __init__(self, routes: Mapping[int, DatasetRoute]) -> None:
         self._routes = routes
@@ -360,7 +357,7 @@ class _Binder:
 
     @contextmanager
     def _with_outer(self, outer: Joined | None) -> Iterator[None]:
-        """Let subqueries resolved inside the `with` block refer to the columns of `outer`."""
+        """Make the columns of `outer` visible to subqueries inside the `with` block."""
         before, self._outer = self._outer, outer
         yield
         self._outer = before
@@ -404,7 +401,7 @@ class _Binder:
     def _pivoted(self, source: Joined, pivot: exp.Pivot) -> Joined:
         """Resolve the names in a PIVOT, and return it as a table whose columns are unknown.
 
-        The columns of the input, `source`, cannot be reused. A result column may have the same name
+        The result does not inherit the columns of `source`. A result column can have the same name
         as an input column but different values.
         """
         self._nested(pivot, pivot.args, source.inside(self._outer))
@@ -610,7 +607,7 @@ def _join_type(join: exp.Join) -> str:
 
 
 def _shared(left: Joined, right: Joined, join: exp.Join) -> list[str] | None:
-    """Return the names of the join columns of a USING or NATURAL join, or None if unknown."""
+    """Return the column names on which a USING or NATURAL join matches rows, or None if unknown."""
     if join.args.get("method") != "NATURAL":
         return [folded(name.name) for name in join.args.get("using") or ()]
     ours, theirs = all_columns(left), all_columns(right)
@@ -668,7 +665,7 @@ def _alias_of(item: exp.Expr) -> str:
 
 
 def _named(item: exp.Expr, output: Output) -> Joined:
-    """Return a join tree that contains only the FROM item `item`, with the columns `output`."""
+    """Return a join tree with `item` as its only member. `output` lists the item's columns."""
     return Joined.of(Source(_alias_of(item), output.with_alias(item.args.get("alias"))))
 
 

@@ -1,4 +1,4 @@
-"""Determines which columns a query may use from each table."""
+"""Determines which columns of each table a query might use."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ from accel_dask.query_planner.physical import SplicedText
 from accel_dask.query_planner.plan import Scan
 
 _NAMES: Final = re.compile(r"""'[^']*'|"((?:[^"]|"")*)"|([^\W\d][\w$]*)""")
-"""Matches a quoted or plain name. It also matches strings, since they may contain double quotes."""
+"""Matches a quoted or plain name.
+
+It also matches string literals, so that double quotes inside a string are not taken for a name.
+"""
 _TEXT_WIDTH: Final = 4
 
 
@@ -105,7 +108,7 @@ class UsedColumns:
 
 
 def least_width(kind: str) -> int:
-    """Return the minimum size of a value of this type in Arrow buffers, in bytes."""
+    """Return the fewest bytes that one value of the type `kind` can occupy in Arrow buffers."""
     if kind.startswith("DECIMAL"):
         return 16
     if fields := fields_of(kind):

@@ -1,4 +1,4 @@
-"""Traces each result column to the dataset columns from which it is copied unchanged."""
+"""Finds the result columns that are plain copies of dataset columns."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ class Lineage:
     columns: tuple[tuple[Column, ...], ...] = ()
     """For each result column, the dataset columns from which its values are copied.
 
-    A column of a UNION has several source columns, and a computed column has none. Trailing result
-    columns are omitted if the planner cannot determine them.
+    A column of a UNION has several source columns, and a computed column has none. The tuple can be
+    shorter than the result, if the planner cannot determine the last columns.
     """
     rows_of: DatasetRoute | None = None
-    """The dataset, if the statement is a plain `SELECT ... FROM dataset [WHERE ...]`, else None."""
+    """The dataset that a plain `SELECT ... FROM dataset [WHERE ...]` reads. Otherwise None."""
 
 
 def lineage_of(draft: QueryDraft) -> Lineage:

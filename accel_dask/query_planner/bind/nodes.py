@@ -22,7 +22,7 @@ def conjuncts_of(node: exp.Expr) -> list[exp.Expr]:
 
 
 def flat(node: exp.Expr, connector: type[exp.Connector]) -> list[exp.Expr]:
-    """Return the operands of a chain of ANDs or ORs in order, without recursion."""
+    """Flatten a chain such as `a AND b AND c` into its operands, without using recursion."""
     found: list[exp.Expr] = []
     pending = [node]
     while pending:
@@ -50,7 +50,7 @@ def bare(item: exp.Expr) -> exp.Expr:
 
 
 def own_select(table: exp.Expr) -> exp.Select | None:
-    """Return the SELECT whose FROM or JOIN clause contains `table`.
+    """Return the SELECT that has `table` in its FROM or JOIN clause.
 
     Return None if there is no such SELECT, or if a PIVOT or a sample is applied to the table.
     """
@@ -100,7 +100,7 @@ def is_joined_list(node: exp.Expr) -> bool:
 def hides_columns(node: exp.Expr) -> bool:
     """Return whether `node` reads columns that the planner cannot list.
 
-    This applies to `COLUMNS(...)` and to a lambda that contains column references.
+    Two kinds of node do so: `COLUMNS(...)`, and a lambda that contains column references.
     """
     if isinstance(node, exp.Lambda):
         return node.find(exp.Column) is not None
@@ -121,16 +121,19 @@ def passes_collation(node: exp.Expr) -> bool:
 
 
 def may_be_opaque(nodes: Iterable[exp.Expr]) -> bool:
-    """Return False if `opaque_part` finds nothing in any SELECT of the tree that has `nodes`."""
+    """Check quickly whether `nodes` might include a construct that `opaque_part` reports.
+
+    If the result is False, `opaque_part` does not have to be called for any SELECT in the tree.
+    """
     return not _OPAQUE.keys().isdisjoint(map(type, nodes))
 
 
 def opaque_part(select: exp.Select) -> str:
-    """Return the name of a construct in `select` that rules out partial results and rollups.
+    """Find a construct in `select` that prevents the use of partial results and rollups.
 
-    Return '' if there is no such construct. COLLATE is one, because a collation is lost when values
-    are sent to another executor. A sample is another, because each executor would draw its own. The
-    remaining constructs, such as `COLUMNS(...)`, read columns without naming them.
+    Return the construct's name, or '' if there is none. There are three kinds. COLLATE loses its
+    effect when values are sent to another executor. A sample would be drawn separately by each
+    executor. Constructs such as `COLUMNS(...)` read columns without naming them.
     """
     for node in select.walk(prune=lambda part: part is select.args.get("with_")):
         name = _OPAQUE.get(type(node))
@@ -162,8 +165,8 @@ def is_by_chance(sample: exp.Expr) -> bool:
 def column_at(node: exp.Expr) -> exp.Column | None:
     """Return the column that `node` refers to, or None if it is not a column reference.
 
-    In a call with dot syntax, such as `name.upper()`, sqlglot parses `name` as an identifier, so
-    a column node is created for it.
+    In a call such as `name.upper()`, sqlglot parses `name` as a plain identifier. This function
+    creates a column node for such an identifier.
     """
     if isinstance(node, exp.Dot) and isinstance(node.this, exp.Identifier):
         return exp.Column(this=node.this.copy())
@@ -171,7 +174,7 @@ def column_at(node: exp.Expr) -> exp.Column | None:
 
 
 def names_in(parts: Iterable[Any]) -> list[exp.Expr]:
-    """Search `parts` for nodes that may refer to columns, and return the outermost ones.
+    """Return the outermost nodes in `parts` that might refer to columns.
 
     Such nodes are column references, stars, subqueries, `COLUMNS(...)` and lambdas that use
     columns.
@@ -221,7 +224,7 @@ _LEAVES: Final[frozenset[type]] = frozenset(
         str, bool, type(None),
     ]
 )  # fmt: skip
-"""The node types that cannot contain a query or a table, and are therefore not searched.
+"""The node types that cannot contain a query or a table. Searches skip these nodes.
 
-Skipping them saves time, because a statement may have thousands of literals.
+This saves time, because a statement can have thousands of literals.
 """

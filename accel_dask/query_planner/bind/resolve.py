@@ -1,4 +1,4 @@
-"""Planner pass 2: resolves table names to the tenant's datasets, each at one epoch."""
+"""Planner pass 2: resolves each table name to one epoch of one of the tenant's datasets."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _LAMBDA: Final = "lambda"
 
 
 def resolve(draft: QueryDraft, context: PlanContext) -> QueryDraft:
-    """Find the dataset of each table.
+    """Find the dataset that each table name refers to.
 
     Raises:
         InvalidQuery: If two dataset names differ only in case, the query uses `rowid`, or a lambda
@@ -62,7 +62,7 @@ def resolve(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 def _parameters(names: Names) -> tuple[str, ...]:
     """Return a type for each parameter, or '' where the type is unknown.
 
-    A parameter takes the type of the column that it is compared with.
+    A parameter that is compared with a column gets that column's type.
     """
     types = [""] * names.parsed.parameters
     for placeholder, number in placeholders(names.parsed):
@@ -76,7 +76,7 @@ def _parameters(names: Names) -> tuple[str, ...]:
 def _check_row_ids(bindings: Bindings) -> None:
     """Reject references to DuckDB's `rowid` pseudocolumn.
 
-    It numbers the rows within one shard, so it has no meaning for the dataset as a whole.
+    `rowid` numbers the rows within one shard, so it has no meaning for the dataset as a whole.
     """
     references = [
         (folded(column.table), joined)
@@ -143,7 +143,7 @@ def _route_of(
 
 
 def _check_unambiguous(route: DatasetRoute, context: PlanContext) -> None:
-    """Reject a name that matches several datasets, because SQL names are case-insensitive."""
+    """Reject a table name that matches several datasets when case is ignored."""
     alike = context.routing.alike.get((context.tenant, folded(route.dataset_id.name)))
     if alike:
         raise InvalidQuery(

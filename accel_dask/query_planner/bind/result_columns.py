@@ -1,4 +1,4 @@
-"""Derives the names and origins of a query's result columns, where this is possible statically."""
+"""Derives the names and origins of a query's result columns without running the query."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from accel_dask.query_planner.gate.statement import position_of
 Types = Callable[[str], list[str]]
 
 _WITHOUT_PLAIN_NAME: Final = (exp.AggFunc, exp.Binary, exp.Literal, exp.Cast, exp.TimestampTrunc)
-"""The kinds of expression for which DuckDB uses the SQL text as the default column name.
+"""The kinds of expression that DuckDB names after their SQL text.
 
 For example, the column `sum(x)` is called "sum(x)" unless it has an alias. Such a name is never a
 plain identifier.
@@ -38,8 +38,8 @@ plain identifier.
 def selected(select: exp.Select, joined: Joined, types: Types) -> Output:
     """Return the output columns of the query `select`.
 
-    `joined` describes the query's FROM clause. `types` is a function that takes a column name. It
-    returns one type for each table that has a column of that name.
+    `joined` describes the query's FROM clause. `types(name)` must return the types of all table
+    columns called `name`.
     """
     columns: list[OutputColumn] = []
     is_complete = True
@@ -96,7 +96,7 @@ def generated(source: exp.Expr) -> Output:
 
 
 def ordered_by(by: exp.Expr, names: Iterable[str]) -> list[int]:
-    """Find the result columns that the sort key `by` refers to, and return their 1-based positions.
+    """Return the 1-based positions of the result columns that the sort key `by` refers to.
 
     `names` lists the lowercase names of the result columns. The returned list is empty if `by` is
     an expression. It has several entries if several columns share the name in `by`. A position such
@@ -172,7 +172,7 @@ def _columns_of(item: exp.Expr, joined: Joined, types: Types) -> Output:
 
 
 def _may_be_several(unnested: exp.Expr, types: Types) -> bool:
-    """Return whether `unnest` may produce several columns, as it does for a struct."""
+    """Return whether `unnest` might produce several columns, as it does for a struct."""
     if is_series(unnested.this):
         return False
     if isinstance(unnested.this, exp.Array):

@@ -1,4 +1,4 @@
-"""Resolves the column references of a statement and detects correlated ones."""
+"""Resolves a statement's column references, and detects references to outer queries."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ class Names:
                 yield Edit(start=first[0], end=table[0], replacement="")
 
     def is_closed(self, query: exp.Expr) -> bool:
-        """Return whether the subquery `query` is known to use no column of an outer query."""
+        """Return whether the subquery `query` is certainly independent of its outer queries."""
         pending: list[tuple[exp.Expr, tuple[SelectScope, ...]]] = [(query, ())]
         while pending:
             node, scopes = pending.pop()
@@ -111,7 +111,10 @@ class SelectScope:
         )
         self._all = Joined(tuple(map(Member, self.sources)))
         self._resolved: dict[int, tuple[exp.Column, Key | None]] = {}
-        """The results of `resolve` by node ID. Storing the node prevents the reuse of its ID."""
+        """The results of `resolve`, keyed by node ID.
+
+        Each entry keeps its node alive, so that Python cannot give the ID to another node.
+        """
         self.scans = {
             source.name: names.scans[id(node)]
             for source, node in zip(self.sources, self._nodes, strict=True)
@@ -148,9 +151,9 @@ class SelectScope:
     def is_alias(self, column: exp.Column) -> bool:
         """Return whether `column` refers to an alias in the select list.
 
-        The caller must first check that the name is not a column of any table in FROM. If the name
-        is also a table name, it refers to that table's whole row and not to the alias. The
-        exception is ORDER BY, where the alias takes precedence.
+        The caller must first check that no table in FROM has a column with this name. A name can
+        also be both an alias and a table name. It then means the alias in ORDER BY, and the table's
+        whole row elsewhere.
         """
         name = folded(column.name)
         is_row = any(source.name == name for source in self.sources)
@@ -169,7 +172,7 @@ class SelectScope:
         return found[1] if found is not None else None
 
     def spelling_of(self, column: exp.Column) -> str:
-        """Return the name that DuckDB gives to `column` in a result, in its exact letter case."""
+        """Return DuckDB's result column name for `column`, with its exact letter case."""
         known = self._names.bindings.columns.get(id(column))
         return (known[1] if known is not None else self._all).spelling_of(column)
 
@@ -204,7 +207,7 @@ class SelectScope:
 
 
 def _is_constant(source: exp.Expr) -> bool:
-    """Return whether `source` is a series or VALUES list that uses no columns or subqueries."""
+    """Return whether `source` is a constant series or a constant VALUES list."""
     return is_generated(source) and not source.find(exp.Column, exp.Dot, exp.Query)
 
 

@@ -30,17 +30,17 @@ _KINDS: Final = {
     "TIMESTAMP WITH TIME ZONE": "timestamptz",
 }
 OPAQUE: Final = "opaque"
-"""The type category for values that shard pruning cannot compare; see `kind_of`.
+"""The category of the types that shard pruning cannot compare. See `kind_of`.
 
-For columns in this category, pruning uses only the null counts.
+For a column of such a type, pruning uses only the null counts.
 """
 
 
 def kind_of(column_type: str) -> tuple[str, int]:
-    """Return the type category, such as "integer" or "text", and the scale of `column_type`.
+    """Return the category and the scale of `column_type`.
 
-    Shard pruning compares the values of all types in one category in the same way. The scale is 0
-    unless the type is a decimal.
+    A category, such as "integer" or "text", groups the types that shard pruning treats alike. The
+    scale is 0 unless the type is a decimal.
     """
     if column_type in INTEGERS:
         return "integer", 0
@@ -68,7 +68,7 @@ FIELD: Final = "field"
 class Operand(NamedTuple):
     """The non-constant side of a comparison: a column, or a function of one such as `year(day)`.
 
-    `places` lists the table columns that a condition on this operand can be applied to.
+    A condition on this operand can be applied to the table columns in `places`.
     """
 
     places: tuple[Place, ...]
@@ -82,8 +82,8 @@ class Operand(NamedTuple):
 class Link(NamedTuple):
     """A join condition such as `a.x = b.y`, seen from the table `a`.
 
-    `column` is the index of `x`, and `others` lists the table columns that `y` comes from. A row of
-    `a` can contribute to the result only if its value of `x` occurs in one of the `others`.
+    `column` is the index of `x`. `others` lists the table columns that supply `y`. A row of `a` can
+    reach the result only if one of those columns contains the row's `x`.
     """
 
     column: int
@@ -91,11 +91,11 @@ class Link(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """The table column from which a query column copies its values unchanged."""
+    """A table column whose values are copied unchanged into a column of the query."""
 
     place: Place
     is_nullable: bool = False
-    """Whether an outer join may have replaced the value with NULL."""
+    """Whether an outer join can replace the value with NULL."""
 
 
 Origins = tuple[Origin, ...]
@@ -149,9 +149,9 @@ class Output:
     columns: tuple[OutputColumn, ...] = ()
     """The columns in output order."""
     is_complete: bool = True
-    """False if the query might refer to a column whose name the planner does not know."""
+    """Whether the planner knows every column name that the query can refer to."""
     are_all: bool = True
-    """False if unknown columns may follow the listed ones."""
+    """Whether the list of columns is complete. If not, unknown columns might follow."""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -159,11 +159,11 @@ class Output:
 
     @property
     def order_names(self) -> tuple[str, ...]:
-        """The column names. A name is replaced with '' if ORDER BY cannot refer to that column."""
+        """The column names that ORDER BY can use. Any other column is listed as ''."""
         return tuple("" if column.is_field else column.name for column in self.columns)
 
     def sealed(self) -> Output:
-        """Return a copy through which filters cannot be pushed down to the underlying tables.
+        """Return a copy that blocks filter pushdown to the underlying tables.
 
         The copy has the same columns, but their `origins` are empty.
         """
@@ -171,7 +171,7 @@ class Output:
         return Output(columns, self.is_complete, self.are_all)
 
     def with_alias(self, alias: object) -> Output:
-        """Return the columns as they are named when the query is used as a table in FROM.
+        """Return the columns under the names that they have when the query is a subquery in FROM.
 
         The column names of `alias`, as in `AS t(x, y)`, replace the original ones. As in DuckDB, a
         repeated name gets a numeric suffix.
@@ -212,7 +212,7 @@ class Source:
     name: str
     output: Output
     tenant: str = ""
-    """The lowercase tenant name, which a query may use as a prefix of this source's columns.
+    """The tenant's name in lowercase. A query can use it to qualify this source's columns.
 
     It is empty if the source has an alias or is not a dataset.
     """
@@ -255,9 +255,7 @@ class Member(NamedTuple):
 
     @property
     def is_certain(self) -> bool:
-        """Whether a condition from outside the join, such as WHERE, may be applied to this source
-        before the join.
-        """
+        """Whether an outside condition, such as WHERE, can filter this source before the join."""
         return not self.is_nullable and not self.is_blocked
 
     def origins(self, name: str) -> Origins:
@@ -274,9 +272,9 @@ class Merged(NamedTuple):
     """A column that USING merges from several sources."""
 
     key: Key | None
-    """The input column that supplies the value of the merged column.
+    """The input column that supplies the merged column's value.
 
-    It is None if there is no single such column, for example after a FULL JOIN.
+    None if the value can come from either side, as after a FULL JOIN.
     """
     sources: frozenset[Source]
     spelling: str = ""
@@ -287,7 +285,7 @@ class Merged(NamedTuple):
 
 
 class Condition(NamedTuple):
-    """A condition and the join tree in which its names are resolved."""
+    """A condition, together with the join tree that resolves its column names."""
 
     expression: exp.Expr
     scope: Joined
@@ -296,14 +294,14 @@ class Condition(NamedTuple):
 Star = tuple[tuple[Source, frozenset[str]], ...] | None
 """The columns that `*` expands to, or None if they are unknown.
 
-Each element is a pair (table or subquery, names of omitted columns). A USING column is omitted if
-an earlier table already supplies it.
+Each element pairs a table or subquery with the columns that `*` omits from it. A USING column is
+omitted if an earlier table already supplies it.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """A join tree: the sources of a FROM clause, or of part of one, and how they are joined."""
+    """A join tree, which describes the sources in all or part of a FROM clause and their joins."""
 
     members: tuple[Member, ...] = ()
     certain: tuple[Condition, ...] = ()
@@ -313,9 +311,9 @@ class Joined:
     merged: Mapping[str, Merged] = field(default_factory=dict)
     star: Star = None
     outer: Joined | None = None
-    """The join tree of the enclosing SELECT, whose columns are also visible here."""
+    """The join tree of the enclosing SELECT. Its columns are also visible here."""
     aliases: frozenset[str] = frozenset()
-    """The aliases of the select list, which take precedence over the columns of `outer`."""
+    """The aliases in the select list. They take precedence over the columns of `outer`."""
 
     @classmethod
     def of(cls, source: Source) -> Joined:
@@ -350,8 +348,8 @@ class Joined:
     def field_of(self, column: exp.Column) -> Field | None:
         """Return the struct field that `s.x` or `t.s.x.y` refers to, or None if that is uncertain.
 
-        If `t` names both a table and a struct column, the table takes precedence: `t.x` and `t.x.y`
-        start from the table's column `x`, provided that it has one.
+        `t` can name both a table and a struct column. `t.x` then means the table's column `x`, if
+        the table has such a column.
         """
         if not isinstance(column.this, exp.Identifier) or column.args.get("join_mark"):
             return None
@@ -388,7 +386,7 @@ class Joined:
         return type_of(key) if key is not None else field.type if field is not None else ""
 
     def may_have(self, name: str) -> bool:
-        """Return whether the unqualified `name` may refer to an alias, column or table here.
+        """Return whether the unqualified `name` might be an alias, column or table in this SELECT.
 
         Such a name shadows the columns of enclosing SELECTs and the session's variables.
         """
@@ -420,7 +418,7 @@ class Joined:
         return (owners[0], name) if len(owners) == 1 else None
 
     def column(self, name: str, key: Key | None) -> OutputColumn:
-        """Return a result column called `name` whose values come from the input column `key`."""
+        """Return a result column called `name` that copies the input column `key`."""
         spelling = self._spelling(name, key)
         if key is None:
             return OutputColumn(name, spelling=spelling)
@@ -433,7 +431,7 @@ class Joined:
         )  # fmt: skip
 
     def spelling_of(self, column: exp.Column) -> str:
-        """Return the name that DuckDB gives to `column` in a result, in its exact letter case."""
+        """Return DuckDB's result column name for `column`, with its exact letter case."""
         name = "" if column.table else folded(column.name)
         return self._spelling(name, self.find(column)) or str(column.name)
 
@@ -454,7 +452,7 @@ class Joined:
                     yield name, self.unqualified(name) if is_merged else (source, name)
 
     def is_own(self, column: exp.Column, source: Source) -> bool:
-        """Return whether the reference `column` names the table `source` as `tenant.table.column`.
+        """Return whether `column` is a reference to `source` in the form `tenant.table.column`.
 
         A three-part name can also refer to a struct field, as in `table.column.field`.
         """
@@ -471,7 +469,7 @@ class Joined:
 def merged_columns(
     names: Iterable[str], left: Joined, right: Joined, join_type: str
 ) -> dict[str, Merged]:
-    """Return the single result column that a join creates for each USING column in `names`."""
+    """Return the merged columns of a USING join, one for each name in `names`."""
     found = {}
     for name in names:
         first_key, second_key = left.unqualified(name), right.unqualified(name)
@@ -531,10 +529,10 @@ def _have_same_type(one: Key, other: Key) -> bool:
 
 
 class EqualColumns:
-    """Groups the columns that join conditions such as `a.x = b.y` make equal.
+    """Groups the columns that are equal because of join conditions such as `a.x = b.y`.
 
-    The columns of a group (an equivalence class) are equal and not NULL in every row that satisfies
-    the conditions.
+    Each group is an equivalence class. In every joined row, the group's columns have the same
+    non-NULL value.
     """
 
     def __init__(self, joined: Joined) -> None:
@@ -543,7 +541,7 @@ class EqualColumns:
             self._unite(one, other)
 
     def add(self, condition: Condition) -> None:
-        """If `condition` has the form `a = b`, merge the equivalence classes of both columns."""
+        """If `condition` has the form `a = b`, merge the groups of `a` and `b`."""
         node = condition.expression
         if not isinstance(node, exp.EQ):
             return
@@ -582,10 +580,10 @@ class Resolver:
         self._classes = classes
         self._known: dict[int, Operand | None] = {}
         self.nullable: set[int] = set()
-        """The tables seen so far in the condition, if an outer join may pad them with NULLs."""
+        """The tables seen so far in the condition that an outer join can pad with NULLs."""
 
     def source_of(self, table: exp.Table) -> Source | None:
-        """Return the `Source` for `table` if the condition may be applied before the join.
+        """Return the `Source` for `table` if the condition can safely be applied before the join.
 
         Return None if filtering the table first could change the result.
         """
@@ -602,8 +600,8 @@ class Resolver:
     def operand(self, column: exp.Column) -> Operand | None:
         """Trace the reference `column` to the table columns that supply its values.
 
-        Return those columns as an `Operand`. Return None if the reference cannot be traced to a
-        table that the condition may filter.
+        Return those columns as an `Operand`. Return None if they are unknown, or if the condition
+        cannot safely filter their table.
         """
         if id(column) not in self._known:
             self._known[id(column)] = self._operand(column)

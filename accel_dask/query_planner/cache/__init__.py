@@ -1,1 +1,1 @@
-"""The cache of plans, by statement and by statement form. The entry point is `plans.PlanCache`."""
+"""Caches plans by statement and by statement form. Start reading at `plans.PlanCache`."""

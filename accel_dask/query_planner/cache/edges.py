@@ -1,6 +1,7 @@
 """Recomputes the edges of a cached plan for new literals, without planning again.
 
-An edge is a time bucket of a rollup that a query's period covers only in part.
+An edge is a rollup's time bucket that lies only partly within a query's period. For example, a
+period that starts at noon covers only half of its first day.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class EdgeValues(NamedTuple):
     """The edges (partly covered time buckets) of all periods in one statement."""
 
     layout: Hashable
-    """The properties of the periods and their edges that affect the planner's decisions."""
+    """The facts about the periods and edges on which the planner's decisions depend."""
     bounds: list[str]
     """The SQL for the start and the end of each edge, in the order of `EdgeBucket.number`."""
 
@@ -33,16 +34,16 @@ class EdgeValues(NamedTuple):
 class _CopiedLimit(NamedTuple):
     """A copy of the expression for a period's start or end.
 
-    It is a copy because all statements of one form share the original syntax tree.
+    The original cannot be modified, because all statements of one form share its syntax tree.
     """
 
     node: exp.Expr
     slots: list[int | None]
-    """The index in `Values` of each literal in `node`, or None if the literal is fixed."""
+    """For each literal in `node`, its index in `Values`. The index is None for a fixed literal."""
     sql: SqlTemplate
 
     def constant(self, values: Values) -> Constant | None:
-        """Return the limit's value for the literals `values`, or None if it is not recognized."""
+        """Evaluate this start or end with the literals `values`. Return None on failure."""
         node, slots = self.node, self.slots
         literal = node.this if isinstance(node, exp.Cast) and has_only(node, "this", "to") else node
         if literal.is_string and slots[0] is not None:
@@ -57,7 +58,7 @@ class _CopiedLimit(NamedTuple):
 
 
 class _CopiedLimits(dict[int, _CopiedLimit]):
-    """The copies of the limits in one statement form, keyed by the ID of the original node."""
+    """The copied period limits of one statement form. The key is the original node's ID."""
 
     def add(self, node: exp.Expr, parsed: ParsedQuery) -> _CopiedLimit:
         places = list(enumerate(parsed.places))
@@ -75,7 +76,10 @@ class FormEdges:
     """Computes the edges for statements that have the same form and shards. Thread-safe."""
 
     def __init__(self, periods: Sequence[Period], parsed: ParsedQuery) -> None:
-        """Copy the limits of `periods` from `parsed`. The caller must own that syntax tree."""
+        """Copy each period's start and end from `parsed`.
+
+        The caller must have exclusive use of the syntax tree in `parsed`.
+        """
         nodes = {id(limit.node): limit.node for period in periods for limit in period.limits}
         known = parsed.facts.of(_CopiedLimits)
         copies = {key: known.get(key) or known.add(node, parsed) for key, node in nodes.items()}

@@ -1,4 +1,4 @@
-"""Plan templates, which produce a plan without running the planner.
+"""Plan templates. A template gives a statement its plan without running the planner.
 
 A statement form is a statement with its literals replaced by placeholders. The literals in
 conditions affect only which shards are read. Everything else in a plan follows from those shards,
@@ -45,13 +45,13 @@ _PLAN_BYTES: Final = 2048
 
 @dataclass(slots=True, eq=False)
 class PlanInputs:
-    """The dataset routes and the quota from which cached plans were made.
+    """The dataset routes and the quota that were used to make some cached plans.
 
     The plans remain valid as long as these inputs do not change.
     """
 
     routing: RoutingTable
-    """The most recent routing table in which `routes` were found to be unchanged."""
+    """The latest routing table that is known to still contain `routes`."""
     quota: Quota
     routes: tuple[DatasetRoute, ...]
     """The datasets that the plans read. If empty, the plans depend on the whole routing table."""
@@ -81,12 +81,12 @@ def estimated_bytes(plan: QueryPlan) -> int:
 
 
 class _PlanTemplate(NamedTuple):
-    """A plan whose SQL has slots in place of the literals, to be filled in for each statement."""
+    """A plan with slots in its SQL. Each statement fills the slots with its own literals."""
 
     plan: QueryPlan
     """The plan from which the template was made."""
     fragment: Fragment
-    """The fragment of `plan`, with placeholders in place of the literals in its SQL."""
+    """The fragment of `plan`. Its SQL has placeholders instead of literals."""
     sql: SqlTemplate
     parts: tuple[tuple[SqlTemplate, ...], ...]
     """The SQL templates of the queries that other executors run.
@@ -98,7 +98,7 @@ class _PlanTemplate(NamedTuple):
     cold: tuple[ExecutorRoute, ...]
 
     def fill(self, sql: str, values: Values, seed: str) -> QueryPlan:
-        """Return the plan for the statement `sql`, with its literals `values` filled in."""
+        """Return the plan for `sql`, filling the slots with the literals in `values`."""
         plan, fragment = self.plan, self.fragment
         candidates = fragment.candidates
         if len(candidates) > 1:
@@ -151,15 +151,16 @@ _Distribution = tuple[tuple[str, ...], tuple[int, ...]]
 """The extra part of the cache key for a distributed plan.
 
 The first element lists the executors' addresses in order of preference. This order decides where
-each shard is read. The second element records which literals are equal, because the planner runs
-identical subqueries only once. For each literal, it holds the index at which that value first
-occurs.
+each shard is read.
+
+The second element records which literals are equal. For example, the literals 5, 7, 5 give (0, 1,
+0). Equal literals can make two subqueries identical, and the planner then runs only one of them.
 """
 _Key = tuple[object, ShardMasks, Hashable, _Distribution | None]
 """The cache key of a template: (statement form, shards, `EdgeValues.layout`, distribution).
 
-A lookup starts with the layout and the distribution set to None. If the lookup finds a `FormEdges`,
-it is repeated with the layout. If it finds a `_Distributed`, it is repeated with the distribution.
+The first lookup uses None for both the layout and the distribution. Its result can ask for a more
+specific key: a `FormEdges` asks for the layout, and a `_Distributed` asks for the distribution.
 """
 TemplateCache = BoundedCache[_Key, _PlanTemplate | FormEdges | _Distributed]
 """The cache of plan templates. All statement forms share its memory budget."""
@@ -183,7 +184,7 @@ class FormPlans:
         self._pruning: FormPruning | None = None
         """Selects the shards when this statement form is run with new literals.
 
-        It is None if the literals may also affect other parts of the plan.
+        It is None if new literals might change more than the choice of shards.
         """
 
     def find(
@@ -226,9 +227,10 @@ class FormPlans:
         context: PlanContext,
         outline: Outline | None,
     ) -> None:
-        """Store a template of `plan`, which was made from `draft` and, if given, from `outline`.
+        """Store a template of `plan`, the plan that was made from `draft`.
 
-        The caller must have exclusive use of the form's syntax tree.
+        `draft` is the draft from which the plan was made. `outline` is the plan's outline, if it
+        has one. The caller must have exclusive use of the form's syntax tree.
         """
         try:
             self._learn(draft, plan, values, context, outline)
@@ -286,9 +288,9 @@ def _distribution(entry: _Distributed, values: Values, seed: str) -> _Distributi
 
 
 def _form_pruning(draft: QueryDraft, plan: QueryPlan) -> FormPruning | None:
-    """Return a `FormPruning`, which selects the shards when the statement's literals change.
+    """Return a `FormPruning` that selects the shards for new literals.
 
-    Return None if the literals may also affect other parts of the plan.
+    Return None if new literals might change more than the choice of shards.
     """
     assert draft.parsed is not None
     if draft.is_rewritten or not draft.scans or not draft.parsed.places or len(plan.fragments) != 1:
@@ -301,7 +303,7 @@ def _form_pruning(draft: QueryDraft, plan: QueryPlan) -> FormPruning | None:
 
 
 def _place_values(draft: QueryDraft) -> list[str]:
-    """Return the literals that can be substituted in the statement of `draft`."""
+    """Return the replaceable literals of the statement in `draft`."""
     assert draft.parsed is not None
     return [draft.parsed.text[place.start : place.end] for place in draft.parsed.places]
 
@@ -352,10 +354,10 @@ def _split_with(
     values: Values,
     outline: Outline | None,
 ) -> QueryDraft:
-    """Generate the executors' SQL for `draft` again, with `markers` in place of its literals.
+    """Return a copy of `draft` in which the executors' SQL has `markers` instead of literals.
 
-    The resulting SQL is therefore independent of the literals. Afterwards, the original `values`
-    are restored in the syntax tree.
+    This can temporarily modify the syntax tree. The literals in `values` are written back before
+    the function returns.
     """
     assert draft.parsed is not None
     count = len(draft.parsed.places)  # the remaining values are the bounds of edges

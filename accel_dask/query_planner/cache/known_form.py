@@ -1,4 +1,7 @@
-"""The cache entry shared by statements that differ only in the literals of their conditions."""
+"""The cache entry for a statement form.
+
+Statements have the same form if they differ only in the literals of their conditions.
+"""
 
 from __future__ import annotations
 
@@ -25,28 +28,32 @@ from accel_dask.sql_text.forms import Form
 class KnownForm:
     """The syntax tree and the plan templates of one statement form.
 
-    This class is thread-safe. Only one statement can use the tree at a time. If the tree is in use,
-    any other statement is parsed separately.
+    Only one statement can use the tree at a time. A statement that finds the tree in use is parsed
+    separately.
     """
 
     def __init__(self, parsed: ParsedQuery, templates: TemplateCache) -> None:
         self.parsed: Final = parsed
         """The first statement that was parsed for this form. Later statements reuse its tree."""
         self._tree_token: Final = [True]
-        """A lock: the list is empty while the tree is in use. `pop` and `append` are atomic."""
+        """The lock on the syntax tree. The list is empty while the tree is in use.
+
+        A list can serve as a lock because `pop` and `append` are atomic.
+        """
         self._templates: Final = templates
         self._outlines: Final = FormOutlines()
         self._plans: tuple[FormPlans, ...] = ()
         """The templates for the two most recent sets of routes, newest first.
 
-        Clients still read the old epoch while a gateway warms its caches for the new one.
+        Two sets are needed during a refresh. Clients still read the old epoch while the gateway
+        warms its caches for the new epoch.
         """
 
     def find(self, form: Form, context: PlanContext) -> CachedPlan | None:
         """Build the plan for the statement `form` from a cached template.
 
         Return None if no template applies, in which case the caller must run the planner. The
-        statement must differ from `self.parsed` only in literals that can be substituted.
+        statement must be the same as `self.parsed`, except for its replaceable literals.
         """
         plans = self._current_plans(context)
         if plans is None:

@@ -1,9 +1,12 @@
 """Outlines: the executor's SQL for a statement form, with slots for its literals and its tables.
 
-Half of the planner's passes decide what to read: the shards, the rollups and the executors. The
-other half rewrite the statement's text, and depend only on the columns and on the chosen rollups.
-An outline stores the result of the second half. It therefore remains valid for other shards, other
-edges, other executors and later epochs. The first half runs for each statement as usual.
+The planner has two groups of passes. The first group decides what to read: the shards, the rollups
+and the executors. The second group rewrites the statement's text, and depends only on the columns
+and on the chosen rollups.
+
+An outline stores the result of the second group. The outline therefore remains valid for other
+shards, other edges, other executors and later epochs. The first group still runs for each
+statement.
 """
 
 from __future__ import annotations
@@ -36,12 +39,15 @@ from accel_dask.query_planner.route import route
 from accel_dask.sql_text.templates import SqlTemplate, marker
 
 _MAX_OUTLINES: Final = 6
-"""The number of outlines for one statement form. Each rollup that the form reads needs its own."""
+"""The maximum number of outlines for one statement form.
+
+A form needs a separate outline for each rollup that it reads.
+"""
 
 _Inputs = tuple[Quota, list[tuple[DatasetId, tuple[Column, ...], Rollup | None]]]
-"""Everything on which an outline depends, apart from the statement form.
+"""The inputs of an outline, other than the statement form.
 
-This is the quota and, for each table, the dataset, its columns and the rollup that is read.
+The first element is the quota. The second has a (dataset, columns, rollup) tuple for each table.
 """
 
 
@@ -52,14 +58,17 @@ class Outline(NamedTuple):
     parsed: ParsedQuery
     """The statement after the rollup rewrite. Its literals are those of an earlier statement."""
     sql: SqlTemplate
-    """The first slots are for the literals, and the remaining slots are for `parts`."""
+    """The SQL template. Its first slots take the literals, and the remaining slots take `parts`."""
     parts: tuple[Callable[[QueryDraft], str], ...]
-    """The functions that return the SQL which depends on the shards, such as a FROM item."""
+    """Functions that each generate a shard-specific piece of the SQL, such as a FROM item."""
     reasons: tuple[str, ...]
-    """The notes of the passes that the outline replaces."""
+    """The plan notes from the planner passes that are skipped when this outline is used."""
 
     def split(self, draft: QueryDraft, values: Values, context: PlanContext) -> QueryDraft:
-        """Return `draft` with the fragment that reads its scans and has the literals `values`."""
+        """Return `draft` with a single fragment, whose SQL comes from this outline.
+
+        The outline's slots receive the literals in `values` and the SQL for the draft's scans.
+        """
         parts = [part(draft) for part in self.parts]
         return optimize_date_trunc(with_fragment(draft, self.sql.fill([*values, *parts])), context)
 
@@ -73,7 +82,7 @@ class FormOutlines:
     def drafted(
         self, draft: QueryDraft, values: Values, context: PlanContext
     ) -> tuple[QueryDraft, Outline] | None:
-        """Finish the parsed `draft` with an outline, or return None if no outline applies.
+        """Use a stored outline to finish planning `draft`. Return None if no outline applies.
 
         `values` are the statement's literals. This raises the same errors as `plan_query`.
         """
@@ -99,9 +108,10 @@ class FormOutlines:
         return None if draft.spread else (outline.split(draft, values, context), outline)
 
     def learn(self, draft: QueryDraft, values: Values, context: PlanContext) -> Outline | None:
-        """Store and return the outline of the finished `draft`, whose literals are `values`.
+        """Build an outline from the finished `draft`, store the outline, and return it.
 
-        Return None if the SQL depends on more than an outline's inputs.
+        `values` are the statement's literals. Return None if the SQL depends on anything outside
+        `_Inputs`.
         """
         assert draft.parsed is not None
         # The SQL for a series contains a limit, which depends on the number of rows in the shards.

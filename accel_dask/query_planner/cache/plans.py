@@ -1,8 +1,8 @@
-"""The plan cache, through which the gateway plans statements.
+"""The plan cache. The gateway plans all statements through this cache.
 
-A plan is specific to the literals in its statement, because the literals decide which shards are
-pruned. Results that are independent of the literals are stored in a `KnownForm`, which all
-statements of one form share.
+The literals in a statement decide which shards it reads, so a plan is valid only for those
+literals. Work that does not depend on the literals is stored in a `KnownForm`. All statements of
+one form share that object.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ from accel_dask.sql_text.forms import DUCKDB, Form
 class PlanCache:
     """A thread-safe LRU cache of plans, keyed by statement and by statement form.
 
-    Each method takes an argument `turn`, a function that returns a context manager. The cache
-    enters that context manager before it parses or plans, so the caller can use it to limit
-    concurrent planning. A cache hit does not enter it.
+    The caller can limit concurrent planning with the argument `turn`, a function that returns a
+    context manager. All parsing and planning happens inside that context manager. A cache hit does
+    not use it.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
@@ -55,10 +55,10 @@ class PlanCache:
         return len(self._plans)
 
     def draft(self) -> PlanCache:
-        """Return a cache in which to prepare plans for a future routing table.
+        """Return a second cache, for plans that will be used with the next routing table.
 
-        It shares the statement forms of this cache, but not the plans. Pass it to `adopt` when the
-        routing table has changed.
+        The two caches share their statement forms, but not their plans. Pass the second cache to
+        `adopt` when the routing table has changed.
         """
         draft = copy(self)
         draft._plans = BoundedCache(self._budget.split(8))  # noqa: SLF001 - the copy is under construction
@@ -69,7 +69,7 @@ class PlanCache:
         self._plans.update(draft._plans)
 
     def plan(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> QueryPlan:
-        """Return the plan that `plan_query` would make, from the cache if possible.
+        """Return the plan for `sql` from the cache, or make the plan with `plan_query`.
 
         `context` must not set `avoid` or `only`. Statements that differ only in comments get the
         same plan, except for `QueryPlan.sql`.
@@ -101,7 +101,7 @@ class PlanCache:
         resolve(QueryDraft(sql=sql, parsed=known.parsed), context)
 
     def statement(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> ParsedQuery:
-        """Return the parsed and validated statement, with a syntax tree that the caller owns.
+        """Return the parsed and validated statement. The caller gets a private syntax tree.
 
         The tree is copied from the cache. The statement is parsed only if its statement form is not
         cached or the cached tree is in use.
@@ -118,7 +118,7 @@ class PlanCache:
         return parsed
 
     def form_key(self, sql: str, context: PlanContext, turn: Turn = nullcontext) -> Hashable:
-        """Return a key that identifies `sql` regardless of the literal values in its conditions.
+        """Return a key for `sql` that ignores the literal values in its conditions.
 
         Raises:
             QueryError: If the gate rejects the statement.

@@ -1,4 +1,4 @@
-"""Repeats shard pruning for a cached statement with new literals, without planning again."""
+"""Selects the shards for a cached statement form with new literals, without running the planner."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from accel_dask.query_planner.prune.shards import BOUNDS
 from accel_dask.sql_text.forms import DUCKDB
 
 Values = Sequence[str]
-"""The literals of a statement that can be substituted, as SQL text such as `42` or `'abc'`."""
+"""The replaceable literals of a statement. Each is SQL text, such as `42` or `'abc'`."""
 ShardMasks = tuple[int, ...]
 """The shards to read, as one mask for each table of a statement.
 
@@ -38,7 +38,7 @@ contain a matching row.
 """
 
 _Masks = Sequence[tuple[int, int]]
-"""The shards that may satisfy one condition, as a (table number, shard mask) pair per table."""
+"""The shards that might satisfy one condition. Each item is (table number, shard mask)."""
 _Bounds = Sequence[tuple[Any, Any]]
 """The lower and upper bound of a column in each shard."""
 
@@ -49,14 +49,14 @@ _MAY_MATCH: Final[dict[str, Callable[[_Bounds, Any, Any], Sequence[int]]]] = {
     ">": lambda bounds, low, _: [upper > low for _, upper in bounds],
     ">=": lambda bounds, low, _: [upper >= low for _, upper in bounds],
 }
-"""For each comparison operator, a function that tests which shards may contain a matching row.
+"""Maps each comparison operator to a function that finds the shards with possible matches.
 
 The functions are faster equivalents of `Comparison.truths`, and must select the same shards.
 """
 
 _MAX_MEMO_ENTRIES: Final = 100
 _MAX_MEMO_LENGTH: Final = 200
-"""A pruning result is cached only if its literals total at most this many characters."""
+"""The maximum total length of the literals for which a pruning result is cached."""
 
 
 class FormPruning:
@@ -91,7 +91,7 @@ class FormPruning:
         """Return the shards to read for the literals `values`, or None if they are unknown.
 
         Set `has_tree` if the caller has exclusive use of the shared syntax tree. Some conditions
-        can be evaluated only in that case, because their literals must be written into the tree.
+        require this, because they are evaluated by writing their literals into the tree.
         """
         masks = self._constant_masks.copy()
         for condition in self._conditions:
@@ -112,23 +112,22 @@ class _ShardTest(NamedTuple):
     may_match: Callable[[_Bounds, Any, Any], Sequence[int]]
     bounds: _Bounds
     common: _Bounds
-    """The column's highest minimum and lowest maximum over all shards.
+    """The highest minimum and the lowest maximum of the column, across all shards.
 
-    If a constant passes the test against this pair, it passes for every shard. The shards then need
-    not be tested individually.
+    This pair is a shortcut. A constant that passes the test against it passes for every shard.
     """
 
 
 class _Condition:
-    """One condition of a statement form, which can be evaluated for different literals."""
+    """One condition of a statement form. The condition can be evaluated with different literals."""
 
     def __init__(
         self, condition: Filter, places: Mapping[int, ValuePlace], tables: Sequence[TableShards]
     ) -> None:
         """Analyze `condition`.
 
-        `places` locates the condition's literals in the order of the SQL text. Each key is the
-        literal's index in `Values`.
+        `places` gives the location of each literal in the condition, in the order of the SQL text.
+        Each key is the literal's index in `Values`.
         """
         self._condition = condition
         self._numbers = tuple(places)

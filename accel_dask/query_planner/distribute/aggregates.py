@@ -1,4 +1,4 @@
-"""Two-phase aggregation: the partial aggregate that each executor computes, and the final merge.
+"""Two-phase aggregation. Executors compute partial aggregates, and the coordinator merges them.
 
 Some aggregates have no simple partial result. For these, each executor exports the aggregate's
 internal state. The coordinator then combines the states, just as DuckDB combines the states of its
@@ -60,10 +60,10 @@ _OF_DOUBLES: Final = {
     "var_samp": 1,
     "variance": 1,
 }
-"""The aggregates that convert all arguments to DOUBLE, each with its number of arguments."""
+"""The aggregates that work on DOUBLE values. Each name maps to its number of arguments."""
 
 NUMBER: Final = "a number"
-"""The type name used for an expression that is numeric, but whose exact type is unknown."""
+"""The placeholder type of a numeric expression whose exact type is unknown."""
 
 _HASHED_LIST: Final = "TINYINT SMALLINT INTEGER BIGINT HUGEINT DATE TIMESTAMP VARCHAR"
 _HASHED: Final = frozenset(_HASHED_LIST.split())
@@ -108,14 +108,14 @@ class Aggregate:
     `sum`, `{0}` is `x`, and `{and}` is `AND (c)`. `{1}` is the second argument, if any.
     """
     state: str = ""
-    """The SQL template that converts a received value, written `{}`, back to an aggregate state.
+    """The SQL template that turns a value from an executor back into an aggregate state.
 
-    It is empty if the value needs no conversion.
+    `{}` stands for the value. The template is empty if the value needs no conversion.
     """
 
 
 def call_name(text: str) -> str:
-    """Return the lowercase name of the function call that `text` starts with, or ''."""
+    """Return the lowercase function name if `text` starts with a call. Otherwise return ''."""
     match = _CALL.match(text)
     return match[1].lower() if match else ""
 
@@ -215,7 +215,7 @@ def is_grouping(node: exp.Expr) -> bool:
 
 
 def below(node: exp.Expr, is_windowed: bool = False) -> Iterator[tuple[exp.Expr, bool]]:
-    """Yield each child of `node`, with a flag that is true if the child is a window function call.
+    """Yield a pair for each child of `node`: the child, and whether it is a window function call.
 
     For example, the flag is true for `sum(x)` in `sum(x) OVER ()`. Such a call must not be treated
     as an aggregate. The argument `is_windowed` is the flag of `node` itself.
@@ -238,10 +238,10 @@ def calls_in(part: exp.Expr) -> Iterator[exp.Expr]:
 
 
 def aggregates_in_subquery(select: exp.Select, names: Names) -> bool:
-    """Return whether a subquery of `select` may aggregate the rows of `select` itself.
+    """Return whether a subquery might contain an aggregate that belongs to the outer `select`.
 
-    An aggregate whose arguments name only outer columns belongs to the outer query, so
-    `SELECT (SELECT max(t.x)) FROM t` has one row.
+    An aggregate belongs to the outer query if it uses only outer columns. For example, `SELECT
+    (SELECT max(t.x)) FROM t` aggregates `t` and returns one row.
     """
     clauses = (select.args.get(name) for name in ("having", "qualify", "order"))
     for part in (*select.expressions, *filter(None, clauses)):

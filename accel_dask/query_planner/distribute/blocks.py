@@ -1,4 +1,4 @@
-"""Determines whether each SELECT of a query can be computed in parts, and if not, why.
+"""Determines whether each SELECT in a query can be split across executors.
 
 A spread table is a table whose shards are spread over several executors. A part is the query that
 one executor runs on its shards, and the coordinator is the executor that merges the parts.
@@ -55,7 +55,7 @@ _NUMBERS: Final = re.compile(
 _ORDER_INDEPENDENT: Final = frozenset(
     ["avg", "bit_and", "bit_or", "bool_and", "bool_or", "count", "max", "median", "min", "sum"]
 )
-"""Aggregates whose result does not depend on the order of the rows."""
+"""The aggregates that give the same result for any order of the rows."""
 _NOT_DISTRIBUTABLE: Final = (
     exp.Unnest,
     exp.Explode,
@@ -73,11 +73,11 @@ class BlockKind(Enum):
     """What each executor returns for a distributed SELECT. The values appear in EXPLAIN."""
 
     ROWS = "selected rows"
-    """Each executor returns finished result rows of a query without aggregation."""
+    """The query has no aggregation, and each executor returns finished result rows."""
     GROUPS = "partial results"
     """Each executor returns partial aggregates for the groups in its shards."""
     COMPLETE = "complete results"
-    """Each executor returns finished result rows of a grouped or windowed query.
+    """The query has groups or windows, and each executor returns finished result rows.
 
     This requires that all rows of each group or window partition are on one executor.
     """
@@ -93,8 +93,8 @@ class AggregateCall:
     phases: Aggregate | None
     """The SQL for the partial and the final aggregation.
 
-    It is None for a DISTINCT aggregate. For `count(DISTINCT x)`, the executors instead group by
-    `x`.
+    It is None for a DISTINCT aggregate such as `count(DISTINCT x)`. The executors then group by `x`
+    instead.
     """
     argument: int = -1
     """For a DISTINCT aggregate, the index of its argument in `Block.keys`."""
@@ -113,7 +113,7 @@ class Block:
     keys: list[exp.Expr] = field(default_factory=list)
     """The grouping keys."""
     hidden: int = 0
-    """The number of extra grouping keys at the end of `keys`, added for DISTINCT aggregates.
+    """How many keys at the end of `keys` were added for DISTINCT aggregates.
 
     For example, `count(DISTINCT x)` adds the key `x`, which is not in the query's GROUP BY.
     """
@@ -243,10 +243,7 @@ class BlockReader:
         return Block(select, scope, scan, tuple(self._others(parts, scan)))
 
     def _others(self, parts: list[exp.Expr], spread: Scan) -> Iterator[Scan]:
-        """Yield a scan for each table that is read by the clauses in `parts`.
-
-        Skip `spread`, which is the scan of the distributed table.
-        """
+        """Yield a scan for each table that the clauses in `parts` read. Omit the scan `spread`."""
         for table in (table for part in parts for table in part.find_all(exp.Table)):
             if is_generated(table):
                 continue
@@ -259,7 +256,7 @@ class BlockReader:
                 yield scan
 
     def _is_complete(self, block: Block) -> bool:
-        """Return whether all rows of each group and window partition are on the same executor."""
+        """Return whether each group and each window partition lies entirely on one executor."""
         group = block.select.args.get("group")
         windows = [
             node
@@ -286,7 +283,7 @@ class BlockReader:
         return all(column & whole for column in columns)
 
     def _check_deterministic(self, parts: list[exp.Expr]) -> None:
-        """Check that every clause can be located in the SQL text and is deterministic."""
+        """Check that every clause is deterministic and has a known position in the SQL text."""
         for node in parts:
             if isinstance(node, exp.Distinct):
                 continue
@@ -310,7 +307,7 @@ class BlockReader:
                     raise NotMergeable(f"{name or 'a function'} needs all rows at once")
 
     def _check_subqueries(self, parts: list[exp.Expr]) -> None:
-        """Check that the subqueries are deterministic, as each executor runs them separately."""
+        """Check that the subqueries are deterministic. Every executor must get the same results."""
         for part in parts:
             for query in part.find_all(exp.Query):
                 distinct = query.args.get("distinct")
@@ -330,7 +327,7 @@ class BlockReader:
                         raise NotMergeable(f"{name or 'an aggregate'} depends on the row order")
 
     def _check_columns(self, block: Block, parts: list[exp.Expr]) -> None:
-        """Check that the SELECT is uncorrelated and that its clauses use only table columns.
+        """Check that the SELECT uses only the columns of its own tables.
 
         `parts` lists the clauses to check. They must not refer to aliases of the select list.
         """
@@ -447,7 +444,10 @@ def group_key(block: Block, element: exp.Expr) -> exp.Expr:
 
 
 def type_of(node: exp.Expr | None, scope: SelectScope) -> str:
-    """Return the DuckDB type of a column or cast, `NUMBER` for arithmetic, or '' if unknown."""
+    """Return the DuckDB type of a column or a cast.
+
+    Return `NUMBER` for an arithmetic expression, and '' if the type is unknown.
+    """
     if isinstance(node, exp.Add | exp.Sub | exp.Mul | exp.Div | exp.Neg):
         return NUMBER if _is_number(node, scope) else ""
     while isinstance(node, exp.Paren):
@@ -478,7 +478,7 @@ def same_column(node: exp.Expr, key: exp.Expr, scope: SelectScope) -> bool:
 
 
 def _is_equi_join(join: exp.Join, scope: SelectScope) -> bool:
-    """Return whether `join` is an equi-join, in which a row usually has few matches."""
+    """Return whether `join` is an equi-join. Such a join usually has few matches per row."""
     if join.args.get("using") or join.method or join.kind.upper() in {"SEMI", "ANTI"}:
         return True
     on = join.args.get("on")

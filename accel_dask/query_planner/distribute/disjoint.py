@@ -1,4 +1,4 @@
-"""Finds a table's columns for which each executor has a separate range of values."""
+"""Finds the columns whose value ranges do not overlap between executors."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ def disjoint_columns(
 ) -> frozenset[str]:
     """Return the columns among `names` whose value ranges do not overlap between executors.
 
-    Each element of `parts` lists the shards that one executor reads. NULL counts as a value, so it
-    may occur on only one executor. A column is included only if the shard statistics prove that
-    there is no overlap. Names are in lowercase.
+    Each element of `parts` lists the shards that one executor reads. A column is included only if
+    the shard statistics prove that there is no overlap. NULLs on two executors count as an overlap.
+    All names are in lowercase.
     """
     if route.table != DATA_TABLE:  # rollups have no statistics
         return frozenset()

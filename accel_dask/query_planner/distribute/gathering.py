@@ -1,11 +1,11 @@
 """Determines which rows and columns other executors must send to the coordinating executor.
 
-A condition is pushed down to the sending executors if every row needed by the query satisfies it.
-If the condition refers only to the table being sent, it is also removed from the coordinator's
-query. A column is then not sent unless the rest of the query uses it.
+The sending executors apply a condition if the query needs only rows that satisfy it. If the
+condition refers to no other table, the coordinator does not evaluate it again. Columns that only
+this condition uses are then not sent.
 
-A join is pushed down as a semi-join, `key IN (SELECT ...)`, if the joined table is filtered and is
-present on every executor.
+The sending executors can also apply a join, in the form `key IN (SELECT ...)`. The joined table
+must be filtered and must be present on every executor.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Condition:
     reads: tuple[Scan, ...] = ()
     """The other tables that the condition reads."""
     span: tuple[int, int] | None = None
-    """The position of the condition in the SQL text, so that it can be removed after pushdown.
+    """The position of the condition in the SQL text. It is used to remove the condition.
 
     It is None if the coordinator must still evaluate the condition.
     """
@@ -47,7 +47,7 @@ class Condition:
 class Conditions:
     """Finds the conditions that executors can apply to a table before they send its rows.
 
-    `everywhere` contains the node IDs of the tables whose shards are all on every executor.
+    `everywhere` contains the node IDs of the tables that every executor has in full.
     """
 
     def __init__(
@@ -154,7 +154,7 @@ def is_for_existence(scan: Scan, names: Names) -> bool:
 def may_be_distinct(types: Iterator[str]) -> bool:
     """Return whether DISTINCT can be applied to columns of these types without losing information.
 
-    This is false if two values can compare equal but still differ, such as 0.0 and -0.0.
+    Information is lost if two different values compare as equal, such as 0.0 and -0.0.
     """
     return not any(
         kind in _INEXACT or "[" in kind or ("(" in kind and "DECIMAL" not in kind) for kind in types
@@ -162,10 +162,10 @@ def may_be_distinct(types: Iterator[str]) -> bool:
 
 
 def _outer(select: exp.Select) -> Iterator[exp.Select]:
-    """Yield each outer SELECT that contains the subquery `select` in WHERE or in its select list.
+    """Yield the outer SELECTs that use the subquery `select` in WHERE or in a select list.
 
-    If an outer SELECT discards a row, the subquery's result for that row is irrelevant. The
-    conditions of the outer SELECTs can therefore be used to filter the subquery's tables.
+    Their conditions can also filter the subquery's tables, because the subquery's result does not
+    matter for a row that an outer SELECT discards.
     """
     node: exp.Expr = select
     while node.parent is not None:

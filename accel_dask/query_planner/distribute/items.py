@@ -1,4 +1,4 @@
-"""Rewrites the select list, and names its columns, when a SELECT is split across executors."""
+"""Rewrites the select list of a SELECT that is split across executors, and names the columns."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def check_order(block: Block, names: Sequence[str]) -> None:
     """Check that ORDER BY does not use an ambiguous result column name.
 
     `names` lists the quoted names of the result columns. The coordinator's query gives every column
-    an alias. If two columns share a name, these aliases would change which one ORDER BY sorts by.
+    an alias. If two columns share a name, ORDER BY could then sort by the wrong column.
 
     Raises:
         NotMergeable: If ORDER BY uses such a name.
@@ -118,7 +118,7 @@ class SourceWriter:
         self.columns: list[tuple[str, tuple[int, int]]] = []
         """The columns that each executor returns.
 
-        Each is a pair: the column's name, and the position of its expression in the SQL text.
+        Each element is (column name, position of the column's expression in the SQL text).
         """
         self.edits: list[Edit] = []
 
@@ -149,7 +149,7 @@ class SourceWriter:
         return sum(least_width(column.type) for column in used)
 
     def _clauses(self) -> Iterator[exp.Expr]:
-        """Yield DISTINCT ON and the clauses that follow WHERE."""
+        """Yield the DISTINCT ON clause, and every clause that comes after WHERE."""
         select, before = self._block.select, source_parts(self._block.select)
         for name, value in select.args.items():
             if name in {"expressions", "joins"}:

@@ -1,10 +1,11 @@
 """Finds a lower bound for `ORDER BY time DESC LIMIT n` by reading a few recent rows.
 
 Rows are usually stored in ascending order of time. That is the worst case for DuckDB's top-N
-operator, because every row displaces an earlier one. However, any n rows that satisfy the query's
-conditions prove that no older row is part of the result. A subquery, the *probe*, looks for such
-rows in a short time window, and also in a long one in case the conditions are selective. The
-windows are only guesses: if both have fewer than n matching rows, the bound is minus infinity.
+operator, because every row displaces an earlier one.
+
+Once n matching rows are known, all older rows can be skipped. A subquery called the *probe* looks
+for n such rows in two time windows: a short one and a long one. The window lengths are only
+guesses. If both windows have fewer than n matching rows, the bound is minus infinity.
 """
 
 from __future__ import annotations
@@ -29,23 +30,26 @@ LIMITS: Final = range(1, 1001)
 _WINDOW_ROWS: Final = 4096
 """The number of rows that the short window is expected to contain."""
 _LONGER: Final = 32
-"""The length of the long window relative to the short one."""
+"""The long window is this many times as long as the short window."""
 _EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
 
 
 class _Window(NamedTuple):
-    """The SQL for the parts of a probe that depend on the shards."""
+    """The pieces of a probe's SQL that vary with the shards being read."""
 
     relation: str
     """A FROM item with the newest shards."""
     latest: str
-    """A string literal with the latest time in those shards."""
+    """The latest time in the newest shards, as a string literal."""
     length: str
     """The length of the short window in microseconds."""
 
 
 class Probe(NamedTuple):
-    """The subquery that finds a lower bound for the `rows` latest values of `column`."""
+    """A subquery that finds a lower bound for the latest values of `column`.
+
+    `rows` is the number of values that the query needs.
+    """
 
     scan: Scan
     column: Column
@@ -56,11 +60,11 @@ class Probe(NamedTuple):
 
     @property
     def rejects_nulls(self) -> bool:
-        """Whether `where` is known to reject the rows in which the column is NULL."""
+        """Whether `where` is known to reject every row in which `column` is NULL."""
         return any(True for _ in self._limits())
 
     def sql(self, text: SplicedText, from_shards: FromShards) -> str:
-        """Return a scalar subquery that is never NULL, for the bound."""
+        """Return a scalar subquery that computes the lower bound. Its result is never NULL."""
         relation, latest, length = (
             from_shards(self.scan, partial(_part, index, self.column, self.columns))
             for index in range(len(_Window._fields))
@@ -83,7 +87,7 @@ class Probe(NamedTuple):
         )
 
     def _limits(self) -> Iterator[tuple[exp.Expr, bool]]:
-        """Yield (constant, whether it is an upper limit) for the comparisons of the column."""
+        """Yield (constant, is_upper_limit) for each limit that WHERE sets on the column."""
         for part in conjuncts_of(self.where) if self.where is not None else ():
             if isinstance(part, exp.Between) and has_only(part, "this", "low", "high"):
                 sides = [(part.this, part.args["high"], True)]
@@ -111,7 +115,7 @@ def _part(index: int, column: Column, columns: list[Column], scan: Scan) -> str:
 
 
 def _window(column: Column, columns: list[Column], scan: Scan) -> _Window:
-    """Choose the newest shards of `scan`, and a window with about `_WINDOW_ROWS` of their rows."""
+    """Choose the newest shards of `scan` and a time window of about `_WINDOW_ROWS` rows."""
     shards = scan.route.shards
 
     def relation(indexes: list[int]) -> str:

@@ -22,10 +22,10 @@ _NOT_PER_ROW: Final = AGGREGATES | {"unnest"}
 
 
 def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
-    """Return how many rows of `query` are enough to fill its LIMIT, or None if all are needed.
+    """Return how many rows of `query` are needed to satisfy a LIMIT, or None if all are needed.
 
-    The count includes the OFFSET. The LIMIT may also belong to an enclosing query that neither
-    filters nor aggregates the rows. The enclosing query can be a plain SELECT or a UNION ALL. If
+    The count includes the OFFSET. The LIMIT can be on `query` itself or on an enclosing query. An
+    enclosing query must be a plain SELECT or a UNION ALL, and must not filter or aggregate. If
     `query` is a CTE, it must be referenced only once.
     """
     node: exp.Expr | None = query
@@ -39,7 +39,7 @@ def enough_rows(query: exp.Expr, text: SplicedText) -> int | None:
 
 
 def may_skip_parts(draft: QueryDraft) -> bool:
-    """Return whether a LIMIT may let the statement finish before it has read a whole table."""
+    """Return whether the statement might stop reading a table early because of a LIMIT."""
     assert draft.parsed is not None
     text = SplicedText(draft.parsed, ())
     selects = filter(None, (own_select(scan.reference.node) for scan in draft.scans))

@@ -71,9 +71,9 @@ class PartColumn:
     spans: tuple[tuple[str, tuple[int, int]], ...] = ()
     """For each `{name}` in `template`, the start and end of its replacement in the SQL text."""
     state: str = ""
-    """The SQL template that converts a received value, written `{}`, back to an aggregate state.
+    """The SQL template that restores an aggregate state from an executor's result.
 
-    It is empty if no conversion is needed.
+    `{}` stands for the result. The template is empty if no conversion is needed.
     """
 
     @classmethod
@@ -96,7 +96,7 @@ class Merge:
     """The reason why the executors must send individual rows instead of partial aggregates, or ''.
     """
     is_distinct: bool = False
-    """Whether the executors may remove duplicate rows, because they do not affect the result."""
+    """Whether duplicate rows have no effect on the result, so that executors can remove them."""
     enough_rows: int | None = None
     """The number of rows needed for a LIMIT without ORDER BY, or None if all rows are needed."""
     width: int = 0
@@ -193,7 +193,7 @@ def merge_edits(merge: Merge, text: SplicedText, own: str, input_name: str) -> l
     """Return the edits that turn the original SELECT into the merge query.
 
     The merge query reads the other executors' results from the table `input_name`. `own` is the SQL
-    for the coordinator's own shards, or '' if it has none.
+    that reads the coordinator's shards. It is '' if the coordinator has no shards.
     """
     block, select = merge.block, merge.block.select
     arrived = ", ".join(
@@ -225,7 +225,10 @@ def merge_edits(merge: Merge, text: SplicedText, own: str, input_name: str) -> l
 
 
 def _source_edits(block: Block, text: SplicedText, source: str) -> list[Edit]:
-    """Return the edits that replace FROM and WHERE with `source`, the executors' combined rows."""
+    """Return the edits that make the SELECT read from `source` instead of its FROM and WHERE.
+
+    `source` is the SQL for the combined rows of all executors.
+    """
     start, end = _from_span(block.select, text)
     edits = [Edit(start=start, end=end, replacement=f"FROM {source}")]
     if (where := block.select.args.get("where")) is not None:
@@ -451,8 +454,8 @@ class _Writer:
     def _piece(self, call: exp.Expr, word: str) -> tuple[int, int]:
         """Return the start and end offsets of one piece of the aggregate `call` in the SQL text.
 
-        `word` selects the piece, and is "call", "rest", "filter" or the index of an argument. The
-        templates in `Aggregate.parts` use these words as placeholders.
+        `word` selects the piece: "call", "rest", "filter" or the index of an argument. The same
+        words are the placeholders in `Aggregate.parts`.
         """
         start, end = span_of(call, self._text)
         if word == "call":
@@ -514,10 +517,10 @@ class _Writer:
     def _field_name(self, argument: exp.Expr) -> str:
         """Return the prefix `"x" := ` that preserves the field name in `struct_pack(x)`.
 
-        The merge query renames the column `x`, which would otherwise rename the field too.
+        The merge query renames the column `x`. Without the prefix, the field would be renamed too.
 
         Raises:
-            NotMergeable: If the argument is not a plain column, so that its name is unknown.
+            NotMergeable: If the argument is not a plain column.
         """
         scope = self._block.scope
         if scope.column(argument) is None or folded(argument.name) in scope.aliases:

@@ -1,4 +1,4 @@
-"""Speeds up expressions with the ranges of values that the shards' statistics record.
+"""Speeds up expressions by using the minimum and maximum values in the shards' statistics.
 
 The rewrites apply to statements that a single executor runs. They do not change any result.
 """
@@ -24,22 +24,29 @@ from accel_dask.query_planner.prune.constants import DAY_MICROSECONDS
 from accel_dask.query_planner.prune.shards import value_range
 
 FromShards = Callable[[Scan, Callable[[Scan], str]], str]
-"""A function that returns the SQL which its second argument derives from the shards of a scan.
+"""A function that takes a scan and a callback, and returns the SQL that the callback writes.
 
-The second argument receives the scan of the dataset, even if the statement reads a rollup. The plan
-cache stores that argument and calls it again for other shards, so it must not contain literals.
+The callback generates SQL from the shards of a scan. It always receives the dataset's scan, even if
+the statement reads a rollup. The callback must not contain any of the statement's literals, because
+the plan cache reuses it for other statements.
 """
 
 _MIN_ROWS: Final = 20_000
-"""The number of rows below which a faster conversion does not make up for the longer statement."""
+"""A time zone conversion is optimized only if it applies to at least this many rows.
+
+With fewer rows, the longer SQL text costs more time than the faster conversion saves.
+"""
 _LAST_DAY: Final = 99_999
 _BITMAP_TYPES: Final = frozenset(["INTEGER", "BIGINT", "UINTEGER", "UBIGINT"])
 _BITMAP_BITS: Final = range(2**15, 2**24)
-"""The sizes of useful bitmaps. For fewer values, a hash table fits in the CPU's cache."""
+"""The numbers of possible values for which a bitmap is worth using.
+
+Below this range, a hash table is small enough to fit in the CPU's cache.
+"""
 
 
 def range_edits(text: SplicedText, names: Names, from_shards: FromShards) -> Iterator[Edit]:
-    """Yield edits that speed up time zone conversions and exact distinct counts."""
+    """Yield edits that speed up time zone conversions and `count(DISTINCT ...)`."""
     lowered, tree = text.text.lower(), text.parsed.tree
     if not names.bindings.is_complete:
         return
@@ -51,10 +58,10 @@ def range_edits(text: SplicedText, names: Names, from_shards: FromShards) -> Ite
 
 
 def _zone_edits(text: SplicedText, names: Names, from_shards: FromShards) -> list[Edit]:
-    """Return edits that add a hint to each conversion of a column to a constant time zone.
+    """Return edits that speed up expressions such as `ts AT TIME ZONE 'Europe/Paris'`.
 
-    Either all conversions of columns are edited or none, because an expression in the select list
-    must still match its repetition in GROUP BY.
+    Each edit adds a hint to the conversion. If one column's conversion cannot be edited, none is
+    edited. Otherwise, an expression in the select list might no longer match its copy in GROUP BY.
     """
     found = []
     for call, operand, zone in _conversions(text.parsed):
@@ -74,7 +81,10 @@ def _zone_edits(text: SplicedText, names: Names, from_shards: FromShards) -> lis
 
 
 def _may_be_alias(column: exp.Column) -> bool:
-    """Return whether a select-list alias has the name of `column`. HAVING may prefer the alias."""
+    """Return whether `column` has the same name as an alias in the select list.
+
+    In HAVING, such a name may refer to the alias instead of the column.
+    """
     node, name = column.parent, folded(column.name)
     while node is not None and not column.table:
         if isinstance(node, exp.Select) and any(folded(e.alias) == name for e in node.expressions):
@@ -104,8 +114,9 @@ def _local_time(zone: str, sql: str, column: Column, scan: Scan) -> str:
 def _distinct_edits(
     select: exp.Select, text: SplicedText, names: Names, from_shards: FromShards
 ) -> Iterator[Edit]:
-    """Yield edits that count the distinct values of integer columns with bitmaps."""
-    if select.args.get("distinct"):  # ORDER BY must then repeat the select list exactly.
+    """Yield edits that use a bitmap to compute `count(DISTINCT x)` for an integer column."""
+    # With SELECT DISTINCT, ORDER BY must repeat the select list's expressions exactly.
+    if select.args.get("distinct"):
         return
     for call in (call for item in select.expressions for call in item.find_all(exp.Count)):
         argument = call.this

@@ -71,7 +71,10 @@ class _Reader:
         self._type = type_of
 
     def can_push_down(self, node: exp.Expr) -> bool:
-        """Return whether `node` refers only to this table and cannot fail if pushed down."""
+        """Return whether the condition `node` can be pushed down to the table.
+
+        The condition must refer to no other table, and must never raise an error.
+        """
         if isinstance(node, exp.And | exp.Or):
             return self.can_push_down(node.this) and self.can_push_down(node.expression)
         if isinstance(node, exp.Paren | exp.Not):

@@ -1,8 +1,8 @@
-"""Samples a table on the executors that have its shards, so that few rows are transferred.
+"""Samples a table's shards on their executors, so that only the sampled rows are transferred.
 
-For a percentage, each executor retains each row with that probability. For a row count, each row
-gets a random key and the lowest keys overall are selected. Every row therefore has the same
-probability, however unevenly the rows are distributed.
+For a percentage, each executor keeps each row with that probability. For a row count, each row gets
+a random key, and the rows with the lowest keys are selected. Every row is equally likely to be
+selected, even if some executors have more rows than others.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ class Sample:
     key: str
     """A unique name, used for the random sort column or as a table alias.
 
-    The name also makes the SQL of each sample unique. Without it, two samples of one table would
-    return identical rows, because the planner runs identical queries only once.
+    The planner runs identical queries only once. Without a unique name in their SQL, two samples of
+    one table would therefore return the same rows.
     """
     size: str
     """The sample size as written in the query."""

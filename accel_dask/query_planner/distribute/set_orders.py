@@ -23,7 +23,7 @@ def order_edits(
 ) -> Iterator[Edit]:
     """Yield edits that replace the sort expressions of set operations with column positions.
 
-    `replaced` identifies, by node ID, each SELECT that has a rewritten select list.
+    `replaced` contains the node ID of each SELECT whose select list was rewritten.
     """
     words = text.text.lower()
     if not any(word in words for word in ("union", "intersect", "except")):

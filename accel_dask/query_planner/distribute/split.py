@@ -1,4 +1,4 @@
-"""Planner pass 9: generates the SQL that the executors run, in which tables are shards."""
+"""Planner pass 9: generates the executors' SQL by replacing table names with shards."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ def split(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def dataset_scans(draft: QueryDraft) -> tuple[Scan, ...]:
-    """Return the scans of `draft` as they were before any of them was changed to read a rollup."""
+    """Return the original scans of `draft`, which read datasets rather than rollups."""
     return (draft.before_rollups or draft).scans
 
 
 def scan_sql(scan: Scan, columns: Callable[[], Sequence[Column]]) -> str:
-    """Return the FROM item that reads all shards of `scan`. This function is a `Relation`."""
+    """Return the FROM item that reads all shards of `scan`."""
     named = columns() if len(scan.shards) > 1 or scan.edges else None
     return restore_parameters(scan_relation(scan, shard_ids(scan), named))
 
@@ -61,8 +61,8 @@ def statement_sql(
 ) -> str:
     """Return the SQL for an executor that has all shards.
 
-    The plan cache reuses this SQL for other shards and epochs. Only `relation` and `from_shards`
-    may therefore look at the shards and edges of a scan.
+    The plan cache reuses this SQL for other shards and epochs. Any SQL that depends on a scan's
+    shards or edges must therefore come from the callbacks `relation` and `from_shards`.
     """
     assert draft.parsed is not None
     names = Names(draft)
@@ -87,7 +87,7 @@ def statement_sql(
 
 
 def with_fragment(draft: QueryDraft, sql: str) -> QueryDraft:
-    """Return `draft` with one fragment, in which one of its candidate executors runs `sql`."""
+    """Return a copy of `draft` with a single fragment that runs `sql` on one executor."""
     fragment = Fragment(
         kind=kind_at(draft.candidates),
         sql=sql,

@@ -6,8 +6,8 @@ shards.
 
 If a SELECT can be computed in parts (see `blocks`), it is rewritten to read the partial results
 from an input. Any table outside such a SELECT is gathered. That is, the table is replaced with the
-union of the coordinator's shards and an input that holds the remaining rows. Unused columns are not
-transferred, and neither are rows that are known to fail the query's conditions.
+union of the coordinator's shards and an input that holds the remaining rows. Where possible,
+executors omit unused columns and filter the rows before sending them.
 """
 
 from __future__ import annotations
@@ -75,10 +75,10 @@ _Shares = list[tuple[tuple[ExecutorRoute, ...], tuple[ShardId, ...]]]
 
 _INPUT_NAME: Final = re.compile(r"input_[0-9]+")
 _MAX_OWN_PART_ROWS: Final = 20_000
-"""Up to this LIMIT, the coordinator queries its own shards as if they were remote.
+"""The largest LIMIT for which the coordinator reads its own shards with a separate query.
 
-The coordinator's rows then count toward the LIMIT, so the query may finish without waiting for
-other executors. See `_Splitter._shares_of`.
+That query is treated like a query on another executor, so its rows count toward the LIMIT. The
+statement can then finish without waiting for other executors. See `_Splitter._shares_of`.
 """
 
 
@@ -100,7 +100,7 @@ def spread_fragment(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 @dataclass(frozen=True, slots=True)
 class _PartSql:
-    """The query for one executor, before its parameters are renumbered to build a `Part`."""
+    """The query for one executor. Its parameters have not been renumbered yet."""
 
     executors: tuple[ExecutorRoute, ...]
     sql: str
@@ -135,7 +135,7 @@ class _Splitter:
         self._columns = UsedColumns(self._names)
         self._merges: list[Merge] = []
         self._gather_reasons: dict[int, str] = {}
-        """For each table, the reason why its rows must be sent to the coordinator, by node ID."""
+        """Maps a table's node ID to the reason why its rows must be sent to the coordinator."""
         self._reads: _Reads = []
         self._input_names: dict[tuple[_PartSql, ...], str] = {}
         self._gathered: dict[
@@ -221,7 +221,7 @@ class _Splitter:
         raise reasons[1]
 
     def _enough_of(self, block: Block) -> int | None:
-        """Return the number of rows that is enough to satisfy the LIMIT of the SELECT.
+        """Return the number of rows needed to satisfy the LIMIT of `block`.
 
         Return None if the coordinator needs all rows from the executors.
         """
@@ -375,7 +375,7 @@ class _Splitter:
         self._text.edits.append(table_edit(scan.reference, f"({relation})"))
 
     def _shares_of(self, scan: Scan, enough: int | None) -> tuple[tuple[ShardId, ...], _Shares]:
-        """Split the shards of `scan` into those read directly and those read by separate queries.
+        """Decide which shards of `scan` the coordinator reads directly, and which need a query.
 
         Return a pair. The first element lists the shards that the coordinator reads directly. The
         second lists (executors, shards) for each separate query.
@@ -391,7 +391,7 @@ class _Splitter:
         return (), [((self._spread.coordinator,), own), *shares]
 
     def _by_executor(self, scan: Scan) -> tuple[tuple[ShardId, ...], _Shares]:
-        """Return the scan's shards on the coordinator, and the remaining shards by executor."""
+        """Return (the coordinator's shards of `scan`, the other shards grouped by executor)."""
         attached = self._spread.coordinator.attachments
         own = tuple(shard.shard_id for shard in scan.attachments if shard in attached)
         others = [shard for shard in scan.attachments if shard not in attached]
@@ -432,7 +432,7 @@ class _Splitter:
     def _free_input_name(self) -> str:
         """Return an unused name of the form `input_N` for a table of rows from other executors.
 
-        The name occurs nowhere in the statement, which therefore cannot refer to that table.
+        The name does not occur in the user's SQL, which therefore cannot refer to this table.
         """
         taken = {source.name for source in self.inputs}
         taken.update(_INPUT_NAME.findall(self._parsed.text.lower()))

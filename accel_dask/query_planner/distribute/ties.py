@@ -1,7 +1,7 @@
 """Breaks ties in `ORDER BY ... LIMIT`, so that results and pages are repeatable.
 
 Without tie-breaking, the order of rows with equal sort keys depends on threads, executors and
-replicas. All result columns are therefore appended to ORDER BY, so only identical rows can still
+replicas. This module appends all result columns to ORDER BY. After that, only identical rows can
 tie. The extra keys would defeat DuckDB's top-N optimization. To compensate, a single-table query
 first filters its rows by the first sort key.
 """
@@ -33,9 +33,9 @@ _DIRECTION_WORDS: Final = frozenset(["asc", "desc", "nulls", "first", "last"])
 _NOT_ROWS: Final = ("distinct", "group", "having", "joins", "qualify", "sample", "windows")
 
 Relation = Callable[[Scan, Callable[[], Sequence[Column]]], str]
-"""A function that returns the SQL of a FROM item for a scan.
+"""A function that takes a scan and a callback, and returns the SQL of the scan's FROM item.
 
-Its second argument returns the columns that the item must have. Finding them can be expensive.
+The callback returns the columns that the FROM item must have. Calling it can be expensive.
 """
 
 
@@ -53,7 +53,7 @@ class FirstRows(NamedTuple):
     where: exp.Expr | None
 
     def columns(self) -> list[Column]:
-        """Return the columns of the table that `condition` reads."""
+        """Return the table columns that are used in `self.condition()`."""
         where = self.where
         names = {self.key}
         if where is not None:
@@ -62,7 +62,7 @@ class FirstRows(NamedTuple):
         return [column for column in self.scan.route.columns if folded(column.name) in names]
 
     def probe(self) -> Probe | None:
-        """Return the subquery that bounds the sort column, if the query selects the latest rows."""
+        """Return a `Probe` if the query selects the latest rows. Otherwise return None."""
         columns = self.columns()
         (column,) = (column for column in columns if folded(column.name) == self.key)
         is_latest = "desc" in self.direction.lower() and column.type in TYPES
@@ -72,8 +72,9 @@ class FirstRows(NamedTuple):
     def condition(self, text: SplicedText, relation: str, bound: str = "") -> str:
         """Return a WHERE condition that discards the rows beyond the LIMIT.
 
-        A row is kept if its sort value is NULL, or is among the first `self.rows` sort values in
-        the FROM item `relation`. `bound` is SQL for a lower bound of those values, if one is known.
+        The condition finds the first `self.rows` sort values in the FROM item `relation`. It keeps
+        the rows that have one of these values or NULL. `bound` is an optional SQL expression for a
+        lower bound on these values.
         """
         where = self.where
         name = quoted(self.scan.reference.node.alias_or_name)
@@ -121,7 +122,7 @@ def first_rows_edits(
 ) -> Iterator[Edit]:
     """Yield edits that add `FirstRows.condition` to the WHERE clause of the outermost query.
 
-    The condition discards most rows cheaply before they are sorted by all tie-breaking keys.
+    The condition discards most rows cheaply, so that few rows have to be sorted.
     """
     first = first_rows(tree, text, names) if isinstance(tree, exp.Select) else None
     if first is None:
@@ -159,7 +160,7 @@ def more_places(query: exp.Expr, names: Names) -> list[int]:
 def _may_have_more(query: exp.Expr, names: Names) -> bool:
     """Return whether `*` must be appended to ORDER BY to break ties.
 
-    This is needed if the query does not aggregate and the planner cannot list its result columns.
+    This is needed for a query without aggregation whose result columns are unknown to the planner.
     """
     if not isinstance(query, exp.Select) or not _is_top_n(query) or _is_by_all(query):
         return False
@@ -244,7 +245,7 @@ def _is_repeatable(where: exp.Expr, text: SplicedText) -> bool:
 
 
 def _is_of_table(where: exp.Expr, scope: SelectScope) -> bool:
-    """Return whether every name in the condition `where` is a column of a table in `scope`.
+    """Return whether the condition `where` refers only to columns of the tables in `scope`.
 
     Return False for a call with dot syntax, such as `name.upper()`, because `name` is not parsed as
     a column there.

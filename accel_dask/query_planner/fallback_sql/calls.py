@@ -109,8 +109,8 @@ def _days_between(node: exp.Expr, read: Read) -> Node:
 def only_handles_infinity(node: exp.Expr) -> bool:
     """Return whether the `coalesce` call `node` exists only to handle infinite dates.
 
-    PostgreSQL's date functions are translated to `coalesce(f(d), CASE WHEN isinf(d) THEN ... END)`.
-    For a finite date, this equals `f(d)`.
+    The PostgreSQL translation turns a date function `f(d)` into `coalesce(f(d), CASE WHEN isinf(d)
+    THEN ... END)`. For a finite date, the two expressions are equal.
     """
     call = node.this.this if type(node.this) is exp.Cast else node.this
     if isinstance(call, exp.DateDiff):
@@ -212,7 +212,7 @@ def _concatenated(node: exp.Expr, read: Read) -> Node:
 
 
 def _like_call(before: str, after: str) -> Callable[[exp.Expr, Read], Node]:
-    """Return a function that compiles `starts_with`, `ends_with` or `contains` into a LIKE.
+    """Return a compiler that turns `starts_with`, `ends_with` or `contains` into a LIKE.
 
     `before` and `after` are the wildcards to put around the search string: '%' or ''.
     """

@@ -24,7 +24,7 @@ from accel_dask.query_planner.fallback_sql.types import (
 _EXACT_DIGITS = 15
 """The number of decimal digits that a DOUBLE can represent reliably.
 
-A DECIMAL with more digits may convert to a different DOUBLE in each database.
+Databases can disagree when they convert a DECIMAL with more digits to a DOUBLE.
 """
 _EXACT_BITS = 53
 
@@ -60,7 +60,7 @@ def unified(nodes: Sequence[Node], where: str) -> tuple[SqlType, list[Node]]:
 
 
 def compared(left: Node, right: Node, sign: str) -> tuple[Node, Node]:
-    """Return the operands of a comparison, cast so that all databases compare them identically."""
+    """Cast the operands of a comparison so that every database gives the same result."""
     left, right = _read_text(left, right), _read_text(right, left)
     left, right = adapted([left, right])
     kind = common(left.type, right.type)
@@ -83,7 +83,7 @@ def _read_text(node: Node, other: Node) -> Node:
 
 
 def coerced(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of types
-    """Return `node` cast to the type `kind`, which must be able to hold all values of `node`."""
+    """Return `node` cast to the type `kind`. That type must be wide enough for all its values."""
     if node.type == kind:
         return node
     if node.op == "null":

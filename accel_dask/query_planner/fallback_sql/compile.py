@@ -49,8 +49,8 @@ def compile_portable(
 ) -> PortableQuery:
     """Compile `parsed` into a portable query.
 
-    `tables` has the dataset of each table reference by node ID, and `parameters` has the values of
-    the parameters.
+    `tables` maps the node ID of each table reference to its dataset. `parameters` contains the
+    parameter values.
 
     Raises:
         NotPortable: If a fallback engine could return a different result than DuckDB. The message
@@ -82,7 +82,7 @@ def _name_of(parsed: ParsedQuery, item: exp.Expr) -> str:
 
 
 def _parameters(parsed: ParsedQuery, values: Sequence[Node]) -> dict[int, Node]:
-    """Return the parameter values by the ID of their placeholder node."""
+    """Map the node ID of each placeholder to its parameter value."""
     marks = placeholders(parsed)
     if len(marks) != len(parsed.marks):
         refuse("a parameter that is used several times")

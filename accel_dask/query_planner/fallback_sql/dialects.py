@@ -1,7 +1,7 @@
 """The SQL writers for the supported fallback engines.
 
-Differential tests compare the results of each writer's SQL with DuckDB's results. A writer without
-such tests is marked as unverified, and the operator must opt in to use it.
+Differential tests run each writer's SQL and compare the results with DuckDB's. A writer without
+such tests is marked as unverified. An operator must explicitly enable an unverified writer.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from accel_dask.query_planner.fallback_sql.write import Writer
 class PostgresWriter(Writer):
     """Writes SQL for PostgreSQL.
 
-    The SQL compensates for two behaviors: NaN is an ordinary value rather than NULL, and strings
-    are compared according to the locale.
+    The SQL compensates for two behaviors of PostgreSQL. NaN is an ordinary value rather than NULL,
+    and string comparisons depend on the locale.
     """
 
     name = "postgres"
@@ -63,9 +63,9 @@ class PostgresWriter(Writer):
 class SparkWriter(Writer):
     """Writes Spark SQL for Sail, a Spark-compatible engine.
 
-    The SQL compensates for these behaviors of Sail: a doubled quote in a string is dropped, a
-    backslash is an escape character, integers wrap around on overflow, TIMESTAMP has a time zone,
-    and -0.0 is less than 0.0.
+    The SQL compensates for several behaviors of Sail. In strings, Sail drops doubled quotes and
+    treats a backslash as an escape character. Integers wrap around on overflow. TIMESTAMP has a
+    time zone. -0.0 is less than 0.0.
     """
 
     name = "spark"
@@ -101,8 +101,8 @@ class SparkWriter(Writer):
     def in_list(self, node: Node) -> str:
         """Return the SQL for `x IN (a, b)`.
 
-        If an element is not a literal, the test is written as `x = a OR x = b`. Sail returns wrong
-        results for some strings in such IN lists.
+        If the list contains anything other than literals, the SQL is `x = a OR x = b` instead. With
+        IN, Sail would return wrong results for some strings.
         """
         value, *others = node.args
         if all(one.op == "literal" for one in others):
@@ -273,8 +273,8 @@ class MySqlWriter(MariaDbWriter):
 class StarRocksWriter(MariaDbWriter):
     """Writes the SQL of StarRocks 3.4 and later, based on its documentation.
 
-    Strings compare bytewise, LIKE escapes only with a backslash, and Iceberg tables can be read as
-    of a snapshot.
+    StarRocks compares strings byte by byte. Its only LIKE escape character is the backslash. It can
+    read a specific snapshot of an Iceberg table.
     """
 
     name = "starrocks"

@@ -49,7 +49,7 @@ def writer_of(spec: FallbackSpec, dataset: DatasetId) -> type[Writer]:
 def uses_time_travel(
     spec: FallbackSpec, dataset: DatasetId, writer: type[Writer], *, has_iceberg_snapshots: bool
 ) -> bool:
-    """Return whether the fallback engine reads the dataset's table as of the served snapshot.
+    """Return whether the fallback engine uses time travel to read the snapshot being served.
 
     Raises:
         ConfigError: If time travel is configured but not possible.
@@ -82,8 +82,8 @@ def engine_table(
 ) -> EngineTable:
     """Return the table that holds the dataset at the fallback engine.
 
-    If `pins` is true, the table is read as of `snapshot`. In that case, `renamed` lists the columns
-    whose names in the snapshot differ from their current names.
+    If `pins` is true, the fallback engine reads `snapshot` instead of the table's current state.
+    `renamed` then lists the columns that have been renamed since that snapshot.
 
     Raises:
         NotPortable: If `pins` is true but the snapshot is unknown.

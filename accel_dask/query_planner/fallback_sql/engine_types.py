@@ -21,8 +21,8 @@ _ARROW_INT: Final = re.compile(r"u?int(?:8|16|32)|int64")
 def _decimal(kind: SqlType, name: str) -> bool:
     """Return whether the fallback engine's type `name` is compatible with the decimal `kind`.
 
-    `name` must be a decimal type, and its scale must not exceed the scale of `kind`. With a larger
-    scale, the values in memory would be rounded and would differ from the fallback engine's values.
+    `name` must be a decimal type with at most the scale of `kind`. Otherwise, the values in memory
+    would be rounded, but the fallback engine's values would not.
     """
     match = _NUMBER.fullmatch(name)
     return match is not None and int(match[2]) <= kind.scale
@@ -92,7 +92,7 @@ def check_columns(
     is_pinned: bool = False,
     renamed: Mapping[str, str | None] = MappingProxyType({}),
 ) -> None:
-    """Check that the fallback engine's table has the columns of `scan` with compatible types.
+    """Check that the fallback engine has each column of `scan`, with a compatible type.
 
     Args:
         scan: The scan whose columns are required.

@@ -1,7 +1,7 @@
 """Compiles DuckDB expressions into portable expressions that have DuckDB's result types.
 
-Only the nodes and arguments that this module handles are accepted. Anything that a fallback engine
-could interpret differently is either made explicit or rejected.
+This module accepts only the nodes and arguments that it knows. If a fallback engine could interpret
+an expression differently, the expression is rewritten or rejected.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ _KNOWN: Final = _AGGREGATES | {
     exp.Escape, exp.Filter, exp.Subquery,
 }  # fmt: skip
 _SUM_BITS: Final = 34
-"""The extra bits that a sum may need beyond its largest input, for up to 17 billion rows."""
+"""The extra bits reserved for a sum. They are enough to add up 17 billion values."""
 _SUM_DIGITS: Final = 10
 
 
@@ -75,7 +75,7 @@ class Reader:
     query_of: Callable[[exp.Expr], Query]
     """The function that compiles an uncorrelated subquery."""
     parameters: Mapping[int, Node] = field(default_factory=dict)
-    """The parameter values, by the ID of their placeholder node."""
+    """Maps the node ID of each placeholder to its parameter value."""
     aliases: Mapping[str, exp.Expr] = field(default_factory=dict)
     """The aliases in the select list. A name refers to an alias only if no column has that name."""
     is_grouped: bool = False
@@ -566,7 +566,7 @@ def _number_arithmetic(op: str, sign: str, left: Node, right: Node, construct: s
 
 
 def _decimal_digits(op: str, left: Node, right: Node) -> int:
-    """Return the number of digits that a fallback engine may need for the result."""
+    """Return how many digits a fallback engine may need for the result of `left op right`."""
     if op == "mul":
         return left.digits + right.digits + 1
     scales = left.type.scale, right.type.scale
@@ -611,7 +611,7 @@ def _full_size(kind: SqlType) -> int:
 
 
 def plain_pattern(pattern: str, escape: str) -> str:
-    """Convert a LIKE pattern to the form in which a backslash is the escape character."""
+    """Rewrite a LIKE pattern to use a backslash as its escape character instead of `escape`."""
     found = []
     characters = iter(pattern)
     for character in characters:

@@ -69,8 +69,9 @@ class Queries(Protocol):
 
 
 def full_size(kind: SqlType) -> int:
-    """Return the maximum size of a value of this type: bits without the sign for an integer, and
-    digits for a decimal.
+    """Return the maximum size of a value of the type `kind`.
+
+    An integer's size is in bits, excluding the sign. A decimal's size is in digits.
     """
     return kind.width - 1 if kind.kind is TypeKind.INT else kind.width
 
@@ -82,7 +83,7 @@ class FromReader:
         self._queries = queries
         self._reader_of = reader_of
         self._scope = Scope(Joined(), {})
-        """The columns that are visible after the most recently compiled table or join."""
+        """The columns of the tables and joins that have been compiled so far."""
 
     def read(self, select: exp.Select) -> FromClause:
         from_ = select.args["from_"]

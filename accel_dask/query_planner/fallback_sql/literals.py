@@ -59,7 +59,7 @@ def integer(value: int) -> Node:
 
 
 def number(spelling: str) -> Node:
-    """Compile a numeric literal as it is written in the SQL text, without a sign."""
+    """Compile an unsigned numeric literal from its SQL text, `spelling`."""
     spelling = spelling.replace("_", "")
     if _INTEGER.fullmatch(spelling):
         return integer(int(spelling))
@@ -107,7 +107,7 @@ def date_of(value: str) -> Node:
 
 
 def timestamp_of(value: str) -> Node:
-    """Return the timestamp literal, with microsecond precision, for an ISO timestamp string."""
+    """Convert an ISO timestamp string to a timestamp literal with microsecond precision."""
     match = _TIMESTAMP.fullmatch(value.strip())
     try:
         if match:

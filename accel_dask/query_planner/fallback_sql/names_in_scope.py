@@ -25,7 +25,7 @@ class Scope:
 
     @classmethod
     def of(cls, name: str, columns: Sequence[Named], tenant: str = "") -> Scope:
-        """Return the scope that contains the `columns` of one table or subquery called `name`.
+        """Return a scope with the `columns` of one table or subquery, which is called `name`.
 
         Pass `tenant` for a dataset without an alias, so that `tenant.table.column` also resolves.
         """

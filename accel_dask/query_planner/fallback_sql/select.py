@@ -68,7 +68,7 @@ class QueryReader:
     """Compiles one statement."""
 
     tables: Mapping[int, Table]
-    """The datasets, by the ID of their table node."""
+    """Maps the ID of each table node to its dataset."""
     name_of: NameOf
     """A function that returns DuckDB's name for a select-list item without an alias."""
     tenant: str = ""
@@ -106,7 +106,7 @@ class QueryReader:
         return self.numbers.next()
 
     def row_filter(self, table: Table, scope: Scope) -> Node | None:
-        """Compile the dataset's row filter against the dataset's columns."""
+        """Compile the row filter of a dataset, resolving its column names in `scope`."""
         if table.row_filter is None:
             return None
         try:
@@ -414,7 +414,7 @@ class _Clauses:
     def _split(self, node: Node) -> Node:
         """Rewrite `node` to read its grouping keys and aggregates from the GROUP BY subquery.
 
-        An aggregate that the subquery does not compute yet is added to it.
+        If the subquery lacks one of the aggregates, add that aggregate to the subquery.
         """
         for key in self._keys:
             if key.node == node or _same_but_type(key.node, node):
@@ -441,6 +441,6 @@ class _Clauses:
 
 
 def _same_but_type(key: Node, node: Node) -> bool:
-    """Return whether two integer expressions are identical except for the size of their type."""
+    """Return whether two integer expressions differ at most in type, such as INTEGER and BIGINT."""
     both_ints = key.type.kind is TypeKind.INT and node.type.kind is TypeKind.INT
     return both_ints and replace(key, type=node.type) == node

@@ -1,6 +1,7 @@
-"""The portable query: a fully resolved tree from which each dialect's SQL is written.
+"""Defines the portable query, a syntax tree that can be written in any SQL dialect.
 
-All names are generated (`t0`, `c1`), all types are known, and stars and USING are expanded.
+The tree is fully resolved. It uses generated names such as `t0` and `c1`, and all types are known.
+`*` and USING have been expanded.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Node:
     size: int = 0
     """The maximum size of the value: in bits for an integer, and in digits for a decimal."""
     is_exact: bool = True
-    """False for a DOUBLE whose last digits may differ between databases, such as a sum."""
+    """Whether all databases compute the same digits. A sum of DOUBLE values is not exact."""
     is_adaptable: bool = False
     """Whether this is an integer literal, which takes the type of the other operand."""
     query: Query | None = None
@@ -120,7 +121,8 @@ class OrderKey:
 class Grouping:
     """The GROUP BY, aggregates and HAVING of a SELECT.
 
-    They are written as a subquery called `alias`, whose columns the select list reads.
+    These clauses are written as a subquery called `alias`. The select list reads from that
+    subquery.
     """
 
     alias: str
@@ -154,7 +156,7 @@ class Block:
 
 @dataclass(frozen=True, slots=True)
 class UnionBlock:
-    """The union of `branches`, whose columns are cast to the types of `outputs`."""
+    """The union of `branches`. Each branch's columns are cast to the types in `outputs`."""
 
     branches: tuple[Query, ...]
     outputs: tuple[Output, ...]

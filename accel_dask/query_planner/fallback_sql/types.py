@@ -12,8 +12,7 @@ MAX_DIGITS: Final = 38
 _SMALL_DIGITS: Final = 18
 """The maximum DECIMAL precision that fits in DuckDB's 64-bit storage.
 
-If both factors of a multiplication are within this limit, DuckDB applies the limit to the product
-too.
+If two factors both fit in 64 bits, DuckDB also limits their product to this precision.
 """
 
 
@@ -95,7 +94,7 @@ def as_decimal(kind: SqlType) -> SqlType:
 
 
 def common(left: SqlType, right: SqlType) -> SqlType | None:
-    """Return the type to which CASE, COALESCE, UNION and comparisons convert both operands.
+    """Return the common type of two operands in a CASE, COALESCE, UNION or comparison.
 
     Return None if the operands have no unambiguous common type.
     """

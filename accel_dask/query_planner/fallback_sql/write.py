@@ -1,7 +1,8 @@
 """Writes a portable query as SQL. Each dialect in `dialects.py` is a subclass of `Writer`.
 
-Every level of the SQL has a fixed, simple form and uses generated names, so that the fallback
-engine never has to resolve an alias, a position, a star or a difference in letter case.
+Each query and subquery has a fixed, simple form and uses generated names. The fallback engine
+therefore never has to resolve an alias, a column position or `*`. Letter case does not matter
+either.
 """
 
 # ruff: noqa: S608 - SQL is built from typed, quoted values and internal names
@@ -81,7 +82,7 @@ class Writer:
         return quoted_text(value)
 
     def type_name(self, kind: SqlType, size: int) -> str:
-        """Return a type name wide enough for values of `kind` with `size` digits or bits."""
+        """Return the SQL type to use for `kind`. For a decimal, `size` is the number of digits."""
         if kind.kind is TypeKind.DECIMAL:
             return f"DECIMAL({max(size, kind.scale, 1)},{kind.scale})"
         return {
@@ -177,10 +178,10 @@ class Writer:
         return grouped_rows
 
     def single_group_clause(self, has_outputs: bool) -> str:
-        """Return a HAVING clause that forces a single result row, or '' if `has_outputs` is true.
+        """Return a HAVING clause that makes the query return one row, or '' if none is needed.
 
-        The clause is needed if a query aggregates, but has neither grouping keys nor aggregate
-        calls.
+        The clause is needed if an aggregate query has neither grouping keys nor aggregate calls.
+        `has_outputs` is false in that case.
         """
         return "" if has_outputs else " HAVING COUNT(*) >= 0"
 
@@ -286,7 +287,8 @@ class Writer:
     def number(self, node: Node, of: Node) -> str:
         """Return the SQL for `node`, which is an operand of the arithmetic expression `of`.
 
-        An integer is cast to a type that is wide enough to prevent the operation from overflowing.
+        An integer operand is cast to a wider type if necessary, so that the operation cannot
+        overflow.
         """
         text = self.expression(node)
         if of.type.kind is not TypeKind.INT:

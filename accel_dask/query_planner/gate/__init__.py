@@ -1,4 +1,4 @@
-"""The gate, which accepts one read-only statement and rejects all else.
+"""The gate, which accepts only a single read-only statement. Start reading at `parse`.
 
 Start reading at `parse`.
 """

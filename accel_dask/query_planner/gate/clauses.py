@@ -18,7 +18,7 @@ def check_pivot(pivot: exp.Pivot) -> None:
     """Check a PIVOT or UNPIVOT clause.
 
     Raises:
-        UnsupportedQuery: If its columns depend on the data, or it follows a join.
+        UnsupportedQuery: If the clause follows a join, or its columns depend on the data.
         TextLimit: If it produces too many columns.
     """
     source = pivot.parent
@@ -42,10 +42,10 @@ def check_pivot(pivot: exp.Pivot) -> None:
 
 
 def check_pivot_width(columns: int) -> None:
-    """Check the number of columns of a PIVOT or UNPIVOT.
+    """Check that a PIVOT or UNPIVOT does not produce too many columns.
 
     Raises:
-        TextLimit: If there are too many.
+        TextLimit: If `columns` exceeds the limit.
     """
     if columns > MAX_PIVOT_COLUMNS:
         raise TextLimit(

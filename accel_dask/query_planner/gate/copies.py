@@ -1,4 +1,4 @@
-"""Private copies of parsed statements, for callers that cannot share the cached syntax tree."""
+"""Copies parsed statements for callers that cannot share the cached syntax tree."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from accel_dask.query_planner.plan import FormFacts, ParsedQuery
 def copy_parsed(parsed: ParsedQuery) -> ParsedQuery:
     """Return a deep copy of `parsed`, with its own syntax nodes.
 
-    The caller must set the literals of the copy, because another thread may be changing the
-    original's literals. sqlglot's `copy` method is not used, because it follows each table's
-    reference to its CTE. It would never terminate for a recursive CTE.
+    Another thread may change the original's literals during the copy. The caller must therefore set
+    the copy's literals afterward. sqlglot's `copy` method is not used, because it would never
+    terminate for a recursive CTE.
     """
     nodes = list(parsed.tree.walk())
     copies = {id(node): type(node)() for node in nodes}

@@ -11,11 +11,11 @@ from accel_dask.errors import UnsupportedQuery
 from accel_dask.model.names import folded
 
 _CTE: Final = "cte"
-"""The key in a table node's `meta` dictionary under which the referenced CTE is stored."""
+"""The `meta` key that stores the CTE to which a table node refers."""
 
 
 def cte_of(table: exp.Table) -> exp.CTE | None:
-    """Return the CTE that `find_ctes` recorded for `table`, or None if it is a dataset."""
+    """Return the CTE that `table` refers to, or None for a dataset. Call `find_ctes` first."""
     found: exp.CTE | None = table.meta.get(_CTE)
     return found
 
@@ -63,7 +63,7 @@ def find_ctes(tree: exp.Expr) -> None:
             node.meta[_CTE] = visible[folded(node.name)]
             if cte_of(node) is None:
                 raise UnsupportedQuery(
-                    f"The recursive CTE {node.name} is referenced in its own first branch, "
-                    "before UNION. If you meant a table of the same name, rename the CTE."
+                    f"The recursive CTE {node.name} cannot refer to itself before its UNION. "
+                    "If you meant a table of the same name, rename the CTE."
                 )
         pending += [(child, visible) for child in node.iter_expressions() if child is not with_]

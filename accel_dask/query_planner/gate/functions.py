@@ -1,9 +1,9 @@
 """The allowlist of functions, and the keywords that may precede a parenthesis.
 
-The gate rejects every function that is not listed here. Three kinds are deliberately omitted. The
-first kind builds a result whose size depends on an argument, in memory that DuckDB does not track.
-The second kind has more than linear cost, for example because it applies a lambda to several
-elements at once. The third kind reads files, settings, the catalog or the running statement.
+The gate rejects every function that is not listed here. Three kinds of function are deliberately
+omitted. The first kind can allocate any amount of memory without DuckDB tracking it. The second
+kind takes more than linear time. The third kind reads files, settings, the catalog or the running
+statement.
 
 Some functions of the first kind are allowed with extra checks; see `SIZED`.
 """
@@ -116,7 +116,7 @@ SERIES: Final = frozenset(["generate_series", "range"])
 SIZED: Final = SERIES | {"format", "lpad", "printf", "rpad"}
 """The functions whose arguments determine the size of their result, such as `lpad` and `range`.
 
-They are not in `FUNCTIONS`, because each call must pass the checks in `sized_calls`.
+They are listed separately from `FUNCTIONS`, because `sized_calls` must check each call.
 """
 AGGREGATES: Final = frozenset(GROUPS["Aggregates"])
 """The names of the aggregate functions."""
@@ -127,7 +127,7 @@ REPEATABLE: Final = SIZED.union(
 CLOCK_WORDS: Final = frozenset(
     ["current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"]
 )
-"""The keywords that return the current date or time without parentheses.
+"""The date and time functions that are written without parentheses, such as `current_date`.
 
 If a column has the same name as the keyword, the column takes precedence.
 """
@@ -248,8 +248,8 @@ KEYWORDS_BEFORE_TEXT: Final = KEYWORDS_BEFORE_PARENTHESIS | frozenset(
 )
 """The keywords that may directly precede a string, as in `x LIKE 'a%'` and `DATE '2013-01-01'`.
 
-Other words are rejected there, because DuckDB could read them as a string prefix such as `E'...'`
-or as an unsupported type.
+The gate rejects any other word before a string. DuckDB could read such a word as an unsupported
+type, or as a string prefix like the E in `E'...'`.
 """
 
 _SYSTEM_VIEWS = """

@@ -1,7 +1,8 @@
 """Extends sqlglot's parser to record source positions and to normalize every query to a SELECT.
 
 `VALUES`, `PIVOT`, `UNPIVOT` and `SUMMARIZE` statements become `SELECT * FROM ...`, as they do in
-DuckDB. Such a SELECT exists only in the tree, so its star and FROM have no position in the text.
+DuckDB. The added `SELECT * FROM` exists only in the syntax tree and has no position in the SQL
+text.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ IS_PLUS: Final = "is_plus"
 LACKS_FROM: Final = "lacks_from"
 """The `meta` key that marks the table `t` in `SUMMARIZE t`.
 
-DuckDB accepts only a table name there. The planner replaces the name with a subquery over shards,
-so it must also insert FROM before the subquery.
+The planner replaces `t` with a subquery over shards. DuckDB requires FROM before a subquery there,
+so the planner must insert that keyword too.
 """
 
 _Node = TypeVar("_Node", bound=exp.Expr | None)
@@ -54,7 +55,8 @@ class Parser(LookaheadParser):
     def _parse_plus(self) -> exp.Expr:
         """Parse a unary plus and keep it in the syntax tree.
 
-        sqlglot would drop it. That would turn the constant in `ORDER BY +1` into a column position.
+        sqlglot would drop the plus sign. `ORDER BY +1` would then sort by the first column instead
+        of by a constant.
         """
         node: exp.Expr = self.expression(exp.Paren(this=self._parse_unary()))
         node.meta[IS_PLUS] = True

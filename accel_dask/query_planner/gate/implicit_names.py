@@ -1,10 +1,11 @@
-"""Preserves the names that DuckDB derives from SQL text when an expression is rewritten.
+"""Keeps automatic column and field names unchanged when an expression is rewritten.
 
-DuckDB derives a name for a select-list item without an alias, for a PIVOT aggregate without an
-alias, and for a `struct_pack` argument without a name. Such a name can become part of a value, for
-example in `to_json(t)`, UNPIVOT or SUMMARIZE. A rewrite that changes the expression must therefore
-make the name explicit. If the planner cannot predict the name, it skips the rewrite. If the rewrite
-is required, it rejects the query.
+DuckDB derives names from SQL text for unnamed select-list items, PIVOT aggregates and `struct_pack`
+arguments. Such a name can become part of a value, for example in `to_json(t)`, UNPIVOT or
+SUMMARIZE. A rewrite must therefore make the original name explicit.
+
+Sometimes the planner cannot predict the name. It then skips an optional rewrite, or rejects the
+query if the rewrite is required.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from accel_dask.query_planner.physical import SplicedText, numbered_marks
 from accel_dask.query_planner.plan import Edit, ParsedQuery
 
 UNNAMED_FIELD: Final = "struct_pack has an unnamed argument (use struct_pack(name := ...))"
-"""The reason that is reported when `struct_pack(x)`, without a field name, prevents a rewrite."""
+"""The reason to report when an unnamed `struct_pack` argument prevents a rewrite."""
 
 _UNNAMED_SUBQUERY: Final = "unnamed_subquery"
 _AROUND_RELATIONS: Final = (exp.From, exp.Join, exp.CTE, exp.Lateral, exp.Summarize)
@@ -56,9 +57,9 @@ def is_part_of_name(node: exp.Expr) -> bool:
 def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterator[Edit]:
     """Yield edits that keep the names of result columns unchanged when `edits` are applied.
 
-    DuckDB names a column without an alias after its expression, so editing the expression changes
-    the name. Each new edit adds `AS name` with the original name. If the planner cannot predict
-    that name, it uses the expression's SQL text.
+    If a column has no alias, DuckDB derives its name from its expression. Editing the expression
+    would change that name, so each new edit adds `AS original_name`. If the original name cannot be
+    predicted, the expression's SQL text is used as the alias.
 
     Raises:
         UnsupportedQuery: If the name cannot be predicted and the query may use it as a value.
@@ -116,7 +117,8 @@ def check_field_names(parsed: ParsedQuery, edits: Sequence[Edit]) -> None:
 def last_name(item: exp.Expr) -> exp.Expr | None:
     """Return the last identifier of a column reference, such as `x` in `t.s.x`.
 
-    DuckDB uses it as the name of the result column. Return None if `item` is another expression.
+    DuckDB uses this identifier to name the result column. Return None if `item` is not a column
+    reference.
     """
     while isinstance(item, exp.Paren) and IS_PLUS not in item.meta:
         item = item.this
@@ -149,7 +151,8 @@ def _is_named_by_text(item: exp.Expr) -> bool:
 def _may_use_names(owner: exp.Expr) -> bool:
     """Return whether the column names of a SELECT or PIVOT may affect the result's values.
 
-    For example, `to_json(t)` puts the names into its value, and UNION BY NAME matches on them.
+    For example, `to_json(t)` includes the names in its JSON, and UNION BY NAME uses them to match
+    columns.
     """
     node = owner
     while isinstance(parent := node.parent, exp.Subquery | exp.SetOperation | exp.Table):

@@ -77,7 +77,7 @@ _SHARD_DATABASE: Final = re.compile(r"s_[0-9a-f]{32}")
 _JOINED: Final = frozenset(["<<", ">>", "!~", "!~*", "!~~", "!~~*"])
 """The operators that sqlglot's tokenizer splits into two tokens.
 
-They must be written without a space between the two tokens, because DuckDB reads them as one.
+DuckDB reads each of them as a single token, so no space may be inserted in the middle.
 """
 _ENDS: Final = frozenset(")]}?$")
 """The symbols that end an expression. A string literal must not directly follow them."""
@@ -87,7 +87,7 @@ _KEYWORDS_BEHIND: Final = {
     "sample": ("using",),
     **dict.fromkeys(["bernoulli", "reservoir", "system"], ("sample", "tablesample")),
 }
-"""The words that are keywords only after certain other words, mapped to those other words.
+"""Maps each context-dependent keyword to the words that must come before it.
 
 For example, `sample` is a keyword in `USING SAMPLE (10)`. Elsewhere, `sample(10)` is a function
 call.
@@ -99,10 +99,9 @@ _NESTING: Final = frozenset([*"()[]{}", "case", "end", *_UNARY])
 
 
 def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
-    """Tokenize `sql`, and return (sqlglot's tokens, the lexemes, a list of indexes).
+    """Tokenize `sql`, and return (sqlglot's tokens, lexemes, index of each token's first lexeme).
 
-    A token may consist of several lexemes, as `GROUP BY` does. The third element gives the index of
-    each token's first lexeme.
+    A token can consist of several lexemes. For example, `GROUP BY` is one token and two lexemes.
 
     Raises:
         TextLimit: If the text is too long, too deeply nested, or has too long a run of operators.
@@ -156,7 +155,8 @@ def _check_after_number(sql: str, number: Lexeme, following: Lexeme) -> None:
 def _check_is_name(token: Token) -> None:
     """Reject a non-ASCII name that sqlglot mistakes for a keyword.
 
-    For example, sqlglot converts `aſc` to uppercase and reads it as ASC, but DuckDB reads a name.
+    For example, `aſc` becomes ASC when sqlglot converts it to uppercase. DuckDB treats `aſc` as an
+    ordinary name.
     """
     if token.token_type is not TokenType.VAR:
         raise UnsupportedQuery(
@@ -235,9 +235,9 @@ def _check_nesting(lexemes: list[Lexeme]) -> None:
 def check_calls(lexemes: list[Lexeme], declared: frozenset[int]) -> None:
     """Check that the SQL text calls only allowed functions.
 
-    A word before a parenthesis must be an allowed function, a type or a keyword. The lexemes at the
-    indexes in `declared` are exempt. They are table aliases with a column list, or calls that were
-    checked separately.
+    A word before a parenthesis must be an allowed function, a type or a keyword. `declared` lists
+    the indexes of lexemes to skip, such as the table alias in `AS a(x, y)` and calls that were
+    already checked.
 
     Raises:
         UnsupportedQuery: If a function is not allowed, or a name is reserved by DuckDB.

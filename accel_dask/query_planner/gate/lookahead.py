@@ -1,8 +1,8 @@
-"""Speeds up sqlglot's parser by skipping the grammar rules that the next token excludes.
+"""Speeds up sqlglot's parser by skipping grammar rules that cannot match the next token.
 
-sqlglot calls a dozen nested methods for every operand, one for each level of operator precedence,
-and tries many alternatives at the innermost level. Most operands are not followed by an operator.
-The shortcuts in this module do not change the syntax tree.
+For every operand, sqlglot calls a dozen nested methods, one for each level of operator precedence.
+It then tries many alternatives at the innermost level. Most of this work is wasted, because most
+operands are not followed by an operator. The shortcuts in this module produce the same syntax tree.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ ENDS_OF_EXPRESSION: Final = _ENDS_OF_ITEM | {
 }  # fmt: skip
 """Common tokens that cannot continue an expression."""
 ENDS_OF_OPERAND: Final = ENDS_OF_EXPRESSION | {_T.AND, _T.EQ, _T.GTE, _T.IN, _T.LTE, _T.NEQ, _T.OR}
-"""Common tokens that cannot continue an operand of a comparison. `<` and `>` may begin a shift."""
+"""Common tokens that mark the end of an operand in a comparison.
+
+`<` and `>` are omitted, because they could be the start of `<<` or `>>`.
+"""
 _NEVER_QUERIES: Final = frozenset([_T.IDENTIFIER, _T.NUMBER, _T.STRING, _T.VAR])
 _OPENING, _NAME = _T.L_PAREN, _T.VAR
 
@@ -29,13 +32,13 @@ class LookaheadParser(DuckDBParser):
     """DuckDB's parser with shortcuts for simple operands."""
 
     _ahead: tuple[int, exp.Expr | None] | None = None
-    """The operand that `_sole_operand` has put back, as (index of the next token, node)."""
+    """The operand that `_sole_operand` saved for reuse, as (index of the next token, node)."""
 
     def _sole_operand(self, ends: frozenset[TokenType]) -> exp.Expr | None:
-        """Parse an operand, and return it if one of `ends` follows.
+        """Parse an operand, and return it if the next token is in `ends`.
 
-        Otherwise put the operand back and return None. The caller must then descend to
-        `_parse_unary`, which takes the operand without parsing it again.
+        Otherwise save the operand, rewind the parser and return None. The caller must then use the
+        normal grammar rules, and `_parse_unary` will reuse the saved operand.
         """
         first = self._index
         node = self._parse_unary()

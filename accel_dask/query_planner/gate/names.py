@@ -1,7 +1,7 @@
 """Derives the name that DuckDB gives to a select-list item without an alias.
 
-The name is the expression as DuckDB would print it. It must be preserved when the expression is
-rewritten over partial results. Only simple expressions and subqueries are supported.
+The name is the expression as DuckDB would print it. The planner needs this name to preserve it when
+a query is split across executors. Only simple expressions and subqueries are supported.
 """
 
 from __future__ import annotations
@@ -60,10 +60,10 @@ xmlelement xmlexists xmlforest xmlnamespaces xmlparse xmlpi xmlroot xmlserialize
 years yes zone
 """
 KEYWORDS: Final = frozenset(_KEYWORD_LIST.split())
-"""DuckDB's keywords, which it quotes when it prints them as names."""
+"""DuckDB's keywords. DuckDB puts quotes around a name that is one of these words."""
 
 _SHOWN: Final = {"coalesce": "COALESCE", "grouping": "GROUPING", "ifnull": "COALESCE", "try": "TRY"}
-"""The functions whose printed name in DuckDB differs from the name written in the query."""
+"""The functions that DuckDB prints under another name, such as `ifnull` as `COALESCE`."""
 _CALLED_OTHERWISE: Final = frozenset(["date", "position", "unnest"])
 """The functions for which `derived_name` cannot predict the name of the result column.
 
@@ -169,7 +169,7 @@ class _Reader:
         self._tokens = tokens
         self._at = 0
         self._parts: dict[tuple[str, str], list[str]] = {}
-        """The operands of each AND or OR parsed so far, by (operator, printed expression)."""
+        """Maps (operator, printed expression) to the operands, for each AND or OR parsed so far."""
 
     @property
     def is_done(self) -> bool:
@@ -449,7 +449,7 @@ class _Reader:
         return self._tokens[self._at][1] if self._at < len(self._tokens) else ""
 
     def _skip(self, word: str) -> bool:
-        """Consume `word` if it is the next token, and return whether it was."""
+        """Consume the next token if it is `word`. Return whether a token was consumed."""
         is_next = self._next().lower() == word
         self._at += is_next
         return is_next

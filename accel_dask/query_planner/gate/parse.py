@@ -132,7 +132,7 @@ _SESSION_CALLS: Final = frozenset(
 
 
 class _Names:
-    """Locates names in the SQL text, given the start and end offsets of its lexemes."""
+    """Finds the positions of names in the SQL text, using the offsets of the lexemes."""
 
     def __init__(self, lexemes: list[Lexeme], offsets: list[int], ends: list[int]) -> None:
         self._lexemes, self._offsets, self._ends = lexemes, offsets, ends
@@ -186,7 +186,7 @@ class _Names:
 
 
 def session_value(word: str, tenant: str) -> str:
-    """Return the SQL for the value of `current_user` or a similar function in a tenant's session.
+    """Return SQL for the value of a session function, such as `current_user`, for `tenant`.
 
     The value is wrapped in a cast, because GROUP BY and ORDER BY reject a plain literal.
     """

@@ -1,4 +1,4 @@
-"""Reuses one parse for all statements that differ only in the values of their conditions.
+"""Avoids parsing a statement again when only the values in its conditions have changed.
 
 A *place* is a literal or an IN list in a WHERE or ON condition. Neither the parser nor the gate
 examines the value of a place. New values can therefore be substituted without parsing the statement
@@ -67,7 +67,7 @@ def fits(parsed: ParsedQuery, form: Form) -> bool:
 
 
 def values_of(parsed: ParsedQuery, form: Form) -> list[str]:
-    """Return the literals to substitute into `parsed`, taken from the statement `form`.
+    """Return the literals of `form` that must be substituted into `parsed`.
 
     Each literal is returned as SQL text. `fits(parsed, form)` must be true.
     """
@@ -81,7 +81,7 @@ def values_of(parsed: ParsedQuery, form: Form) -> list[str]:
 
 
 def with_values(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
-    """Return `parsed` with its substitutable literals replaced by `values`, given as SQL text.
+    """Return `parsed` with `values` substituted for its literals. Each value is SQL text.
 
     The syntax tree is modified in place, so the result and `parsed` share it. The caller must
     ensure that only one statement uses the tree at a time.
@@ -141,9 +141,10 @@ def _relocated(parsed: ParsedQuery, values: Sequence[str]) -> ParsedQuery:
 def _place(parsed: ParsedQuery, form: Form, number: int, first: exp.Literal) -> ValuePlace | None:
     """Locate the literal `form.literals[number]` in the SQL text and syntax tree of `parsed`.
 
-    `first` is the literal's node, or the first element's node for an IN list. `form` comes from
-    regular expressions, which may read the literal differently from the parser. Return None in that
-    case.
+    `first` is the literal's node. For an IN list, it is the node of the first element.
+
+    Return None if `form` and the parser disagree about the literal. This can happen because `form`
+    is built with regular expressions.
     """
     written = form.literals[number]
     node: exp.Literal | exp.In = first
@@ -163,7 +164,7 @@ def _place(parsed: ParsedQuery, form: Form, number: int, first: exp.Literal) -> 
 
 
 def _token_span(parsed: ParsedQuery, offset: int) -> tuple[int, int] | None:
-    """Find the token that starts at `offset` in the statement as the client sent it.
+    """Find the token that starts at `offset` in the client's original SQL text.
 
     Return the token's start and end offsets in `parsed.text`, which has no comments. Return None if
     no token starts at `offset`.
@@ -184,9 +185,9 @@ def _single_spaced(items: str) -> str:
 
 
 def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
-    """Return the literals of all conditions by their offset in the statement.
+    """Return the literals in the statement's conditions, keyed by their offset.
 
-    The literals of `parsed.places` are left out, because they may have been replaced.
+    Literals that are already in `parsed.places` are omitted, because they may have been replaced.
     """
     placed = {id(place.node) for place in parsed.places}
     literals = [
@@ -201,9 +202,9 @@ def _value_nodes(parsed: ParsedQuery) -> dict[int, exp.Literal]:
 def is_value(literal: exp.Expr) -> bool:
     """Return whether the value of `literal` can be changed without parsing the statement again.
 
-    This is true for an operand in a condition. It is false inside a function call or a similar
-    construct, where the value could affect parsing or validation. The exception is a date or
-    timestamp inside a time function such as `date_trunc`, which still counts as a value.
+    Return True for an operand in a condition. Return False inside a function call or a similar
+    construct, where the value could affect parsing or validation. As an exception, return True for
+    a date or timestamp in a time function such as `date_trunc`.
     """
     node: exp.Expr = literal
     cast = literal.parent

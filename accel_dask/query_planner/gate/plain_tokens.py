@@ -1,8 +1,8 @@
 """Tokenizes plain SQL with one regular expression, several times faster than sqlglot does.
 
-SQL is plain if it has only ASCII words, decimal numbers, common operators, and strings and quoted
-names without backslashes or line breaks. The tokens are identical to those of sqlglot's tokenizer,
-which remains responsible for all other text, such as comments.
+Plain SQL consists of ASCII words, decimal numbers, common operators, strings and quoted names. The
+strings and names must not contain backslashes or line breaks. This module produces the same tokens
+as sqlglot. SQL with anything else, such as a comment, is left to sqlglot's tokenizer.
 """
 
 from __future__ import annotations
@@ -34,8 +34,10 @@ _PIECE: Final = re.compile(
       | (.++|\Z))""",
     re.VERBOSE | re.ASCII | re.DOTALL,
 )
-"""Matches the whitespace before a token, and the token in one of three groups: a word, a symbol or
-phrase, or a literal or quoted name. The last group takes the rest of a text that is not plain.
+"""Matches one token and the whitespace before it.
+
+The token is in one of three groups: (1) a word, (2) a symbol or phrase, or (3) a literal or quoted
+name. If the SQL is not plain, the last group matches all of the remaining text.
 """
 _QUOTED: Final = {'"': TokenType.IDENTIFIER, "'": TokenType.STRING}
 

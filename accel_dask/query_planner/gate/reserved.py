@@ -26,7 +26,7 @@ _NO_BARE_ALIASES: Final = """
     within without year years
 """
 _NEED_AS: Final = _NO_NAMES | frozenset(_NO_BARE_ALIASES.split())
-"""Words that cannot be a column alias unless AS precedes them."""
+"""Words that can be a column alias only after AS."""
 _NAMED: Final = (exp.Alias, exp.Column, exp.Join, exp.Table, exp.TableAlias)
 
 

@@ -1,8 +1,9 @@
-"""Computes a statement's shape: its SQL text without values, used to group similar queries.
+"""Computes a statement's shape, the SQL text with dummy values. Similar queries share a shape.
 
 A shape is still valid SQL. It keeps date parts, format strings and ORDER BY positions, because they
-determine whether a rollup can be used. For the same reason, it preserves whether a timestamp is the
-start of a minute, hour, day, month, quarter or year.
+determine whether a rollup can be used. For the same reason, a timestamp at the start of a month
+gets a dummy value at the start of a month. This also applies to minutes, hours, days, quarters and
+years.
 """
 
 from __future__ import annotations
@@ -71,8 +72,8 @@ def shape_of(sql: str) -> str | None:
 def _placeholder_string(text: str) -> str:
     """Return a fixed string literal that stands in for the string `text`.
 
-    If `text` is a date or timestamp at the start of a calendar unit, so is its replacement. For
-    example, '2024-05-01' becomes '2000-02-01', which is also the start of a month.
+    The replacement keeps the alignment of a date or timestamp. For example, '2024-05-01' is the
+    start of a month, and so is its replacement, '2000-02-01'.
     """
     if not _TIME.fullmatch(text):
         return "''"

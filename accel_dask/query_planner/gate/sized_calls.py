@@ -1,6 +1,6 @@
 """Checks calls whose result size depends on an argument, such as `lpad(x, 10, '0')`.
 
-The maximum size must be evident from the SQL text. The length of a series (`range` or
+The SQL text alone must determine the maximum size. The length of a series (`range` or
 `generate_series`) is checked later against the tenant's limits; see `series`.
 """
 
@@ -22,13 +22,13 @@ For a format string, the limit applies to the sum of all widths and precisions.
 MAX_LAMBDA_SIZE: Final = 50
 """The maximum number of names, values and operators in a lambda."""
 MAX_LIST: Final = 1000
-"""The maximum length of a list, such as `range(10)`, if the list is built once per row."""
+"""The maximum length of a list that is built for every row, such as `range(10)`."""
 
 _FIELDS: Final = {
     "format": re.compile(r"\{\{|\{((?:t\}|[^}])*)"),
     "printf": re.compile(r"%%|%([^A-Za-z%]*)"),
 }
-"""For each formatting function, a regular expression that finds widths in a format string.
+"""Maps each formatting function to a regular expression for the widths in its format string.
 
 The expression captures the width part of each format field. It also matches the escapes `{{` and
 `%%`, so that they are skipped. In `format`, the character after `t` is a thousands separator, so
@@ -96,8 +96,8 @@ def _check_series(call: exp.Anonymous) -> None:
         isinstance(part, _VARYING) or called(part) in _VARYING_CALLS for part in parts
     ):
         raise UnsupportedQuery(
-            "range() and generate_series() cannot be used inside a lambda, and their bounds "
-            "may use only constants, parameters, current_date and now(). If the bounds depend "
+            "range() and generate_series() cannot be used inside a lambda. Their bounds "
+            "can use only constants, parameters, current_date and now(). If the bounds depend "
             "on the data, generate a series that is long enough and filter it: WHERE d BETWEEN "
             "(SELECT min(day) FROM t) AND (SELECT max(day) FROM t)."
         )
@@ -125,7 +125,7 @@ def check_lambda(node: exp.Lambda) -> None:
     """Check that a lambda cannot use an unbounded amount of memory.
 
     If a lambda refers to a column, DuckDB copies the column's value once per list element. Such a
-    lambda is therefore allowed only if the maximum length of the list is evident from the SQL text.
+    lambda is therefore allowed only if the SQL text shows that the list is short.
 
     Raises:
         UnsupportedQuery: If the size of the result is unbounded.
@@ -141,9 +141,9 @@ def check_lambda(node: exp.Lambda) -> None:
         node.find(exp.Column) and not _is_short_list(call.this)
     ):
         raise UnsupportedQuery(
-            "A lambda may refer to table columns only if it is applied to a list literal such "
-            "as [a, b] or to a series. Otherwise, it may use only its parameters and "
-            "constants. Unnest the list instead: FROM t, unnest(t.items) AS u(item)."
+            "A lambda can refer to table columns only if its list is a series or a literal such "
+            "as [a, b]. Use only the lambda's parameters and constants, or unnest the list "
+            "instead: FROM t, unnest(t.items) AS u(item)."
         )
     size = sum(1 for _ in node.walk())
     if size > MAX_LAMBDA_SIZE:

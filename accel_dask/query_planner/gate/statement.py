@@ -23,7 +23,7 @@ from accel_dask.query_planner.gate.sized_calls import check_lambda, check_sized_
 
 MAX_IN_LIST: Final = 10_000
 MAX_TREE_DEPTH: Final = 600
-"""The maximum depth of the syntax tree, which is below DuckDB's own expression depth limit."""
+"""The maximum depth of the syntax tree. It is lower than DuckDB's limit on expression depth."""
 
 _DIALECT = DuckDB()
 
@@ -54,7 +54,7 @@ def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Sta
     """Parse the single query in `sql`.
 
     Raises:
-        InvalidQuery: If the text is empty or has a syntax error, whose position is reported.
+        InvalidQuery: If the text is empty or has a syntax error.
         ReadOnly: If the statement would modify data or settings.
         UnsupportedQuery: If there are several statements, or the statement is not a query.
         TextLimit: If the statement is nested too deeply to parse.
@@ -101,7 +101,7 @@ _STRUCTURE: Final = frozenset([
     "all", "and", "as", "by", "distinct", "from", "group", "having", "in", "is", "join", "limit",
     "not", "null", "on", "or", "order", "select", "union", "using", "where", "with",
 ])  # fmt: skip
-"""Common keywords. A syntax error at one of these words does not suggest quoting it."""
+"""Common keywords. Syntax errors never advise the user to quote these words."""
 
 
 def _check_nested_with(lexemes: list[Lexeme]) -> None:
@@ -122,7 +122,7 @@ def _check_nested_with(lexemes: list[Lexeme]) -> None:
 
 
 def _check_commas(sql: str, lexemes: list[Lexeme]) -> None:
-    """Reject a missing item before a comma, which sqlglot accepts but DuckDB does not."""
+    """Reject a list such as `a, , b`, which sqlglot accepts but DuckDB does not."""
     last = before = ""
     for lexeme in lexemes:
         text = lexeme.text
@@ -212,7 +212,7 @@ _ALLOWED_BASES: Final = (
     exp.JSONPathPart,
 )
 _UNCONDITIONAL: Final = _ALLOWED & {exp.Alias, exp.Column, exp.Literal, exp.Ordered, exp.Paren}
-"""The most frequent of the nodes that are allowed whatever their arguments are."""
+"""Common node types that are allowed without a check of their arguments."""
 REFUSED: Final = {
     exp.Comprehension: "a list comprehension",
     exp.HistoricalData: "AT (time travel)",
@@ -227,7 +227,7 @@ _INSTEAD: Final[dict[type[exp.Expr], str]] = {
     exp.HistoricalData: "End the statement with AS OF dataset@epoch instead.",
     exp.PositionalColumn: "Use the column's name.",
 }
-"""The advice that the error message gives for some of the unsupported constructs."""
+"""Maps some unsupported constructs to the advice in their error messages."""
 TYPE_NAMES: Final = """
     ARRAY BIGINT BIT BLOB BOOLEAN BPCHAR CHAR DATE DATETIME DECIMAL DOUBLE ENUM FLOAT INT INT128
     INTERVAL JSON LIST MAP NCHAR NULL NVARCHAR SMALLINT STRUCT TEXT TIME TIMESTAMP TIMESTAMPLTZ
@@ -261,7 +261,7 @@ _REFUSED_TABLE_ARGS: Final = (
 
 
 def position_of(element: exp.Expr) -> int | None:
-    """Return the position that a GROUP BY or ORDER BY element denotes, or None for an expression.
+    """Return the column position in a GROUP BY or ORDER BY element, or None for an expression.
 
     DuckDB treats `-(-1)` as position 1, but `+1` as an expression.
     """
@@ -274,7 +274,7 @@ def position_of(element: exp.Expr) -> int | None:
 
 
 def check_tree(nodes: Sequence[exp.Expr], lexemes: list[Lexeme], quota: Quota) -> tuple[int, int]:
-    """Check all `nodes` of a tree, and return its numbers of joins and set operations.
+    """Check all `nodes` of a syntax tree, and return (number of joins, number of set operations).
 
     Raises:
         InvalidQuery: If a name is a keyword in DuckDB.
@@ -311,7 +311,7 @@ def check_tree(nodes: Sequence[exp.Expr], lexemes: list[Lexeme], quota: Quota) -
 
 
 def check_complexity(joins: int, set_operations: int, quota: Quota) -> None:
-    """Check a statement's numbers of joins and set operations against the tenant's quota.
+    """Check that a statement has no more joins or set operations than the tenant's quota allows.
 
     Raises:
         TextLimit: If either number exceeds its limit.

@@ -28,8 +28,8 @@ _CALLED: Final = frozenset([
 ])  # fmt: skip
 """The keywords that are treated as names unless a parenthesis follows.
 
-An example is `current_user`. The `session` pass later replaces it with its value, unless a column
-has that name.
+An example is `current_user`. Unless a column has that name, the `session` pass later replaces the
+word with the session's value.
 """
 _NESTED_TYPES: Final = frozenset([_T.LIST, _T.STRUCT])
 _BEFORE_TYPES: Final = frozenset([_T.ALIAS, _T.DCOLON])
@@ -43,7 +43,7 @@ _BEFORE_OPERANDS: Final = frozenset([
 _BEGIN_FRAMES: Final = frozenset([_T.BETWEEN, _T.INTERVAL, _T.L_PAREN, _T.NUMBER, _T.VAR])
 
 _Rule = Callable[[TokenType | None, TokenType | None], bool]
-"""A function that decides from the previous and next token whether a word is a name."""
+"""A function that decides whether a word is a name, given the tokens before and after it."""
 
 _RULES: Final[dict[TokenType, _Rule]] = {
     **dict.fromkeys(_NEVER_KEYWORDS, lambda before, after: True),  # noqa: ARG005
@@ -70,7 +70,7 @@ _RULES: Final[dict[TokenType, _Rule]] = {
 
 
 def mark_names(tokens: list[Token]) -> None:
-    """Change the tokens that DuckDB reads as names into identifiers, in place."""
+    """Mark a token as an identifier if DuckDB reads it as a name. `tokens` is modified in place."""
     last = len(tokens) - 1
     for index, token in enumerate(tokens):
         rule = _RULES.get(token.token_type)

@@ -21,8 +21,8 @@ from accel_dask.sql_text.cache import BoundedCache, CacheBudget
 _Parse = Callable[[str], tuple[Value, Value] | None]
 """A function that parses a minimum or maximum from shard statistics.
 
-It returns a range (low, high) that contains the value, or None if the string is not understood. The
-two ends differ only if the value cannot be represented exactly.
+The function returns a range (low, high) that contains the value, or None if parsing fails. `low`
+equals `high` unless the value cannot be represented exactly.
 """
 
 _MAX_DATASETS: Final = 256
@@ -41,13 +41,13 @@ class _Entry(NamedTuple):
 class BoundsCache:
     """Caches column bounds for one epoch per dataset.
 
-    This class is thread-safe, because a race only causes bounds to be parsed twice.
+    This class is thread-safe without a lock. At worst, two threads parse the same bounds.
     """
 
     def __init__(self, capacity: int = _MAX_DATASETS) -> None:
         self._entries: BoundedCache[DatasetId, _Entry] = BoundedCache(CacheBudget(capacity))
         self._last: tuple[DatasetRoute, _Entry] | None = None
-        """The most recently used route and its entry. One query looks it up dozens of times."""
+        """The most recently used route and its cache entry. Each query needs them many times."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -100,7 +100,7 @@ _ALL_NULL: Final = Bounds((HIGHEST,), (LOWEST,), (NULL,))
 
 
 class NullRow(NamedTuple):
-    """A pseudo-shard with one row of NULLs, like the padding that an outer join adds."""
+    """A pseudo-shard with one row of NULLs, such as an outer join produces when no row matches."""
 
     table: int
 
@@ -236,8 +236,7 @@ _UNIT_MICROSECONDS: Final = {
 
 
 def truncated(at: int, unit: str) -> int:
-    """Truncate an instant to the start of its second, minute, hour, day, week, month, quarter or
-    year.
+    """Truncate the instant `at` to the start of a `unit`, such as "hour" or "month".
 
     Raises:
         ValueError, OverflowError: If the instant is outside the years 1 to 9999.
@@ -263,8 +262,8 @@ _CYCLES: Final = {"quarter": (1, 4), "month": (1, 12), "day": (1, 31)}
 def _cyclic(part: str, lower: Bound, upper: Bound) -> tuple[Bound, Bound]:
     """Return the minimum and maximum of a date part for the dates from `lower` to `upper`.
 
-    `part` is "quarter", "month" or "day". If the dates span several years, the month can have any
-    value, so the result is 1 to 12. The quarter and the day are treated likewise.
+    `part` is "quarter", "month" or "day". If the part wraps around between the two dates, return
+    its full range. For example, the months from December to January give (1, 12).
     """
     if not isinstance(lower, int) or not isinstance(upper, int):
         return _CYCLES[part]

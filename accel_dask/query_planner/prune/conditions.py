@@ -1,6 +1,6 @@
 """Converts a query's conditions into column predicates for shard pruning.
 
-Any expression that is not recognized with certainty becomes UNKNOWN. This module performs no I/O.
+An expression becomes UNKNOWN unless its meaning is certain. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from accel_dask.query_planner.prune.predicates import (
 Resolve = Callable[[exp.Column], Operand | None]
 """A function that traces a column reference to the table columns that supply its values.
 
-It returns None if they cannot be determined.
+The function returns None if those columns cannot be determined.
 """
 
 OPERATORS: Final[dict[type[exp.Expr], str]] = {
@@ -111,7 +111,10 @@ def _comparison(node: exp.Expr, resolve: Resolve) -> Predicate:
 
 
 def _constants_compared(operator: str, left: Constant, right: Constant) -> Predicate:
-    """Evaluate a comparison such as `1 = 0`, which tools send to discover a table's columns."""
+    """Evaluate a comparison of two constants, such as `1 = 0`.
+
+    Tools send such a condition to get a table's columns without any rows.
+    """
     if left.kind != "integer" or right.kind != "integer" or operator not in {"=", "<>"}:
         return UNKNOWN
     return Known(TRUE if (left.value == right.value) is (operator == "=") else FALSE)
@@ -251,7 +254,7 @@ _WITH_CALENDAR: Final = frozenset(["date", "truncated", "timestamp"])
 
 
 def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
-    """Return `node` as a column or a function of a column, or None if it is neither."""
+    """Return the `Operand` for a column or a function of a column, or None for anything else."""
     if isinstance(node, exp.Paren):
         return operand_of(node.this, resolve)
     if isinstance(node, exp.Column):
@@ -267,7 +270,7 @@ def operand_of(node: exp.Expr, resolve: Resolve) -> Operand | None:
 
 
 def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
-    """Decompose a date function such as `year(d)` into (function, result type category, argument).
+    """Split a date function call such as `year(d)` into (function, kind of result, argument).
 
     Return None if shard pruning does not support the function.
     """
@@ -296,7 +299,7 @@ def _step_of(node: exp.Expr) -> tuple[Step, str, exp.Expr] | None:
 
 
 def _word(node: object) -> str:
-    """Return the lowercase name of a unit that is written as a keyword or a string."""
+    """Return the lowercase name of a time unit, which can be written as `DAY` or `'day'`."""
     if isinstance(node, exp.Var | exp.Literal) and isinstance(node.this, str):
         return folded(node.this)
     return ""

@@ -1,6 +1,6 @@
 """Evaluates a query's constants as DuckDB does, so that they can be compared with shard bounds.
 
-Any expression that is not recognized with certainty yields None. This module performs no I/O.
+An expression evaluates to None unless its value is certain. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ def instant(text: str) -> int | None:
 def _zoned_instant(text: str) -> int | None:
     """Convert the text of a TIMESTAMP WITH TIME ZONE to microseconds since 1970, or return None.
 
-    A text without an offset is in UTC, which is the time zone of all executors.
+    If `text` has no offset, it is read as UTC. All executors run in UTC.
     """
     match = _OFFSET.fullmatch(text)
     at = instant(match[1] if match else text)
@@ -305,7 +305,7 @@ def least_length(interval: exp.Interval) -> int | None:
 
 
 def _months_later(at: int, months: int) -> int:
-    """Add `months` to an instant, clamping the day to the end of the month."""
+    """Add `months` to the instant `at`. If that day does not exist, use the month's last day."""
     day = calendar_day(at)
     year, month = divmod(day.year * 12 + day.month - 1 + months, 12)
     last = calendar.monthrange(year, month + 1)[1]
@@ -318,7 +318,7 @@ def ranges_for(kind: str, scale: int, constants: Sequence[Constant]) -> list[Ran
 
     `kind` and `scale` describe the column's type; see `kind_of`. Each range is normally a single
     value. It is wider if DuckDB may round the constant or shift it by a time zone. Return None if
-    it is uncertain how DuckDB compares the column with these constants.
+    DuckDB's rules for this comparison are not known.
     """
     if not constants:
         return []

@@ -17,7 +17,7 @@ from accel_dask.query_planner.prune.predicates import TRUE, Predicate, operands
 
 @dataclass(eq=False, slots=True)
 class TableInstance:
-    """One use of a dataset in a query. If a CTE is referenced twice, its tables are used twice."""
+    """One use of a dataset in a query. Each reference to a CTE counts as a separate use."""
 
     number: int
     node: exp.Table
@@ -50,7 +50,7 @@ def table_instances(
 
 
 def filtered_by(condition: Filter, predicate: Predicate) -> Iterator[int]:
-    """Yield the index of each table reference that `condition` may be used to prune.
+    """Yield the index of each table reference whose shards can be pruned with `condition`.
 
     `predicate` is the result of converting `condition` with `predicate_of`.
     """

@@ -1,4 +1,4 @@
-"""Finds the shards that must stay in memory because they may match a dataset's `pin_where`."""
+"""Finds the pinned shards, which stay in memory because they might match `pin_where`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ def pin_condition(dataset: Dataset, columns: Sequence[Column]) -> exp.Expr:
     """Parse the dataset's `pin_where`. `columns` is empty if the columns are not known yet.
 
     Raises:
-        ConfigError: If it is not a condition on the dataset's columns and constants.
+        ConfigError: If `pin_where` is invalid, or uses anything but the dataset's columns and
+            constants.
     """
     text, subject = dataset.pin_where or "false", f"Dataset {dataset.dataset_id}: pin_where"
     example = "Use a condition such as day >= '2025-01-01', or true to pin all shards."
@@ -34,7 +35,7 @@ def pin_condition(dataset: Dataset, columns: Sequence[Column]) -> exp.Expr:
         raise ConfigError(f"{subject} is not a valid condition: {text!r}. {example}") from error
     if (part := unstable_part(text)) is not None:
         raise ConfigError(
-            f"{subject} contains {part}, but may use only columns and constants. {example}"
+            f"{subject} contains {part}, but only columns and constants are allowed. {example}"
         )
     names = [column.name for column in columns]
     for named in condition.find_all(exp.Column):
@@ -49,7 +50,7 @@ def pin_condition(dataset: Dataset, columns: Sequence[Column]) -> exp.Expr:
 def pinned_shards(
     dataset: Dataset, columns: tuple[Column, ...], shards: Sequence[ShardSummary]
 ) -> frozenset[ShardId]:
-    """Return the `shards` that may contain a row that satisfies `pin_where`.
+    """Return the `shards` in which some row might satisfy `pin_where`.
 
     Raises:
         ConfigError: See `pin_condition`.

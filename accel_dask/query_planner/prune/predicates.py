@@ -1,8 +1,8 @@
 """Predicates on one table's columns, evaluated against the bounds of its shards.
 
-For each shard, a predicate yields the truth values (TRUE, FALSE, NULL) that it may have for the
-shard's rows. A value is included unless it is provably impossible. If TRUE is not included, the
-shard has no matching row. This module performs no I/O.
+For each shard, a predicate reports which truth values are possible: TRUE, FALSE or NULL. A value
+counts as possible unless the bounds rule it out. If TRUE is ruled out, the shard has no matching
+row. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ ANY: Final = TRUE | FALSE | NULL
 
 
 class Extreme:
-    """A sentinel that compares lower than all other values (`LOWEST`) or higher (`HIGHEST`)."""
+    """A sentinel bound. `LOWEST` is less than any other value, and `HIGHEST` is greater."""
 
     __slots__ = ("_is_highest",)
 
@@ -87,7 +87,7 @@ class Range(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """A predicate whose possible truth values do not depend on the row."""
+    """A predicate that has the same possible truth values in every shard."""
 
     truth: int
 
@@ -161,7 +161,7 @@ class Membership:
 class Prefix:
     """The predicate `operand LIKE 'prefix%'`.
 
-    If `is_plain_prefix` is false, the pattern has further conditions after the prefix.
+    `is_plain_prefix` is false if the pattern continues after the prefix, as in `'abc%z'`.
     """
 
     operand: Operand

@@ -66,10 +66,11 @@ def _index_of(route: DatasetRoute, only: ShardRef) -> int:
 def _fencing_shard(route: DatasetRoute) -> tuple[int, ...]:
     """Return the index of one shard to read even though pruning has ruled out all shards.
 
-    The gateway may have pruned with the statistics of an outdated epoch, so an empty result could
-    be wrong. Reading one shard reveals an outdated epoch, because executors reject requests for a
-    retired epoch. The shard with the most replicas is chosen. In a tie, the smallest shard is
-    chosen.
+    The gateway's statistics could be from an outdated epoch, and an empty result could then be
+    wrong. Reading one shard detects this case, because executors reject requests for a retired
+    epoch.
+
+    Prefer the shard with the most replicas, and then the smallest shard.
     """
     holders = Counter(
         attachment.shard_id

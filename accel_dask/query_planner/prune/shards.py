@@ -1,7 +1,7 @@
 """Determines which shards may contain a row that affects a query's result.
 
-The decision uses only the query's conditions and the shards' bounds, and never drops a shard that
-contains a matching row. This module performs no I/O.
+The decision uses only the query's conditions and the shards' bounds. A shard with a matching row is
+never dropped. This module performs no I/O.
 """
 
 from __future__ import annotations
@@ -129,8 +129,8 @@ def _linked(
 ) -> list[int]:
     """Use the join conditions of a table to prune more of its shards.
 
-    For `a.x = b.y`, a shard of `a` is retained only if its range of `x` overlaps the range of `y`
-    in the remaining shards of `b`.
+    For example, take the condition `a.x = b.y`. The remaining shards of `b` give a range of `y`
+    values. A shard of `a` is dropped if all of its `x` values are outside that range.
     """
     found = remaining[instance.number]
     for link in instance.links:

@@ -1,10 +1,13 @@
-"""Rewrites an aggregate of a table's rows as an aggregate of a rollup's rows.
+"""Rewrites an aggregate call so that it reads a rollup instead of the table's rows.
 
-Each aggregate is computed from partial results, such as a sum and a count. A partial result covers
-the dataset rows that one rollup row represents. A partial result is a stored measure if the rollup
-has one. Otherwise it is derived from *fixed* expressions. These use only dimensions and the columns
-of joined tables, so they have the same value for all of the covered rows. For example, `sum(CASE
-WHEN p.kind = 1 THEN price END)` needs only the measure `sum(price)`.
+Each rollup row represents a group of dataset rows. An aggregate is computed from partial results
+for these groups, such as sums and counts. Where possible, the partial result is a measure that the
+rollup stores.
+
+Other partial results are derived from *fixed* expressions. A fixed expression uses only dimensions
+and the columns of joined tables, so it has one value for the whole group. For example, `p.kind = 1`
+is fixed if `p` is a joined table. `sum(CASE WHEN p.kind = 1 THEN price END)` then needs only the
+measure `sum(price)`.
 """
 
 from __future__ import annotations
@@ -30,13 +33,13 @@ class Contents(Protocol):
     """The measures and dimensions that a rewrite may use."""
 
     def stored(self, measure: Measure) -> Column | None:
-        """Return the column of the rollup that stores `measure`, or None if there is none."""
+        """Return the rollup column that stores `measure`, or None if there is none."""
 
     def is_dimension(self, column: Expression) -> bool:
         """Return whether the dataset column `column` is an untruncated dimension of the rollup."""
 
     def is_never_null(self, column: Expression) -> bool:
-        """Return whether a column of the rollup's dataset has a value in every row."""
+        """Return whether the dataset column `column` has a value in every row."""
 
 
 @dataclass(slots=True)
@@ -53,7 +56,7 @@ class AggregateRewrite:
     def sql(self, function: str, argument: Expression | None, suffix: str) -> str:
         """Return SQL with the same value and type as `function(argument)`.
 
-        `suffix` is a FILTER clause on fixed expressions, or an empty string.
+        `suffix` is a FILTER clause or an empty string. The clause must use only fixed expressions.
 
         Raises:
             UnsupportedExpression: If the rollup lacks a measure that the aggregate needs.
@@ -72,7 +75,7 @@ class AggregateRewrite:
         return f"({total} / nullif({count}, 0))"
 
     def _partial(self, measure: Measure) -> str:
-        """Return SQL for the value of `measure`, in its type, for one row of the rollup."""
+        """Return SQL that computes `measure` for one rollup row, cast to the measure's type."""
         function, node, kind = measure.function, measure.argument, measure.type
         is_own = node is None or all(not column.table for column in node.columns)
         if is_own and (column := self.contents.stored(measure)) is not None:
@@ -129,7 +132,7 @@ class AggregateRewrite:
 
 
 def total_count(part: str, suffix: str) -> str:
-    """Return SQL that adds up the partial counts `part`. Like `count`, it is 0 for no rows."""
+    """Return SQL that adds up the partial counts `part`. The total is 0 if there are no rows."""
     return f"coalesce(CAST(sum({part}){suffix} AS BIGINT), 0)"
 
 
@@ -144,10 +147,12 @@ def _unless_null(value: str, count: str) -> str:
 def _variance(count: str, mean: str, variance: str, *, suffix: str, is_sample: bool) -> str:
     """Return SQL that combines the counts, means and population variances of groups.
 
-    With counts n, means m and the overall mean M, the squared deviations between k groups are
-    `sum(n * (m - M)^2) = k * (covar_pop(n * m, m) - M * covar_pop(n, m))`. DuckDB computes
-    covariances from deviations, so the result is as accurate as its own variance. The textbook
-    formula with sums of squares loses all digits if the mean is 10^8 times the deviation.
+    Suppose that there are k groups with counts n and means m, and that the overall mean is M. The
+    sum of squared deviations between the groups is `sum(n * (m - M)^2) = k * (covar_pop(n * m, m) -
+    M * covar_pop(n, m))`.
+
+    This formula is as accurate as DuckDB's own variance. The textbook formula with sums of squares
+    would lose all digits if the mean were 10^8 times the deviation.
     """
     rows = f"CAST(sum({count}){suffix} AS DOUBLE)"
     total = f"{count} * {mean}"

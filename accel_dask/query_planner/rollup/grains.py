@@ -1,8 +1,8 @@
 """Proves that an expression on a time column is constant within each bucket of a rollup.
 
-A rollup stores the start of each bucket under the time column's own name. If an expression is
-constant within a bucket, it can therefore remain in the query unchanged. An example is `year(ts)`
-with monthly buckets.
+In a rollup, the time column keeps its name but holds the start of each bucket. An expression that
+is constant within a bucket gives the same result on the rollup, so it needs no rewrite. An example
+is `year(ts)` with monthly buckets.
 
 The proof evaluates the expression for an arbitrary bucket. Each subexpression is classified as
 constant, advancing or unknown. An advancing value increases with the row's time in a known way, and
@@ -80,7 +80,7 @@ _INTEGER_TYPES: Final = frozenset([exp.DType.INT, exp.DType.BIGINT])
 _EXACT_IN_DOUBLE: Final = 4_102_444_800 * SECOND
 """The start of the year 2100, in microseconds since 1970.
 
-An earlier time stays in its bucket despite the rounding errors of two DOUBLE divisions.
+For earlier times, the rounding errors of two DOUBLE divisions cannot move a time to another bucket.
 """
 
 TimeRange = tuple[int, int]
@@ -99,10 +99,10 @@ class _Constant:
 
 @dataclass(frozen=True, slots=True)
 class _Advancing:
-    """A value that is the row's time plus a constant multiple of the bucket's length."""
+    """A value that equals the row's time shifted by a constant, whole number of buckets."""
 
     form: Literal["time", "integer", "double", "interval"]
-    """The type of the value. An interval may differ from the row's time by any constant."""
+    """The type of the value. For an interval, the shift need not be a whole number of buckets."""
     range: TimeRange | None
     """The bounds of the value in all buckets, or None if they are unknown."""
     unit: int = 1
@@ -125,8 +125,8 @@ class BucketProof:
     ) -> None:
         """Create the analyzer.
 
-        `is_column` returns whether a column reference is the time column. `times` is the range of
-        that column's values, or None if the range is unknown.
+        `is_column` tests whether a column reference refers to the time column. `times` is the range
+        of the time column's values, or None if the range is unknown.
         """
         self._grain = grain
         self._length = GRAIN_SECONDS[grain] * SECOND
@@ -169,7 +169,7 @@ class BucketProof:
         return None if None in values else self._apply(node)
 
     def _apply(self, node: exp.Expr) -> _Value:
-        """Evaluate an operator or function with an operand that advances with the row's time."""
+        """Evaluate an operator or function call that has an `_Advancing` operand."""
         match node:
             case exp.Cast() if has_only(node, "this", "to", "safe"):
                 return self._cast(self._of(node.this), node.to)
@@ -198,9 +198,10 @@ class BucketProof:
     # Functions
 
     def _name(self, node: exp.Expr) -> tuple[str, str]:
-        """Return the name of the function that `node` calls, and its unit argument if it has one.
+        """Return (function name, unit argument) for the call `node`.
 
-        They are read from the SQL text, because sqlglot merges names with different meanings.
+        Both are read from the SQL text, because sqlglot uses one node type for some different
+        functions.
         """
         is_call = isinstance(node, exp.Func) and not isinstance(node, exp.Binary)
         span = self._text.span(node) if is_call else None
@@ -383,7 +384,7 @@ class BucketProof:
         return _Advancing("integer", (0, factor.number)) if is_positive else None
 
     def _floor_modulo(self, node: exp.Mod) -> _Value:
-        """Evaluate `(x % n + n) % n`, the remainder that is never negative even if `x` is."""
+        """Evaluate `(x % n + n) % n`, the idiom for a remainder that is never negative."""
         total, step = node.this.unnest(), self._number(node.expression)
         inner = total.this.unnest() if isinstance(total, exp.Add) else None
         if not isinstance(inner, exp.Mod) or not step.is_integer or (step.number or 0) <= 0:
@@ -398,7 +399,7 @@ class BucketProof:
     # Checks that are added when SQL is translated from other dialects
 
     def _range_test(self, node: exp.Between | exp.LT) -> _Value:
-        """Evaluate a numeric comparison if the statistics prove that all rows give one result."""
+        """Evaluate a numeric comparison if the statistics prove that its result is constant."""
         value = self._of(node.this)
         if not isinstance(value, _Advancing) or value.form in {"time", "interval"}:
             return None
@@ -413,7 +414,7 @@ class BucketProof:
         return _Constant(1) if low * value.unit < first and last < high * value.unit else None
 
     def _case(self, node: exp.Case) -> _Value:
-        """Evaluate a CASE, ignoring the branches that are unreachable for finite times."""
+        """Evaluate a CASE, ignoring the branches that apply only to infinite times."""
         reached: list[exp.Expr] = []
         for branch in node.args["ifs"]:
             truth = self._number(branch.this).number
@@ -449,7 +450,7 @@ def _widened(times: TimeRange | None, by: int) -> TimeRange | None:
 
 
 def _whole(text: str) -> int | None:
-    """Parse `text` as a number, if it is a whole number that a double represents exactly."""
+    """Parse `text` as a whole number. Return None unless a double can represent it exactly."""
     if text.isascii() and text.isdigit() and len(text) <= 18:
         return int(text)
     try:

@@ -1,8 +1,8 @@
-"""Reuses the result of matching a SELECT against rollups for statements of the same form.
+"""Caches the rollups that match a SELECT, for reuse by statements of the same form.
 
-Matching rollups is the most expensive part of planning a statement whose form is known. Its outcome
-depends on the tables' columns, but not on the literals in the statement's conditions. It therefore
-remains valid after a publish, and a new rollup needs only its own match.
+Once a statement's form is known, matching rollups is the most expensive part of planning. A match
+depends on the tables' columns, but not on the literals in conditions. It stays valid when new data
+is published. When a rollup is added, only that rollup has to be matched.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ from accel_dask.query_planner.plan import Edit, QueryDraft, Scan
 from accel_dask.query_planner.rollup.match import NoMatch, RollupMatch
 
 _MAX_MATCHES: Final = 3
-"""The number of matches for one table. Each is valid for a range of years; see `TimeUses.adopt`."""
+"""The maximum number of cached matches for one table.
+
+Each match is valid for a range of years; see `TimeUses.adopt`.
+"""
 
 
 class KnownMatch:
@@ -32,9 +35,9 @@ class KnownMatch:
         self._match = match
         self._tables = _tables(draft)
         self._first_offsets = self._offsets = _offsets(draft)
-        """The ends of the literals in the statement that was matched, and in the current one."""
+        """The end offsets of the literals, in the original statement and in the current one."""
         self._results: dict[str, tuple[RollupTable, tuple[Edit, ...] | str]] = {}
-        """For each rollup, the edits that make the SELECT read it, or why it cannot."""
+        """For each rollup, the edits that make the SELECT use it, or the reason for rejection."""
 
     def edits(self, rollup: RollupTable) -> tuple[Edit, ...]:
         """Return the edits that make the SELECT read `rollup`.
@@ -60,7 +63,7 @@ class KnownMatch:
         )
 
     def adopt(self, scan: Scan, draft: QueryDraft) -> bool:
-        """Switch to another statement of the same form, and return whether that is possible."""
+        """Try to reuse this match for `draft`, which has the same form. Return True on success."""
         tables = _tables(draft)
         if tables != self._tables or not self.times.adopt(scan):
             return False
@@ -71,17 +74,17 @@ class KnownMatch:
         return True
 
     def _moved(self, offset: int) -> int:
-        """Convert an offset in the statement that was matched to one in the current statement."""
+        """Convert an offset in the original statement to an offset in the current statement."""
         last = bisect_right(self._first_offsets, offset) - 1
         return offset if last < 0 else offset + self._offsets[last] - self._first_offsets[last]
 
 
 class _CachedMatches(dict[int, list[KnownMatch]]):
-    """The latest matches for each table in a statement form, by the ID of the table's node."""
+    """Maps the node ID of each table in a statement form to the table's latest matches."""
 
 
 def known_match(select: exp.Select, scan: Scan, text: SplicedText, draft: QueryDraft) -> KnownMatch:
-    """Return the match of `select` for the table `scan`, from the cache if possible.
+    """Return a `KnownMatch` for the table `scan` in `select`, from the cache if possible.
 
     Raises:
         NoMatch: If the SELECT cannot use any rollup.

@@ -1,9 +1,10 @@
 """Determines whether a SELECT can read a rollup instead of a table's rows, and rewrites it.
 
 One row of a rollup represents all table rows with one combination of dimension values. An
-aggregating SELECT can read the rollup under two conditions. Its aggregates must be computable from
-the rollup's measures, and it must otherwise use only the dimensions. The dimensions keep their
-names in the rollup, so only the aggregates are rewritten. The rest of the SQL text is preserved.
+aggregating SELECT can read the rollup under two conditions. First, its aggregates must be
+computable from the rollup's measures. Second, every column outside an aggregate must be a
+dimension. The dimensions keep their names in the rollup, so only the aggregates are rewritten. The
+rest of the SQL text is preserved.
 
 The columns of joined tables are treated as additional columns of the rollup's rows. The join keys
 must be dimensions, and every joined row must derive from a row of the rollup.
@@ -107,7 +108,7 @@ class RollupMatch:
         self._joined: frozenset[str] = frozenset()
         """The lowercase names of the columns in USING clauses."""
         self._typed_calls: dict[str, tuple[str, Expression | None]] = {}
-        """The function and the typed argument of each aggregate call, by its SQL text."""
+        """Maps the SQL text of each aggregate call to (function, typed argument)."""
         self._check_shape()
         self._calls = [call for part in self._values() for call in _calls_in(part)]
         if not self._calls and select.args.get("group") is None and self._has_window():
@@ -123,7 +124,7 @@ class RollupMatch:
         """
         name, columns = self._whole_fact.name, self._whole_fact.columns
         dimensions = {folded(column.name): found for found, column in rollup.dimensions}
-        # Most rollups lack a dimension, so look at the measures only afterwards.
+        # Most rollups fail because they lack a dimension, so check dimensions before measures.
         self._check_columns(Fact(name, columns, dimensions))
         fact = Fact(name, columns, dimensions, dict(rollup.measures))
         edits = [edit for call in self._calls if (edit := self._rewritten(call, fact)) is not None]
@@ -225,7 +226,7 @@ class RollupMatch:
 
     @cached_property
     def _grouped_columns(self) -> list[exp.Column]:
-        """The column references outside aggregates, which are the same for every rollup."""
+        """The column references outside aggregates. The list does not depend on the rollup."""
         columns = []
         pending = self._parts()[::-1]
         while pending:
@@ -296,8 +297,8 @@ class RollupMatch:
     def _over_measures(self, call: exp.Expr, end: int, fact: Fact) -> str | None:
         """Return SQL that computes the aggregate `call` from the rollup's measures.
 
-        Return None if `call` cannot be computed from the measures or needs no rewrite. Any text of
-        the call after the offset `end` is a FILTER clause, which is copied unchanged.
+        Return None if `call` cannot be computed from the measures or needs no rewrite. If the call
+        has a FILTER clause, that clause starts at the offset `end` and is copied unchanged.
         """
         start, last = self._span(call)
         rewrite = AggregateRewrite(fact.name, fact)
@@ -315,10 +316,10 @@ class RollupMatch:
         """Do nothing. A subclass can record the measures and dimensions that `rewrite` reads."""
 
     def _typed_call(self, call: exp.Expr, text: str, fact: Fact) -> tuple[str, Expression | None]:
-        """Parse `text`, the SQL of `call`, and resolve its columns.
+        """Parse the aggregate `call` from its SQL `text`, and resolve its columns.
 
         Raises:
-            UnsupportedExpression: If it is outside the subset of SQL that measures support.
+            UnsupportedExpression: If the call uses SQL that is not allowed in a measure.
         """
         if text in self._typed_calls:
             return self._typed_calls[text]
@@ -332,7 +333,7 @@ class RollupMatch:
             found = self._scope.resolve(column) if column is not None else None
             known = self._scope.column(column) if column is not None else None
             if found is None or known is None or found[1] != folded(node.value) or not found[0]:
-                raise UnsupportedExpression("one of its names matches no column of a dataset")
+                raise UnsupportedExpression("it uses a name that is not a dataset column")
             table = "" if found[0] == fact.name else found[0]
             return expressions.column(known.name, known.type, table)
 
@@ -412,7 +413,7 @@ def _calls_in(part: exp.Expr) -> Iterator[exp.Expr]:
 def _in_window(window: exp.Window) -> list[exp.Expr]:
     """Return the arguments, FILTER, PARTITION BY and ORDER BY expressions of a window function.
 
-    The function call itself is left out, because in `sum(count(*)) OVER ()` only `count(*)`
+    The function call itself is omitted. For example, in `sum(count(*)) OVER ()`, only `count(*)`
     aggregates the table's rows.
     """
     function = window.this

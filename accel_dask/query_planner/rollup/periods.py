@@ -2,8 +2,8 @@
 
 A comparison such as `ts >= '2025-03-01 10:30'` has the same result for all rows of a bucket, except
 in the one bucket that contains the constant. Such a bucket is an *edge*. The query reads the edges
-from the dataset's rows and all other buckets from the rollup, and its conditions stay as they are.
-The comparisons may therefore be anywhere in the SELECT, such as under OR or in a FILTER clause.
+from the dataset's rows, and all other buckets from the rollup. Its conditions are not rewritten, so
+the comparisons can be anywhere in the SELECT, such as under OR or in a FILTER clause.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from accel_dask.query_planner.prune.shards import BOUNDS, value_range
 from accel_dask.query_planner.rollup.grains import SECOND, BucketProof, TimeRange
 
 _ASSUMED_SPAN: Final = 3660 * DAY_MICROSECONDS
-"""The time that a shard without statistics is assumed to cover."""
+"""The assumed time span of a shard that has no statistics."""
 _ERA: Final = 1461 * DAY_MICROSECONDS
 _EPOCH: Final = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - executors run in UTC
 _IS_LOWER_AND_AFTER: Final[dict[type[exp.Expr], tuple[bool, bool]]] = {
@@ -54,7 +54,7 @@ _CONSTANT_WORD: Final = re.compile(
       | to_timestamp|epoch_ms|make_date|make_timestamp|make_timestamptz|strptime|last_day""",
     re.VERBOSE | re.IGNORECASE,
 )
-"""Matches the words allowed in a period's start or end. None reads the clock or a column."""
+"""Matches the words allowed in a period's start or end. No such word reads data or the clock."""
 
 
 class Edge(NamedTuple):
@@ -62,7 +62,7 @@ class Edge(NamedTuple):
 
     start: str
     end: str
-    """`start` and `end` are SQL expressions. The bucket does not include `end`."""
+    """The exclusive end of the bucket. Both `start` and `end` are SQL expressions."""
     shards: tuple[int, ...]
     """The indexes of the shards that may have rows in the bucket."""
     is_literal: bool
@@ -76,18 +76,18 @@ class Cut(NamedTuple):
 
     edges: tuple[Edge, ...]
     is_short: bool
-    """Whether the period contains no whole bucket, so that the rollup would contribute nothing."""
+    """Whether the period contains no whole bucket. If so, the rollup is of no use."""
     share: float
-    """The estimated fraction of the rows in the period's shards that lie within the period.
+    """The estimated fraction of the scanned shards' rows that are inside the period.
 
-    It is rounded to 0, 1 or one of 1/2, 1/8, 1/32 and so on, because each value needs its own plan
-    template.
+    Each distinct value needs its own plan template. The fraction is therefore rounded to 0, 1, or
+    one of 1/2, 1/8, 1/32 and so on.
     """
 
 
 Evaluate = Callable[[exp.Expr], Constant | None]
 Spell = Callable[[exp.Expr], str]
-"""A function that returns the SQL of a limit."""
+"""A function that returns the SQL text for a period's start or end."""
 
 
 class TimeUses:
@@ -103,7 +103,7 @@ class TimeUses:
         self._limits: dict[int, tuple[Limit, ...] | None] = {}
         self._column_limits: dict[str, tuple[Limit, ...]] = {}
         self._ranges: dict[int, TimeRange | None] = {}
-        """For each column index, the range of times that the proofs in `BucketProof` assume."""
+        """Maps each column index to the time range that `BucketProof` assumed for the column."""
 
     def adopt(self, scan: Scan) -> bool:
         """Switch to the shards of `scan`, and return whether the analysis is still valid."""
@@ -113,15 +113,15 @@ class TimeUses:
         return True
 
     def allows(self, column: exp.Column, grain: str) -> bool:
-        """Return whether a rollup with the grain `grain` can serve this use of `column`."""
+        """Return whether this use of `column` keeps its result when truncated to `grain`."""
         return bool(self._limits_of(column)) or self._needs_no_edge(column, grain)
 
     def is_compared(self, column: exp.Column) -> bool:
-        """Return whether `column` is compared with a limit of a period."""
+        """Return whether `column` is compared with the start or end of a period."""
         return bool(self._limits_of(column)) or _is_aligned_with_today(column, "day")
 
     def period(self, name: str, grain: str) -> Period:
-        """Return the constants with which the SELECT compares the time column `name`."""
+        """Return the `Period` that the SELECT's comparisons define for the time column `name`."""
         if name not in self._column_limits:
             self._column_limits[name] = tuple(
                 limit
@@ -159,8 +159,9 @@ class TimeUses:
 def cut_of(period: Period, spell: Spell, evaluate: Evaluate = constant_of) -> Cut:
     """Return the time buckets that `period` covers only in part.
 
-    If `evaluate` does not recognize a start or end of the period, such as a parameter, DuckDB
-    computes that bucket at run time. The bucket's rows can then be in any shard.
+    `evaluate` computes the start and end of the period. If it cannot compute one of them (a
+    parameter, for example), DuckDB finds that bucket at run time. The bucket's rows can then be in
+    any shard.
     """
     edges: dict[str, Edge] = {}
     starts, ends, lowers, uppers = [], [], [], []
@@ -190,7 +191,7 @@ def cut_of(period: Period, spell: Spell, evaluate: Evaluate = constant_of) -> Cu
 
 
 def rows_in(period: Period, edge: Edge) -> int:
-    """Estimate the number of rows in `edge`, assuming that they are spread evenly over time."""
+    """Estimate the number of rows in `edge`. Assume that rows are spread evenly over time."""
     rows, length = 0, GRAIN_SECONDS[period.grain] * SECOND
     for index in edge.shards:
         span = value_range(period.route, period.column, [index])
@@ -200,7 +201,7 @@ def rows_in(period: Period, edge: Edge) -> int:
 
 
 def _share(period: Period, starts: list[int], ends: list[int]) -> float:
-    """Return `Cut.share` for the times from the last of `starts` to the first of `ends`."""
+    """Return `Cut.share` for the time range from `max(starts)` to `min(ends)`."""
     lowers, uppers, _ = BOUNDS.bounds(period.route, period.column)
     start, end = max(starts, default=-math.inf), min(ends, default=math.inf)
     selected, total = 0.0, 0
@@ -242,7 +243,7 @@ def _overlapping(period: Period, start: int, end: int) -> tuple[int, ...]:
 
 
 def _computed(period: Period, limit: Limit, spell: Spell) -> Edge:
-    """Return the bucket of `limit` as expressions that DuckDB evaluates."""
+    """Return the bucket that contains `limit`, as SQL expressions to evaluate at run time."""
     value, *partner = (spell(node) for node in (limit.node, limit.partner) if node is not None)
     kind = period.route.columns[period.column].type
     if partner:  # BETWEEN converts its three operands to one type, and so does coalesce
@@ -282,7 +283,7 @@ def _limits_of(column: exp.Column, text: SplicedText) -> tuple[Limit, ...] | Non
 
 
 def _is_aligned_with_today(column: exp.Column, grain: str) -> bool:
-    """Return whether `column` is compared with the start of today, or of a day relative to it.
+    """Return whether `column` is compared with today's date, plus or minus some whole days.
 
     Such a time is always on a bucket boundary if the grain is a day or less.
     """
@@ -306,7 +307,7 @@ def limit_sql(text: SplicedText, node: exp.Expr) -> str:
 
 
 def _era(scan: Scan, column: int) -> TimeRange | None:
-    """Return the bounds of a time column in the scan's shards, rounded outward to four years.
+    """Return the range of a time column in the scan's shards, widened to four-year boundaries.
 
     Because of the rounding, statements that read different shards can share one analysis. A scan
     that has not been pruned yet counts as reading all shards.

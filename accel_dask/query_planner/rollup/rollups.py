@@ -63,7 +63,10 @@ class _Chosen:
 
 
 class _RowSql(Mapping[str, str]):
-    """The value of `Edges.measures` for a rollup. A query needs the SQL of only a few measures."""
+    """Maps each measure column of a rollup to its SQL, for `Edges.measures`.
+
+    The SQL is generated on demand, because a query needs only a few measures.
+    """
 
     def __init__(self, table: RollupTable) -> None:
         self._measures = {column.name: measure for measure, column in table.measures}
@@ -82,7 +85,7 @@ class _RowSql(Mapping[str, str]):
 
 
 class _Periods:
-    """Finds the time buckets that a statement selects only in part (its edges).
+    """Finds a statement's edges: the time buckets that are only partly inside its time range.
 
     The edges are computed once for each scan, column and grain.
     """
@@ -99,8 +102,8 @@ class _Periods:
     def edges(self, match: KnownMatch, scan: Scan, table: RollupTable) -> tuple[Edges | None, int]:
         """Return the dataset rows that `scan` needs in addition to the rollup `table`.
 
-        The result is (edges, estimated row count). An edge is a time bucket that the query selects
-        only in part.
+        The result is (edges, estimated row count). An edge is a time bucket that is only partly
+        inside the query's time range.
 
         Raises:
             NoMatch: If reading the edges would not be cheaper than reading the period's rows.
@@ -125,18 +128,20 @@ class _Periods:
                 for n, edge in enumerate(cut.edges, first)
             ]
         if len(buckets) > _MAX_EDGES:
-            raise NoMatch(f"the query's comparisons cut more than {_MAX_EDGES} time buckets")
+            raise NoMatch(
+                f"the query's filters cover more than {_MAX_EDGES} time buckets only in part"
+            )
         if not buckets:
             return None, 0
         if rows >= (rows_of(scan) or math.inf):
-            raise NoMatch("the time buckets that the period cuts contain all of the rows")
+            raise NoMatch("all rows are in time buckets that the period covers only in part")
         return Edges(route=scan.route, buckets=tuple(buckets), measures=_RowSql(table)), rows
 
     def rows_read(self, rollup: _Chosen) -> float:
-        """Estimate the rows that a query reads from `rollup` and from the edges of its period.
+        """Estimate how many rows a query reads from `rollup` and from the edge buckets.
 
-        A rollup is sorted by its dimensions. If the first one is a time bucket, DuckDB skips the
-        rows outside the period.
+        A rollup is sorted by its dimensions. If the first dimension is a time bucket, DuckDB skips
+        the rows outside the period.
         """
         share = 1.0
         for dimension, column in rollup.table.dimensions[:1]:
@@ -176,7 +181,7 @@ def use_rollups(draft: QueryDraft, context: PlanContext) -> QueryDraft:
 
 
 def choose_rollups(draft: QueryDraft, context: PlanContext) -> tuple[QueryDraft, list[Edit]]:
-    """Return `draft` with scans that read the best rollups, and the edits that its text needs."""
+    """Choose the best rollups, and return (updated draft, edits to apply to the SQL text)."""
     if not context.use_rollups or not any(scan.route.rollups for scan in draft.scans):
         return draft, []
     assert draft.parsed is not None
@@ -212,7 +217,7 @@ def choose_rollups(draft: QueryDraft, context: PlanContext) -> tuple[QueryDraft,
 
 
 def _reading(scan: Scan, rollup: _Chosen | None) -> Scan:
-    """Return `scan` changed to read `rollup`, if there is one."""
+    """Return a scan that reads `rollup`, or the original `scan` if `rollup` is None."""
     if rollup is None:
         return scan
     route, edges = rollup.route, rollup.edges
@@ -244,7 +249,7 @@ def _best(
     *,
     context: PlanContext,
 ) -> tuple[_Chosen | None, str]:
-    """Return a pair: the cheapest rollup that `select` can read, and why others were rejected.
+    """Return (the cheapest rollup that `select` can read, the reason for rejecting others).
 
     The first element is None if no rollup can be used.
     """

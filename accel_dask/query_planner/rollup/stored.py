@@ -16,8 +16,8 @@ _MAX_VALUE_BYTES = 16
 def is_resident(scan: Scan, context: PlanContext) -> bool:
     """Return whether every shard of the scan is in memory on some executor.
 
-    For a scan of a rollup, these are the rollup's files. Their base shards may be cold. Executors
-    that are unreachable or in `context.avoid` do not count.
+    For a scan of a rollup, only the rollup's files must be in memory. The dataset's own shards can
+    be cold. Executors that are unreachable or in `context.avoid` do not count.
     """
     return _is_attached(scan.route, scan.shards, context.avoid)
 
@@ -33,7 +33,7 @@ def _is_attached(route: DatasetRoute, indexes: tuple[int, ...], avoid: frozenset
 
 
 def rollup_route(scan: Scan, table: RollupTable, number: int) -> DatasetRoute | None:
-    """Return a route whose shards are the files of a rollup, in the order of their base shards.
+    """Return a route that presents the files of a rollup as shards, in the dataset's shard order.
 
     `number` is the rollup's position in `scan.route.rollups`. Return None if a required file is not
     on any executor, or if the rollup is not smaller than the table.

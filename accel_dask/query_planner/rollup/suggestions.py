@@ -1,4 +1,4 @@
-"""Derives the dimensions and measures that a rollup needs in order to replace a query's table.
+"""Derives a query's needs: the dimensions and measures that a rollup must have to answer it.
 
 Automatic rollups and `accel-dask suggest` are both based on these needs.
 """
@@ -43,11 +43,11 @@ class FoundNeed(NamedTuple):
     dataset: DatasetId
     need: Need
     share: float
-    """The rows that this SELECT reads from the dataset, as a fraction of all scanned rows."""
+    """The fraction of all scanned rows that this SELECT reads from the dataset."""
 
 
 def needs_of(sql: str, context: PlanContext) -> tuple[FoundNeed, ...]:
-    """Return a `FoundNeed` for each table in `sql` if a rollup could replace that table.
+    """Return a `FoundNeed` for each table in `sql` that could be replaced with a rollup.
 
     The result is empty if the statement is no longer valid, for example because its dataset was
     dropped.
@@ -98,15 +98,15 @@ class _Uses:
 class _AnyRollup(Fact):
     """A hypothetical rollup that has the best measures and dimensions for a SELECT.
 
-    A measure is preferred to a dimension, because a measure adds no rows to a rollup. However, a
-    time column becomes a dimension if it is compared with a constant, because the constant changes
-    from query to query.
+    Measures are preferred to dimensions, because they add no rows to a rollup. The exception is a
+    time column that is compared with a constant. Such constants change from query to query, so the
+    column becomes a dimension.
     """
 
     __slots__ = ()
 
     def stored(self, measure: Measure) -> Column | None:
-        if measure.function == SKETCH:  # Unlike other measures, it adds rows to a rollup.
+        if measure.function == SKETCH:  # Unlike other measures, a sketch adds rows to a rollup.
             return None
         node = measure.argument
         if node is not None and (not node.columns or any(map(_is_period, node.walk()))):
@@ -131,7 +131,10 @@ class _Requirements(RollupMatch):
         self._uses: dict[str, _Uses] = {}
         self._measures: set[Measure] = set()
         self.periods: set[str] = set()
-        """The time columns that `required` has found to be compared with a limit of a period."""
+        """The time columns that the query compares with the start or the end of a period.
+
+        The `required` method fills this set.
+        """
 
     def required(self) -> tuple[frozenset[Dimension], frozenset[Measure]]:
         """Return the required dimensions and measures.

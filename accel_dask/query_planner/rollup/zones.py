@@ -12,18 +12,23 @@ from zoneinfo import ZoneInfo
 _DAY: Final = 86_400
 _YEAR: Final = 366 * _DAY
 _YEARS: Final = range(130)
-"""The years that are examined, as periods of 366 days counted from 1970. Earlier years are omitted,
-because versions of the time zone database disagree about them.
+"""The years to examine, counted from 1970. Each year is taken to have 366 days.
+
+Versions of the time zone database disagree about earlier years.
 """
 _IANA_NAME: Final = re.compile(r"[A-Za-z]{1,20}(?:/[\w+-]{1,30}){1,2}", re.ASCII)
-"""Matches a name such as Asia/Kolkata. DuckDB and Python interpret abbreviations differently."""
+"""Matches a full time zone name such as Asia/Kolkata.
+
+Abbreviations are excluded, because DuckDB and Python interpret them differently.
+"""
 
 
 def is_zone_aligned(zone: str, seconds: int, first: int, last: int) -> bool:
     """Return whether UTC buckets of length `seconds` are also whole buckets in `zone`.
 
-    This holds if the zone's offsets and the instants at which they change are multiples of
-    `seconds`. Only the time from `first` to `last`, in seconds since 1970, is considered.
+    This is true if every UTC offset of the zone is a multiple of `seconds`, and every change of
+    offset happens on a bucket boundary. Only the times from `first` to `last` are checked. Both are
+    in seconds since 1970.
     """
     years = range(first // _YEAR, last // _YEAR + 1)
     if not _IANA_NAME.fullmatch(zone) or years[0] not in _YEARS or years[-1] not in _YEARS:

@@ -25,8 +25,9 @@ _SHARED_BYTES: Final = 4096
 """The estimated size of an entry in `SharedTemplates`, excluding its SQL."""
 
 Values = Sequence[Any]
-"""A sequence of values: first those of a statement's literals, then those of its parameters. A
-*slot* is an index into this sequence.
+"""The values of a statement's literals, followed by the values of its parameters.
+
+A *slot* is an index into this sequence.
 """
 
 
@@ -39,17 +40,18 @@ def identity(values: Values, slots: Sequence[int]) -> str:
 
 
 class Verbatim(NamedTuple):
-    """A class of literals that can be copied into SQL without translation.
+    """A set of literals that can be copied into SQL without translation.
 
-    An example is the class of all strings. If `name` is a string column, every string in
-    `name = 'x'` gives the same translation, except for the string itself.
+    For example, suppose that `name` is a string column. Then `name = 'x'` and `name = 'y'`
+    translate to the same SQL apart from the string.
     """
 
     render: Callable[[Any], str | None]
-    """Returns the SQL for a value, or None if the value does not belong to this set."""
+    """A function that returns the SQL for a value, or None if the value is not in this set."""
     sample: Callable[[int], object]
-    """Returns a test value for the literal with the given index. The value is unusual, so that it
-    is easy to find in the translated SQL.
+    """A function that returns a test value, given a literal's index.
+
+    The value is unusual, so that it is easy to find in the translated SQL.
     """
     extremes: tuple[object, object]
 
@@ -93,40 +95,42 @@ STRING_LITERALS: Final[Mapping[str, Verbatim]] = {
 
 
 class Term(Protocol[_C_contra]):
-    """One predicate of a WHERE clause, without subqueries and with its columns resolved."""
+    """One predicate of a WHERE clause. It has no subqueries, and its columns are resolved."""
 
     def translate(
         self, context: _C_contra, values: Values, observe: Callable[[Any], Any] | None
     ) -> str | None:
         """Translate the predicate to DuckDB's SQL, with `values` as its literals and parameters.
 
-        If `observe` is given, the translation must read the context through `observe(context)`,
-        which records each read.
+        If `observe` is given, the translation must read the context through `observe(context)`, so
+        that each read is recorded.
 
         Return None if the result is not a Boolean expression, or if translating the predicate
         affects the rest of the statement.
         """
 
     def verbatim(self, slot: int) -> Verbatim | None:
-        """Return the values that one literal or parameter can have without needing translation.
+        """Return the set of values that need no translation in the given slot.
 
-        `slot` is the index of the literal or parameter. The predicate must compare that literal or
-        parameter directly with an integer, string or timestamp column. Otherwise, return None.
+        Return None unless the predicate compares that slot directly with an integer, string or
+        timestamp column.
         """
 
     def shape(self) -> Hashable | None:
-        """Return a key for everything but the context and the values that `translate` depends on.
+        """Return a key that identifies the predicate's structure.
 
-        Predicates with equal keys share a template, even if they belong to different statements.
-        Return None if the predicate must not share its template. This method is called only if
-        `verbatim` accepts all literals and parameters of the predicate.
+        The key covers everything that `translate` depends on, except for the context and the
+        values. Predicates with equal keys share a template, even if they belong to different
+        statements. Return None if the predicate must not share its template. This method is called
+        only if `verbatim` accepts all literals and parameters of the predicate.
         """
 
 
 SharedTemplates = BoundedCache[Hashable, tuple[SqlTemplate, Reads]]
-"""The verified template of each shape of predicate, and the session state that it depends on.
+"""A cache of verified predicate templates, keyed by the predicate's structure.
 
-The slots of these templates are numbered from 0 within the predicate.
+Each template is stored with the session state that it depends on. Its slots are numbered from 0
+within the predicate.
 """
 
 
@@ -143,11 +147,10 @@ class Condition(Generic[_C]):
     """The session state, such as settings, on which `first_sql` and `template` depend."""
     template: SqlTemplate | None
     classes: tuple[tuple[int, Verbatim], ...]
-    """The values that `template` accepts for each literal or parameter, as (index, values) pairs.
-    """
+    """Pairs of a slot and the set of values that `template` accepts in that slot."""
 
     def known_sql(self, context: _C, values: Values) -> str | None:
-        """Return the predicate's cached SQL for the literal values `values`.
+        """Return the predicate's cached SQL for the given literal values.
 
         Return None if no cached translation applies.
         """
@@ -183,7 +186,8 @@ def condition_of(
             if known is not None and log.is_repeatable and are_unchanged(known[1], context):
                 template = known[0]._replace(slots=tuple(slots[n] for n in known[0].slots))
                 if _filled(template, classes, values) == sql:
-                    # The template's reads include those of every value that it accepts.
+                    # The session state recorded with the shared template covers every value that
+                    # the template accepts.
                     return Condition(term, slots, first, sql, known[1], template, classes)
         template = _verbatim_template(
             lambda probe: term.translate(context, probe, log.observe), classes, values
@@ -212,8 +216,8 @@ def _verbatim_template(
 ) -> SqlTemplate | None:
     """Return SQL for a comparison such as `id = 7`, with a placeholder for each value.
 
-    As a check, extreme values are translated in two ways: by filling in the template, and by the
-    ordinary rules. Return None if the two results differ.
+    The template is tested with extreme values. Return None if it gives different SQL than the
+    ordinary translation rules.
     """
     samples, low, high = list(values), list(values), list(values)
     for slot, kind in classes:

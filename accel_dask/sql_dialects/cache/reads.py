@@ -1,7 +1,8 @@
 """Records which session state a translation reads, such as the time zone.
 
-The cache reuses a translation only if that state is unchanged. Every attribute of the context is
-recorded unless it is excluded by name, so new translation rules are covered automatically.
+The cache reuses a translation only if that state is unchanged. By default, every attribute that is
+read from the context gets recorded. A new translation rule therefore needs no extra code to be
+cached correctly.
 """
 
 from __future__ import annotations

@@ -1,15 +1,15 @@
-"""Caches translations by statement form: the statement with placeholders for its literals.
+"""Caches translations by statement form, which is the statement without its literal values.
 
-Changing a literal can change a translation in any way, so the cache never replaces a literal in SQL
-that is already translated. It works as follows, without knowing the translation rules:
+A different literal can change the translation in any way, so the cache never substitutes literals
+in translated SQL. Instead, it works as follows:
 
 1. A new query is translated a second time, with a marker in place of each WHERE predicate. The
    result is a *template*, which cannot depend on the values in those predicates.
 2. The template is stored only if filling in the predicates gives the ordinary translation.
 3. On a cache hit, the ordinary rules translate the predicates whose values have changed.
 
-All other literals and parameters are part of the cache key. A hit also checks that everything that
-the translation read from its context, such as a session setting, is unchanged.
+All other literals and parameters are part of the cache key. A hit also requires that the relevant
+session state, such as a setting, is unchanged.
 """
 
 from __future__ import annotations
@@ -70,14 +70,16 @@ class TemplateBuilder(Generic[_C]):
         defers: bool,
     ) -> None:
         self.defers: Final = defers
-        """Whether WHERE predicates are translated separately. If so, the dialect passes each to
-        `defer`.
+        """Whether WHERE predicates are translated separately.
+
+        If so, the dialect calls `defer` for each predicate.
         """
         self.log: Final = ReadLog(excluded)
         self.conditions: Final[list[Condition[_C]]] = []
         self.uses: Final = Counter[int]()
-        """How often each literal or parameter occurs in the query, by index. The dialect fills this
-        in.
+        """The number of occurrences of each literal or parameter, by slot.
+
+        The dialect counts them.
         """
         self._context, self._values, self._shared = context, values, shared
         self._deferred: dict[Hashable, Sequence[int]] = {}
@@ -91,7 +93,7 @@ class TemplateBuilder(Generic[_C]):
         Return None if the predicate must be translated together with its query.
 
         Args:
-            key: Identifies the predicate, which the rules may translate more than once.
+            key: Identifies the predicate. The same predicate can be deferred more than once.
             slots: The slot of each literal and parameter in the predicate.
             resolve: Resolves the columns of the predicate.
         """
@@ -143,10 +145,10 @@ class TranslationCache(Generic[_C, _R]):
 
         Args:
             budget: The maximum number of entries and bytes.
-            excluded: Context attributes that need not be checked on a cache hit, because they do
-                not affect the translation or are part of the key.
+            excluded: Context attributes that are not checked on a cache hit. Each must be either
+                irrelevant to the translation or part of the key.
             volatile: Context attributes that differ for every statement, such as the current time.
-                A query that reads one is not cached.
+                A query is not cached if its translation reads such an attribute.
         """
         self._excluded, self._volatile = excluded, tuple(volatile)
         self._fixed = BoundedCache[Hashable, tuple[int, ...] | bool](budget.split(8))
@@ -188,7 +190,7 @@ class TranslationCache(Generic[_C, _R]):
         The template is cached only if it reproduces the ordinary translation, `expected`.
 
         Args:
-            key: The statement form, and any other input that `translate` does not record.
+            key: The statement form, plus any other input that is not recorded during translation.
             values: The values of the literals and parameters.
             context: The context of the query.
             expected: The result of translating the query without a template.
@@ -232,8 +234,8 @@ class TranslationCache(Generic[_C, _R]):
 
         Adding a query to the cache takes longer than translating the query. The first query of each
         statement form is always cached. Later queries of that form can differ in literals outside
-        WHERE, as when a client pages with OFFSET. Such a query is cached only when the same
-        literals occur a second time.
+        WHERE, as when a client pages with OFFSET. Such a query is not cached until it is repeated
+        with the same literals.
         """
         fixed = self._fixed.get(key)
         if not isinstance(fixed, tuple):

@@ -133,8 +133,8 @@ FUNCTIONS: Final[dict[str, Callable[..., Value]]] = {
     "SUM": _sum,
     "VAR_SAMP": partial(_dispersion, "var_samp"),
 }
-"""The translation rules by function name. Each takes a `Rows` followed by the arguments."""
+"""The translation rule for each function name. A rule takes a `Rows` and the SQL arguments."""
 SPREADS: Final = frozenset(
     ["STD", "STDDEV", "STDDEV_POP", "STDDEV_SAMP", "VARIANCE", "VAR_POP", "VAR_SAMP"]
 )
-"""The standard deviation and variance aggregates, which MySQL computes with doubles."""
+"""The standard deviation and variance aggregates. MySQL computes them in floating point."""

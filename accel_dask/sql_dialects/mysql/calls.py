@@ -59,11 +59,12 @@ def _coalesce(first: Value, *others: Value) -> Value:
 
 
 def _extreme(name: str, first: Value, second: Value, *others: Value) -> Value:
-    """Translate GREATEST or LEAST, which in MySQL return NULL if any argument is NULL."""
+    """Translate GREATEST or LEAST. As in MySQL, the result is NULL if any argument is NULL."""
     given = [first, second, *others]
     if len({value.kind is Kind.TEXT for value in given}) > 1:
         raise refused(
-            f"{name.upper()} with both strings and other types", "CAST the values to a common type"
+            f"{name.upper()} with a mix of string and non-string arguments",
+            "CAST the values to a common type",
         )
     comparable(*given)
     values, kind = unified(given)
@@ -175,9 +176,9 @@ def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
     the innermost SELECT that provides a column to the aggregate's arguments. From there, it moves
     inward until it finds a clause that allows aggregates.
 
-    DuckDB ignores references inside subqueries, so it could choose the wrong SELECT. The FILTER
-    clause prevents that by naming a column of the right SELECT. The clause is always true, and is
-    the empty string if it is not needed.
+    DuckDB uses a different rule, so it could choose the wrong SELECT. The FILTER clause prevents
+    that by naming a column of the right SELECT. Its condition is always true. If no FILTER clause
+    is needed, an empty string is returned in its place.
 
     `counts` is the result of `scope.reference_counts()` before the arguments were translated.
     """
@@ -200,8 +201,8 @@ def _owner(scope: Scope, counts: list[int]) -> tuple[Scope, str]:
 def _any_value(node: exp.Expr, scope: Scope) -> Value:
     """Translate ANY_VALUE.
 
-    MySQL does not treat ANY_VALUE as an aggregate. In a subquery, it therefore never aggregates the
-    rows of the outer query.
+    MySQL does not treat ANY_VALUE as an aggregate. Unlike SUM, a call in a subquery never belongs
+    to the outer query.
     """
     counts = scope.reference_counts()
     value = _argument_scope(scope).value(node)

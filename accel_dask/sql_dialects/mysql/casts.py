@@ -1,6 +1,6 @@
 """Translates CAST and CONVERT.
 
-A value that does not fit the target type fails the query, whereas MySQL truncates it with a
+If a value does not fit the target type, the query fails. MySQL would truncate the value with a
 warning.
 """
 

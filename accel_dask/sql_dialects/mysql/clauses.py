@@ -1,4 +1,4 @@
-"""Translates every clause of a SELECT except FROM, following MySQL's rules for resolving names."""
+"""Translates all clauses of a SELECT except FROM. Names are resolved as in MySQL."""
 
 from __future__ import annotations
 
@@ -72,9 +72,9 @@ def _name(item: exp.Expr) -> str:
 def conditions(condition: exp.Expr, scope: Scope) -> list[str]:
     """Translate a WHERE or ON condition to a list of predicates that must all be true.
 
-    A predicate may use only the columns of one subquery in FROM. MySQL evaluates such a predicate
-    inside the subquery, where the aggregates are not yet rounded. The translated predicate
-    therefore also uses the unrounded values.
+    Some predicates refer only to the columns of one subquery in FROM. MySQL evaluates those inside
+    the subquery, before its aggregates are rounded. Their translations use the unrounded values
+    too.
     """
     unrounded = {column.value.sql: column.unrounded for column in scope.columns if column.unrounded}
     if not unrounded:
@@ -107,9 +107,8 @@ def _key(node: exp.Expr, scope: Scope) -> Value:
 def _reference(key: Value, outputs: Sequence[Named]) -> str:
     """Return the SQL for the expression `key` in a GROUP BY or ORDER BY clause.
 
-    If the expression is in the select list, the result is its position there. Otherwise, the result
-    is the expression's own SQL. In that case, a constant is wrapped in a CAST, because DuckDB would
-    read a bare number as a position.
+    If the expression is in the select list, return its position. Otherwise return its SQL. A
+    constant is wrapped in a CAST, so that DuckDB does not mistake it for a position.
     """
     for position, output in enumerate(outputs, 1):
         if output.value.sql == key.sql:
@@ -128,7 +127,7 @@ def group_keys(node: exp.Expr, scope: Scope) -> list[Value]:
 
 
 def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[str, Value]:
-    """Find the GROUP BY columns that come from a division, and return their unrounded values.
+    """Return the unrounded values of the GROUP BY columns that result from a division.
 
     MySQL groups by the rounded value of such a column. The select list, however, uses the unrounded
     value from one row of the group. The result maps each column's SQL to that unrounded value.
@@ -147,9 +146,9 @@ def unrounded_keys(node: exp.Expr, scope: Scope, keys: Sequence[Value]) -> dict[
 def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequence[Named]) -> str:
     """Translate GROUP BY and HAVING.
 
-    A name in HAVING can match both a column and an alias. The column takes precedence only if the
-    query groups by it. `exact` contains the selected expressions before they are rounded for
-    display.
+    A name in HAVING can match both a column and an alias. The name refers to the column if that
+    column is in GROUP BY, and otherwise to the alias. `exact` contains the selected expressions
+    before they are rounded for display.
     """
     group = node.args.get("group") or exp.Group()
     # The cheaper `group_key` cannot be used in two cases. GROUPING() must repeat a key exactly, and
@@ -166,7 +165,7 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
         only(rollup[0])
         if len(keys) < len(group.expressions) or any(key.is_constant for key in keys):
             raise refused(
-                "a constant or repeated GROUP BY key together with WITH ROLLUP",
+                "WITH ROLLUP on a GROUP BY key that is constant or appears twice",
                 "remove the key from GROUP BY",
             )
         sql = f"ROLLUP ({', '.join(map(str, keys))})"
@@ -195,7 +194,7 @@ def grouping(node: exp.Expr, scope: Scope, keys: Sequence[Value], exact: Sequenc
 
 
 def count_calls(node: exp.Expr, name: str) -> int:
-    """Return the number of calls of the function `name` in `node`."""
+    """Count how many times `node` calls the function `name`."""
     return sum(call.name.upper() == name for call in node.find_all(exp.Anonymous))
 
 

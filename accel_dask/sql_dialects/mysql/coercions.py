@@ -165,10 +165,10 @@ def as_moment(value: Value) -> Value:
 
 
 def read_moment(value: Value) -> Value:
-    """Convert `value` to a date or a datetime, accepting string columns of any date format.
+    """Convert `value` to a date or a datetime.
 
-    Unlike `as_moment`, this parses every non-constant string as DATETIME(6). Use it only if the
-    caller returns the same type for a date as for a datetime.
+    Unlike `as_moment`, this function parses every non-constant string as DATETIME(6), even if it
+    holds only a date. Use it only where that choice does not affect the result's type.
     """
     if value.kind is Kind.TEXT and not value.is_constant:
         return checked(value, MOMENT).cast(datetime(6))
@@ -198,8 +198,8 @@ def as_time(value: Value) -> Value:
 def checked(text: Value, pattern: str) -> Value:
     """Return SQL that validates the string `text` against the regular expression `pattern`.
 
-    A matching string is unchanged. Any other string gets the prefix `malformed: `, so that casting
-    it fails.
+    A matching string is unchanged. Any other string gets the prefix `malformed: `, which makes a
+    later cast fail.
     """
     return Value(
         f"CASE WHEN regexp_full_match({text}, {quoted_text(pattern)}) THEN {text} "
@@ -220,7 +220,8 @@ def comparable(*values: Value) -> list[Value]:
         strings = [value for value in values if value.kind is Kind.TEXT]
         if values[0] in strings and strings[1:] and not all(text.is_constant for text in strings):
             raise refused(
-                "comparing a string with both strings and dates", "use CAST(x AS DATETIME)"
+                "a mix of strings and dates, as in x IN ('2026-01-01', CURDATE())",
+                "use CAST(x AS DATETIME)",
             )
         return [read_moment(value) for value in values]
     if Kind.TIME in kinds:
@@ -230,7 +231,8 @@ def comparable(*values: Value) -> list[Value]:
     if kinds & NUMBERS:
         if sum(value.kind is Kind.TEXT for value in values) > 1 and values[0].kind is Kind.TEXT:
             raise refused(
-                "comparing a string with both strings and numbers", "put all values in quotes"
+                "comparing a string with both strings and numbers, as in name IN ('a', 1)",
+                "put all values in quotes",
             )
         numbers = [as_number(_parsed_if_numeric(value)) for value in values]
         return [as_double(n) for n in numbers] if Kind.DOUBLE in kinds else numbers
@@ -242,7 +244,7 @@ def comparable(*values: Value) -> list[Value]:
 
 
 def unified(values: Sequence[Value]) -> tuple[list[Value], Type]:
-    """Convert the branches of a CASE or UNION to their common type, and also return that type."""
+    """Convert the branches of a CASE or UNION to a common type. Return the values and the type."""
     types = {value.type for value in values if value.kind is not Kind.NULL}
     kinds = {kind.kind for kind in types}
     if len(types) <= 1:

@@ -55,8 +55,8 @@ _PLAIN: Final = {
 def mysql_type(arrow: pa.DataType, places: int | None = None) -> MySqlType:
     """Return the MySQL type for an Arrow type.
 
-    `places` is the number of fractional digits of seconds. By default, it is derived from the time
-    unit of the Arrow type.
+    `places` is the fractional seconds precision. By default, it is derived from the time unit of
+    the Arrow type.
     """
     if pa.types.is_integer(arrow):
         name, code, length = _INTEGERS[arrow.bit_width]
@@ -82,7 +82,7 @@ def mysql_type(arrow: pa.DataType, places: int | None = None) -> MySqlType:
 
 @lru_cache(maxsize=1024)
 def sql_type(engine: str) -> Type:
-    """Return the type that the translator uses for a column of the DuckDB type `engine`."""
+    """Map the DuckDB type name `engine` to the translator's `Type`."""
     kind = mysql_type(result_arrow_type(engine))
     return Type(kind.kind, engine, kind.places, kind.places if kind.kind is Kind.DECIMAL else 0)
 

@@ -67,7 +67,7 @@ def translate_expression(node: exp.Expr, scope: Scope) -> Value:
 def _is_between(node: exp.Expr) -> bool:
     """Return whether `node` is a BETWEEN or NOT BETWEEN expression.
 
-    sqlglot wraps NOT BETWEEN in a parenthesis node, which this function looks through.
+    NOT BETWEEN is recognized even though sqlglot wraps it in parentheses.
     """
     inner = node.unnest()
     return isinstance(inner.this if isinstance(inner, exp.Not) else node, exp.Between)

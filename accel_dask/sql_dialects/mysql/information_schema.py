@@ -1,6 +1,6 @@
 """MySQL's information_schema for one tenant.
 
-Queries on it run in the tenant's catalog process, which contains only metadata.
+Its tables are queried in the tenant's catalog process, which contains only metadata.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ _COLUMNS: Final = {
         event_object_schema event_object_table action_statement action_timing created@ definer""",
     "views": f"{_TABLE} view_definition check_option is_updatable definer security_type",
 }
-"""The columns of each table. The suffix `#` marks a number and `@` a datetime."""
+"""The columns of each table. The suffix `#` marks a number, and `@` marks a datetime."""
 _TYPES: Final = {"#": INTEGER, "@": datetime(0), "": replace(TEXT, ignores_case=True)}
 _TABLES: Final = {
     table: tuple(

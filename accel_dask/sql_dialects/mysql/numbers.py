@@ -1,6 +1,6 @@
 """Arithmetic and mathematical functions.
 
-In MySQL, integers have 64 bits, quotients are decimals, and division by zero returns NULL.
+In MySQL, integers have 64 bits, `/` returns a decimal, and division by zero returns NULL.
 """
 
 from __future__ import annotations
@@ -62,8 +62,9 @@ def arithmetic(operator: str, left: Value, right: Value) -> Value:
 def _wide(number: Value) -> Value:
     """Cast an integer to BIGINT, so that arithmetic on it has MySQL's 64-bit range.
 
-    Without the cast, DuckDB would compute in the operand's own type, which may be narrower. A
-    parenthesized expression is not cast, because earlier arithmetic has already widened it.
+    Without the cast, DuckDB would compute in the operand's own type, which might be narrower. A
+    parenthesized expression needs no cast: it is the result of earlier arithmetic, whose operands
+    were cast.
     """
     is_computed = number.sql.startswith("(") and not number.sql.startswith("(SELECT")
     return number.cast(INTEGER) if number.kind is Kind.INTEGER and not is_computed else number
@@ -113,8 +114,8 @@ def divide(left: Value, right: Value) -> Value:
 def _narrow_quotient(a: Value, b: Value, places: int, otherwise: str) -> str:
     """Return SQL for `a / b`, rounded to `places` decimal places.
 
-    For rows where `a` is small enough, the SQL uses fast 64-bit arithmetic. For all other rows, it
-    evaluates the SQL in the `otherwise` argument.
+    The SQL uses fast 64-bit arithmetic when `a` is small enough. For larger values, it falls back
+    to the SQL expression `otherwise`.
     """
     factor = 2 * 10 ** (places - a.type.carried + b.type.carried)
     limit = 10**_BIGINT_DIGITS // factor
@@ -209,7 +210,7 @@ def _precision(number: Value) -> int:
 
 
 def _whole_digits(number: Value) -> int:
-    """Return an upper bound of the number of digits before the decimal point."""
+    """Return the maximum number of digits that `number` can have before the decimal point."""
     if isinstance(number.constant, int | Decimal):
         return len(str(abs(int(number.constant))))
     if number.type.engine in {"TINYINT", "SMALLINT", "INTEGER"}:
@@ -274,8 +275,8 @@ def _absolute(value: Value) -> Value:
 def _unary_function(name: str, domain: str, value: Value) -> Value:
     """Translate a mathematical function of one floating-point argument, such as SQRT.
 
-    `domain` is a SQL condition for valid arguments, such as `>= 0`. For other arguments, the result
-    is NULL, as in MySQL.
+    `domain` is a SQL condition for valid arguments, such as `>= 0`. An invalid argument gives NULL,
+    as in MySQL.
     """
     x = as_double(value)
     return Value(f"{name}({f'CASE WHEN {x} {domain} THEN {x} END' if domain else x})", DOUBLE)

@@ -17,15 +17,16 @@ from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 VERSION: Final = 80036
 """The emulated MySQL version, in the notation of `/*!80036 ... */` comments."""
 WRITTEN: Final = "written"
-"""A key in the `meta` dictionary of a syntax node. Its value is the original text of an expression
-in the select list. MySQL uses that text as the column name.
+"""The `meta` key that stores the original text of a select list expression.
+
+MySQL uses that text as the column name.
 """
 OFFSET: Final = "offset"
-"""A key in the `meta` dictionary of a `?` node. Its value is the node's offset in the SQL text."""
+"""The `meta` key that stores the offset of a `?` parameter in the SQL text."""
 
 _DIALECT: Final = MySQL()
 _MAX_RETREAT: Final = 50_000
-"""The parser may backtrack over at most this many tokens. The limit bounds the parsing time."""
+"""The maximum number of tokens that the parser can backtrack over. This bounds parsing time."""
 _MAX_CACHED: Final = 2000
 _PIECES: Final = re.compile(
     r"""'(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?|`[^`]*`?"""
@@ -108,7 +109,7 @@ def statements(text: str) -> list[str]:
 def parse(statement: str) -> exp.Expr:
     """Return the syntax tree of one statement.
 
-    The tree may be cached, so callers must not modify it.
+    The tree might be cached, so callers must not modify it.
 
     Raises:
         QueryError: If the statement cannot be parsed.

@@ -175,8 +175,8 @@ class QueryTranslator:
     def _set_operation(self, node: exp.Expr, scope: Scope) -> Relation:
         """Translate a UNION, INTERSECT or EXCEPT.
 
-        If set operations are nested, each SELECT is cast only once, to the types of the final
-        result.
+        Each SELECT is cast directly to the final result's types, even if the set operations are
+        nested.
         """
         operands = [self.query(operand, scope, Use.VALUES) for operand in _operands(node)]
         if len({len(rows.columns) for rows in operands}) > 1:
@@ -292,11 +292,10 @@ def _rounded(outputs: Sequence[Named]) -> list[Named]:
 
 
 def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: bool) -> list[Named]:
-    """Return the output columns of a SELECT, with decimals rounded wherever MySQL would round them.
+    """Return the output columns of a SELECT, with decimals rounded as MySQL would round them.
 
-    `exact` contains the unrounded columns. The rounding depends on where the rows go: to the
-    client, to an outer FROM clause or into an expression. The `use` argument specifies this
-    destination.
+    `exact` contains the unrounded columns. The rounding depends on `use`, which says whether the
+    rows go to the client, to an outer FROM clause or into an expression.
     """
     is_mergeable = has_tables and all(c.subqueries is not Subqueries.PER_ROW for c in exact)
     if keeps_places(node, use) and (is_mergeable or use is Use.VALUES):
@@ -315,9 +314,10 @@ def _exported(node: exp.Expr, exact: Sequence[Named], use: Use, *, has_tables: b
 
 
 def _nested_operation(node: exp.Expr) -> exp.Expr | None:
-    """Return `node` without its parentheses if it is a set operation, such as a UNION.
+    """Return the set operation, such as a UNION, that `node` contains inside any parentheses.
 
-    Return None if it is not a set operation, or if it has clauses of its own, such as LIMIT.
+    Return None if `node` is not a set operation. Also return None if it has its own clauses, such
+    as LIMIT.
     """
     while not any(node.args.get(name) for name in _MODIFIERS):
         if not isinstance(node, exp.Subquery):
@@ -328,7 +328,7 @@ def _nested_operation(node: exp.Expr) -> exp.Expr | None:
 
 
 def _operands(node: exp.Expr) -> Iterator[exp.Expr]:
-    """Yield the operand queries of nested set operations, such as UNIONs, from left to right."""
+    """Yield, from left to right, the queries that nested set operations combine."""
     only(node, "this", "expression", "distinct", *_MODIFIERS)
     for side in node.this, node.expression:
         nested = _nested_operation(side)
@@ -368,7 +368,7 @@ def _stored(values: Sequence[Value]) -> tuple[list[Value], Type]:
 
 
 def _using(first: _From, second: _From, names: set[str], scope: Scope) -> tuple[str, list[Named]]:
-    """Return the join condition for `JOIN ... USING (names)`, and the columns that `*` expands to.
+    """Translate `JOIN ... USING (names)`. Return the condition and the columns that `*` selects.
 
     The columns in `names` come first.
     """

@@ -1,8 +1,8 @@
 """Predicts where MySQL rounds a quotient to its displayed decimal places.
 
 MySQL computes `1 / 7` as 0.142857142 and displays 0.1429. The additional places are lost whenever
-MySQL stores the value in a temporary table. This module predicts from the text of a SELECT when
-that happens. It assumes MySQL 8.4 with default settings, and tables without indexes.
+MySQL stores the value in a temporary table. This module examines a SELECT to predict when that
+happens. It assumes MySQL 8.4 with default settings, and tables without indexes.
 """
 
 from __future__ import annotations
@@ -26,11 +26,12 @@ class Use(Enum):
     STORED = auto()
     """The rows go to the client or into a temporary table. All columns are rounded."""
     TABLE = auto()
-    """The query is in FROM or WITH. Its columns are rounded unless MySQL merges it into the outer
-    query.
+    """The query is in FROM or WITH.
+
+    Its columns are rounded, unless MySQL merges the query into the outer query.
     """
     VALUES = auto()
-    """The query is part of an expression or a set operation, which receives unrounded values."""
+    """The query is part of an expression or a set operation. Its columns are not rounded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +52,7 @@ class Rounding:
         return self.has_windows or self.accumulates or self.stores_results
 
     def stores(self, node: exp.Expr) -> bool:
-        """Return whether MySQL stores the expression `node` in a temporary table, which rounds it.
+        """Return whether MySQL stores the value of `node` in a temporary table, and so rounds it.
 
         This can happen if the expression is combined with a window function or an aggregate. An
         example is `a / b` in `a / b + sum(c) OVER ()`.
@@ -93,10 +94,9 @@ def rounding_of(select: exp.Expr) -> Rounding:
 
 
 def keeps_places(select: exp.Expr, use: Use) -> bool:
-    """Return whether the decimal columns of a SELECT can reach the outer query unrounded in MySQL.
+    """Return whether MySQL can pass a SELECT's decimals to the outer query without rounding.
 
-    The result depends on the clauses of the SELECT, and on the destination of its rows (the `use`
-    argument).
+    The result depends on the SELECT's clauses and on `use`, the destination of its rows.
     """
     if use is Use.STORED or select.args.get("distinct") or _has_window(select):
         return False
@@ -134,7 +134,7 @@ def is_pushed_down(term: exp.Expr) -> bool:
 
 
 def has_aggregate(node: exp.Expr) -> bool:
-    """Return whether `node` has an aggregate outside of its subqueries."""
+    """Return whether `node` contains an aggregate, ignoring subqueries."""
     return any(map(_is_aggregate, _own_nodes(node)))
 
 

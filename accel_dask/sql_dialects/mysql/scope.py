@@ -48,7 +48,7 @@ class Output(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Relation:
-    """A table name or a query in DuckDB's SQL, with its columns."""
+    """A translated table or query: its DuckDB SQL and its columns."""
 
     sql: str
     columns: tuple[Output, ...]
@@ -61,7 +61,10 @@ class Context:
     """The session state that a statement can read."""
 
     table: Callable[[str, str], Relation]
-    """Returns a table, given its database (empty for the current database) and its name."""
+    """A function that looks up a table by database and name.
+
+    An empty database name means the current database.
+    """
     variable: Callable[[str], Constant]
     facts: Mapping[str, Constant]
     """The results of session functions such as DATABASE(), by function name."""
@@ -76,7 +79,7 @@ class Context:
 
 
 class Translator(Protocol):
-    """The interface through which translation rules call back into the statement's translator."""
+    """The methods of the statement's translator that translation rules can call."""
 
     @property
     def context(self) -> Context: ...
@@ -127,23 +130,28 @@ class Scope:
     preferred: Sequence[Named] = ()
     """The aliases that take precedence when a name matches both an alias and a table column.
 
-    Aliases have this precedence in HAVING, for example.
+    This applies in HAVING, for example.
     """
     aliases: Sequence[Named] = ()
-    """The select list aliases. A name refers to one of them only if no column has that name."""
+    """The aliases in the select list.
+
+    A column with the same name takes precedence over them.
+    """
     keys: Mapping[str, Value] = field(default_factory=dict)
-    """Replacement values for columns, keyed by the column's SQL. MySQL can round the result of a
-    division in one clause but not in another. A replacement has the rounding that applies in the
-    current clause.
+    """Replacement values for columns, keyed by the column's SQL.
+
+    MySQL can round the result of a division in one clause but not in another. Each replacement is
+    rounded as the current clause requires.
     """
     parses_formatted_dates: bool = False
-    """Whether STR_TO_DATE(DATE_FORMAT(d, ...)) must really parse the string. Normally, the
-    translation skips the string and uses the date `d` directly. If the query groups by the string,
-    this shortcut is invalid, because `d` is not in GROUP BY.
+    """Whether `STR_TO_DATE(DATE_FORMAT(d, ...), ...)` must parse the formatted string.
+
+    Normally, the translation skips the string and uses the date `d` directly. If the query groups
+    by the string, this shortcut is invalid, because `d` is not in GROUP BY.
     """
     rounding: Rounding = field(default_factory=Rounding)
     allows_aggregates: bool = False
-    """Whether the clause being translated may contain aggregates over the rows of this SELECT."""
+    """Whether the current clause allows aggregates over this SELECT's rows."""
     usage: Usage = field(default_factory=Usage)
 
     def value(self, node: exp.Expr) -> Value:
@@ -172,7 +180,7 @@ class Scope:
             scope = scope.outer
 
     def reference_counts(self) -> list[int]:
-        """Return the number of column references so far in this scope and each enclosing scope.
+        """Count the column references found so far, in this scope and in each enclosing scope.
 
         Pass the result to `referenced_since` later, to find out which columns were used in between.
         """

@@ -46,8 +46,8 @@ _LISTS: Final = {
 }
 """For each SHOW statement, the information_schema table to query and the output columns.
 
-A column is written `Heading=column` if its heading differs from its name in the table. Columns
-marked `+` appear only with FULL.
+The notation `Heading=column` gives a column a different heading. Columns marked `+` appear only
+with FULL.
 """
 _SYNONYMS: Final = {
     "CHARSET": "CHARACTER SET", "FIELDS": "COLUMNS", "SCHEMAS": "DATABASES", "INDEXES": "INDEX",

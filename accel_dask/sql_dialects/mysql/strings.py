@@ -46,8 +46,8 @@ def like(value: Value, pattern: Value, escape: str = "\\") -> Value:
 def regexp(value: Value, pattern: Value) -> Value:
     """Translate REGEXP.
 
-    MySQL uses the ICU regular expression library, and DuckDB uses RE2. A pattern is rejected if the
-    two would interpret it differently.
+    MySQL uses the ICU regular expression library, and DuckDB uses RE2. A pattern is rejected if it
+    has different meanings in the two libraries.
     """
     written = constant_text(pattern, "a regular expression")
     if unlike := _UNLIKE_RE2.search(written):
@@ -99,7 +99,7 @@ def _example(part: Value) -> str:
 def _count(value: Value) -> str:
     """Return SQL for the length argument of a string function, treating a negative length as 0.
 
-    DuckDB would count from the other end of the string if the length were negative.
+    In DuckDB, a negative length would count from the other end of the string.
     """
     count = as_integer(value)
     if isinstance(count.constant, int):

@@ -25,8 +25,9 @@ from accel_dask.sql_dialects.mysql.values import BOOLEAN, Kind, Value
 from accel_dask.sql_text.forms import MYSQL, Form
 
 NOT_INPUTS: Final = frozenset(["parameters", "check"])
-"""These `Context` attributes are not checked on a cache hit. Each of them either does not affect
-the translation or is already part of the cache key.
+"""The `Context` attributes that are not checked on a cache hit.
+
+Each is either irrelevant to the translation or already part of the cache key.
 """
 
 _SIMPLE: Final[tuple[type[exp.Expr], ...]] = (
@@ -43,8 +44,9 @@ _LITERAL_PARENTS: Final = (
     *_SIMPLE, exp.Add, exp.Anonymous, exp.Cast, exp.Div, exp.Like, exp.Mul, exp.Neg, exp.Paren,
     exp.Sub,
 )  # fmt: skip
-"""The cache can replace a literal if it is an operand of one of these syntax nodes. The structure
-of these nodes in sqlglot does not depend on the literal's value.
+"""The syntax nodes whose literal operands the cache can replace.
+
+A literal's value does not affect how sqlglot builds these nodes.
 """
 _AROUND_SELECTS: Final[tuple[type[exp.Expr], ...]] = (
     exp.Subquery,
@@ -84,9 +86,9 @@ def translate_template(
 def _predicates(node: exp.Expr) -> Iterator[exp.Expr]:
     """Yield the predicates in the WHERE clauses of a query and of its nested SELECTs.
 
-    A predicate that contains a subquery is not yielded, but the predicates inside that subquery
-    are. Subqueries in the select list are skipped entirely. MySQL can use their text as a column
-    name, so their literals must not change.
+    If a predicate contains a subquery, only the subquery's own predicates are yielded. Subqueries
+    in the select list are skipped entirely. MySQL can use their text as a column name, so their
+    literals must not change.
     """
     if isinstance(node, exp.Select):
         for child in node.iter_expressions():
@@ -111,7 +113,7 @@ def _in_condition(node: exp.Expr) -> Iterator[exp.Expr]:
 
 
 class _Slots:
-    """Finds the position (*slot*) of each literal and parameter in a statement's list of values."""
+    """Maps a statement's literals and parameters to *slots*, or indexes into its list of values."""
 
     def __init__(self, form: Form, parameters: Sequence[int]) -> None:
         """Index the literals of the statement `form`, and its `?` parameters.
@@ -124,10 +126,9 @@ class _Slots:
         self._values = MYSQL.values(form)
 
     def of(self, node: exp.Expr) -> int | None:
-        """Return the index at which the statement's list of values stores the value of `node`.
+        """Return the slot of `node`, or None if it has none.
 
-        Only literals, parameters and IN lists of literals have an index. Return None for any other
-        node.
+        Only literals, parameters and IN lists of literals have slots.
         """
         value: object
         if isinstance(node, exp.Placeholder):
@@ -167,8 +168,8 @@ class _DeferringTranslator(QueryTranslator):
     ) -> None:
         """Create a translator that leaves the WHERE predicates to `builder`.
 
-        The predicates in the syntax tree have had their literals erased. `terms` maps the `id()` of
-        each predicate to a copy that still has the original literals.
+        In the tree to be translated, the predicates contain no literal values. `terms` maps the
+        `id()` of each predicate to a copy that still has the original literals.
         """
         super().__init__(context)
         self._slots, self._terms, self._builder = slots, terms, builder

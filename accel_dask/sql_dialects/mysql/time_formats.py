@@ -1,4 +1,4 @@
-"""Translates DATE_FORMAT and STR_TO_DATE, whose format specifiers differ from those of strftime."""
+"""Translates DATE_FORMAT and STR_TO_DATE. Their format specifiers differ from strftime's."""
 
 from __future__ import annotations
 
@@ -46,9 +46,9 @@ _TRUNCATIONS: Final = {
     ("%Y-%m-%d %H", "%Y-%m-%d %H"): "hour",
     ("%Y-%m-%d %H:%i", "%Y-%m-%d %H:%i"): "minute",
 }
-"""The format pairs that Metabase uses to truncate dates, and the resulting time unit.
+"""Maps the format pairs that Metabase uses for truncating dates to time units.
 
-In `STR_TO_DATE(DATE_FORMAT(d, first), second)`, the key is `(first, second)`.
+The key `(first, second)` stands for `STR_TO_DATE(DATE_FORMAT(d, first), second)`.
 """
 _WEEK_STARTS: Final = {"%X%V %W": ("Sunday", 7), "%x%v %W": ("Monday", 4)}
 """The format strings that Metabase uses to compute the start of a week. Each maps to a pair: the
@@ -108,7 +108,8 @@ def _time_format(value: Value, form: Value) -> Value:
 def _str_to_date(value: Value, form: Value) -> Value:
     """Translate STR_TO_DATE.
 
-    A string that does not match the format fails the query, whereas MySQL parses as much as it can.
+    If a string does not match the format, the query fails. MySQL would parse as much of the string
+    as it can.
     """
     text, written = as_text(value), _format_string(form)
     if written in _WEEK_STARTS:

@@ -129,8 +129,8 @@ def _week_mode(mode: Value) -> int:
 def _deciding_day(day: Value, mode: int) -> str:
     """Return SQL for the date that determines the year of a week.
 
-    A week can span two years, and MySQL assigns it to the year of its first or fourth day. `mode`
-    is MySQL's week mode, which selects between these two days. `day` is any date in the week.
+    A week can span two years. MySQL then uses the year of either the first or the fourth day of the
+    week, depending on `mode`. `day` is any date in the week.
     """
     passed = f"isodow({day}) - 1" if mode % 2 else f"dayofweek({day})"
     return f"({day} - CAST({passed} AS INTEGER) + {3 if mode in {1, 3, 4, 6} else 0})"

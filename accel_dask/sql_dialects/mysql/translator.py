@@ -34,8 +34,8 @@ class MySqlTranslator:
     Translations are cached, and statements that differ only in their literals share a cache entry.
     `describe` does not use the cache. All methods ignore `context.parameters`.
 
-    The `turn` argument lets the caller limit concurrent compilation. It is a context manager that
-    is entered around parsing and translating, but not on a cache hit.
+    The `turn` argument lets the caller limit concurrent compilation. Parsing and translation run
+    inside this context manager. A cache hit does not enter it.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
@@ -77,7 +77,7 @@ class MySqlTranslator:
             context: The session that runs the query.
             values: The values of the `?` parameters, in order.
             row_limit: The LIMIT to apply if the query has none (`sql_select_limit`).
-            turn: Entered around parsing and translating.
+            turn: A context manager inside which parsing and translation run.
 
         Raises:
             AccelError: If the query is invalid or not supported.

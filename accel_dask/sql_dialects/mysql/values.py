@@ -47,7 +47,7 @@ class Type:
     engine: str
     """The name of the DuckDB type that represents this type."""
     places: int = 0
-    """The number of decimal places that MySQL displays for a decimal or for fractional seconds."""
+    """The number of digits that MySQL displays after the decimal point, in numbers and in times."""
     carried: int = 0
     """The number of decimal places that MySQL keeps internally. After a division, this is more than
     the displayed `places`.
@@ -97,16 +97,20 @@ class Value:
     there is no cheap way to compute them.
     """
     example: str = ""
-    """An example of the value as a string, such as "2001-01-01". It is set only if all rows have
-    the format of this example.
+    """An example of the value as a string, such as "2001-01-01".
+
+    It is set only if every row has the same format.
     """
     enum: str = ""
-    """The DuckDB ENUM type, if the value is an ENUM column. MySQL sorts such a column in the order
-    of its labels, and treats it as a string everywhere else.
+    """The DuckDB ENUM type, if the value is an ENUM column.
+
+    MySQL sorts such a column by the positions of its labels. For all other purposes, the column is
+    a string.
     """
     shown: str = ""
-    """SQL for the decimal, rounded to the places that MySQL displays. If empty, `sql` is cast
-    instead.
+    """SQL for the decimal after rounding for display.
+
+    If this field is empty, the rounded value is obtained by casting `sql`.
     """
     double: str = ""
     """SQL for the value as a double. MySQL usually gets a double by converting the decimal result.
@@ -190,8 +194,8 @@ def _number(value: int | Decimal | float) -> Value:
 def null_of(*operands: object) -> Value:
     """Return an expression that is always NULL but still mentions `operands`.
 
-    A plain NULL would drop any aggregate among the operands. That could change the number of rows
-    that the query returns.
+    If an operand contains an aggregate, a plain NULL would remove that aggregate. The query could
+    then return a different number of rows.
     """
     tests = [f"{x} IS NULL" for x in operands if isinstance(x, Value) and not x.is_constant]
     return Value(f"CASE WHEN {' AND '.join(tests)} THEN NULL END", NULL.type) if tests else NULL

@@ -170,7 +170,10 @@ class Variables:
         return int(str(self.get(name)))
 
     def update(self, values: dict[str, Constant]) -> None:
-        """Set all variables in `values`, or raise `QueryError` and set none of them."""
+        """Set all variables in `values`.
+
+        If one is invalid, raise `QueryError` and change nothing.
+        """
         checked = {}
         for given, value in values.items():
             name = _canonical_name(given)

@@ -1,1 +1,1 @@
-"""PostgreSQL's SQL, types and system catalogs, translated to those of DuckDB."""
+"""Translates PostgreSQL's SQL, types and system catalogs for DuckDB."""

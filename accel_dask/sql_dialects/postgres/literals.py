@@ -1,7 +1,7 @@
 """Parses constants and parameters in PostgreSQL's text format.
 
-DuckDB accepts different input formats, so each value is passed to it in one canonical form. Every
-function raises ValueError or ArithmeticError if its input is invalid.
+DuckDB's input formats differ from PostgreSQL's, so each value is converted to a canonical form.
+Every function raises ValueError or ArithmeticError if its input is invalid.
 """
 
 from __future__ import annotations
@@ -165,6 +165,7 @@ def zone_name(text: str) -> str:
 def _zones() -> dict[str, str]:
     """Return the names of the IANA time zones, keyed by their lowercase spelling.
 
-    Abbreviations such as CET are omitted, because PostgreSQL also reads them as fixed UTC offsets.
+    Abbreviations such as CET are omitted. PostgreSQL can interpret them as fixed UTC offsets
+    instead of zones.
     """
     return {name.lower(): name for name in zoneinfo.available_timezones() if "/" in name}

@@ -39,7 +39,7 @@ _CHANGEABLE: Final = {
     "statement_timeout": ("0", _DURATION),
     "transaction_isolation": ("repeatable read", "|".join(ISOLATIONS)),
 }
-"""For each changeable setting, its default and a pattern of the accepted values."""
+"""Maps each changeable setting to its default and a regular expression for valid values."""
 _FIXED: Final = {
     "bytea_output": ("hex", "hex"),
     "client_encoding": ("UTF8", "'?utf-?8'?|unicode"),
@@ -61,9 +61,10 @@ _FIXED: Final = {
     "standard_conforming_strings": ("on", "on|true"),
     "transaction_read_only": ("on", _SWITCH),
 }
-"""The fixed settings. Each has its value, and a regular expression for the values that SET accepts.
+"""The settings that cannot be changed.
 
-An accepted SET statement succeeds, but does not change the setting.
+Each maps to its value and a regular expression. If SET is given a matching value, it succeeds but
+has no effect.
 """
 _MAX_VALUE: Final = 256
 

@@ -42,8 +42,9 @@ from accel_dask.sql_text.forms import Form, LiteralType
 NOT_INPUTS: Final = frozenset(
     ["parameters", "datasets", "reads_catalog", "new_alias", "spend", "check"]
 )
-"""These `Context` attributes are not checked on a cache hit. Each of them is either an output of
-the translation or already part of the cache key.
+"""The `Context` attributes that are not checked on a cache hit.
+
+Each is either an output of the translation or already part of the cache key.
 """
 
 _SIMPLE_OPERATORS: Final = frozenset(["=", "<>", "<", "<=", ">", ">=", "in", "between"])
@@ -59,7 +60,8 @@ _STRING_TYPES: Final = (types.TEXT, types.VARCHAR)
 def _timestamps(offset: str, suffixes: tuple[str, str]) -> Verbatim:
     """Return a `Verbatim` that accepts timestamps in ISO format, and renders them in UTC.
 
-    `offset` is a regular expression for the text after the time. `suffixes` are two examples of it.
+    `offset` is a regular expression for the text after the time of day. `suffixes` are two example
+    strings that match `offset`.
     """
     pattern = re.compile(
         rf"[1-8]\d{{3}}-\d\d-\d\d[ T](?:[01]\d|2[0-3]):\d\d:\d\d(?:\.\d{{1,6}})?{offset}", re.ASCII
@@ -89,7 +91,7 @@ _TIMESTAMP_LITERALS: Final = {
 
 
 class Metadata(NamedTuple):
-    """The results of a translation other than its SQL."""
+    """Everything that a translation produces apart from its SQL."""
 
     translation: Translation
     """The translation, with empty SQL."""
@@ -112,8 +114,7 @@ def translate_template(
 ) -> tuple[str, Metadata]:
     """Translate the query `tree` a second time, to create a template for the cache.
 
-    `kinds` lists the parameter types as they were before the first translation. It does not include
-    inferred types.
+    `kinds` lists the original parameter types, before the first translation inferred any.
     """
     fresh = _new_context(context, Parameters(list(kinds), context.parameters.text_values), {})
     fresh.check = context.check
@@ -165,7 +166,7 @@ def _walk(root: Any) -> list[Any]:
 def _rewritten(node: Any, rule: Callable[[Any], Any]) -> Any:
     """Return a copy of a syntax tree in which each node is replaced by `rule(node)`.
 
-    A node for which `rule` returns None is not replaced.
+    If `rule` returns None, the node is kept.
     """
     if not isinstance(node, tuple) and not hasattr(node, "__match_args__"):
         return node
@@ -176,7 +177,7 @@ def _rewritten(node: Any, rule: Callable[[Any], Any]) -> Any:
 
 
 class _Slots:
-    """Finds the position (*slot*) of each literal and parameter in a statement's list of values."""
+    """Maps a statement's literals and parameters to *slots*, or indexes into its list of values."""
 
     def __init__(self, form: Form) -> None:
         self.types: Final = form.types
@@ -186,10 +187,9 @@ class _Slots:
             (self._lists if kind.endswith("list") else self._literals)[offset] = slot
 
     def of(self, node: object) -> int | None:
-        """Return the index at which the statement's list of values stores the value of `node`.
+        """Return the slot of `node`, or None if it has none.
 
-        Only literals, parameters and IN lists of literals have an index. Return None for any other
-        node.
+        Only literals, parameters and IN lists of literals have slots.
         """
         match node:
             case Constant(offset=offset):
@@ -229,7 +229,7 @@ class _Deferrer:
     """Replaces each WHERE predicate by a `Deferred` node, so that it is translated separately.
 
     This includes the predicates of subqueries in FROM, WITH and WHERE. Subqueries in other clauses
-    must not contain placeholders, because the translator compares their SQL, for example to match
+    are left alone. The translator needs their complete SQL, for example to match expressions with
     GROUP BY keys.
     """
 

@@ -45,8 +45,8 @@ class PostgresTranslator:
     Translations are cached. Statements that differ only in their literals have the same *form*, and
     share a cache entry.
 
-    The `turn` argument lets the caller limit concurrent compilation. It is a context manager that
-    is entered around parsing and translating, but not on a cache hit.
+    The `turn` argument lets the caller limit concurrent compilation. Parsing and translation run
+    inside this context manager. A cache hit does not enter it.
     """
 
     def __init__(self, budget: CacheBudget = DEFAULT_BUDGET) -> None:
@@ -70,8 +70,8 @@ class PostgresTranslator:
         If one of the new literals is invalid, `translate` reports it later.
 
         Raises:
-            QueryError: If a statement is invalid, writes or is not supported, or `text` is too
-                long.
+            QueryError: If `text` is too long, or if a statement is invalid, unsupported or not
+                read-only.
             RecursionError: If a statement is nested too deeply.
         """
         query = text.lstrip(WHITESPACE).rstrip(WHITESPACE + ";")
@@ -94,8 +94,8 @@ class PostgresTranslator:
     def translate(self, text: str, context: Context, turn: Turn = nullcontext) -> Translation:
         """Translate the query `text` to DuckDB's SQL.
 
-        The datasets that the query reads are recorded in `context.datasets`, and the inferred
-        types of its parameters in `context.parameters`.
+        Record the query's datasets in `context.datasets`. Record the inferred parameter types in
+        `context.parameters`.
 
         Raises:
             AccelError: If `text` is not exactly one valid and supported query.
@@ -131,8 +131,8 @@ class PostgresTranslator:
     def _form(self, text: str) -> Form:
         """Return the statement form of `text`, in which placeholders replace the literals.
 
-        The latest result is cached, because a call of `split` is usually followed by a call of
-        `translate` for the same text.
+        The latest result is cached, because `split` and `translate` usually receive the same text
+        in turn.
         """
         last_text, form = self._last_form
         if text != last_text:

@@ -169,7 +169,7 @@ def of_engine(name: str) -> PgType:
 
 
 def widened(kind: PgType) -> PgType:
-    """Return `kind` with a DuckDB type that is wide enough for every value of the PostgreSQL type.
+    """Widen the DuckDB type of `kind`, so that it can hold every value of the PostgreSQL type.
 
     For example, a smallint that is stored as TINYINT becomes a SMALLINT.
     """

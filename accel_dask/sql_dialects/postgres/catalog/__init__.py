@@ -1,1 +1,4 @@
-"""The pg_catalog and information_schema tables: columns in `relations`, rows in `contents`."""
+"""The pg_catalog and information_schema tables.
+
+`relations` defines their columns, and `contents` generates their rows.
+"""

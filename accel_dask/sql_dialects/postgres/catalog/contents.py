@@ -27,8 +27,9 @@ DATABASE: Final = '"PostgreSQL catalog"'
 _OWNER, _PG_CATALOG, _FIRST_SYSTEM_TABLE = 10, 11, 5000
 INFORMATION_SCHEMA: Final = 13_000
 TENANT_SCHEMA: Final = 16_384
-"""The OID of the tenant's schema. A table's OID lies between the OID of its schema and the OID of
-the next schema.
+"""The OID of the tenant's schema.
+
+Each schema's tables get OIDs from the range that follows the schema's own OID.
 """
 _IO_FUNCTION_SUFFIXES: Final = {
     "typinput": "in",
@@ -231,7 +232,7 @@ def _tables(tenant: str, routes: Sequence[DatasetRoute]) -> Iterator[_Table]:
 def _lookup_row(
     kind: str, oid: int, name: str, schemas: Sequence[str] = (), others: Sequence[str] = ()
 ) -> tuple[str, Row]:
-    """Return a row of the lookup table for casts such as `'flights'::regclass`."""
+    """Return a row for the lookup table that implements casts such as `'flights'::regclass`."""
     prefixes = ["", *(f"{spelled}." for schema in schemas for spelled in _spellings(schema))]
     spellings = [prefix + spelled for prefix in prefixes for spelled in _spellings(name)]
     return "names", {

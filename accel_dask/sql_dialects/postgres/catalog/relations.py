@@ -1,4 +1,4 @@
-"""The catalog relations that tools read, with the columns that they have in PostgreSQL 15.
+"""Defines the catalog relations that tools read. Their columns match PostgreSQL 15.
 
 Unsupported types, such as aclitem and int2vector, are replaced by the closest supported type.
 """

@@ -56,8 +56,8 @@ class ExpressionParser:
     def __init__(self, tokens: Tokens, query: Callable[[QueryTree | None], QueryTree]) -> None:
         """Create a parser that reads from `tokens`.
 
-        The callback `query` parses a subquery. Its argument is the part of the subquery that has
-        already been parsed, or None if parsing has not started.
+        The callback `query` parses a subquery. If the start of the subquery has already been
+        parsed, the callback receives that part. Otherwise it receives None.
         """
         self._tokens = tokens
         self._query = query
@@ -241,7 +241,10 @@ class ExpressionParser:
                 return None
 
     def _typed_constant(self) -> Expression | None:
-        """Parse a constant such as `DATE '2026-01-31'`, or return None if none follows."""
+        """Parse a constant such as `DATE '2026-01-31'`.
+
+        Return None if the next tokens are not one.
+        """
         tokens = self._tokens
         has_multiword_type = tokens.key(1) in ("with", "without", "precision", "varying")
         if not tokens.has_name or not (has_multiword_type or tokens.peek(1).kind is Kind.STRING):

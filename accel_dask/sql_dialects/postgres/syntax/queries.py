@@ -27,8 +27,9 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
 )
 
 _NOT_ALIASES: Final = ("year", "month", "day", "hour", "minute", "second")
-"""These words can be used as an alias only with AS. Without AS, such a word could be mistaken for
-an interval unit, as in `INTERVAL '1' DAY`.
+"""Words that require AS when they are used as aliases.
+
+Without AS, such a word could be mistaken for an interval unit, as in `INTERVAL '1' DAY`.
 """
 
 
@@ -43,8 +44,7 @@ class QueryParser:
     def query(self, first: QueryTree | None = None) -> QueryTree:
         """Parse a query.
 
-        If the caller has already parsed the start of the query, such as the left side of a UNION,
-        it passes that part as `first`.
+        `first` is any leading part that has already been parsed, such as the left side of a UNION.
         """
         tokens = self._tokens
         keyword = "" if first else tokens.take("with recursive", "with")

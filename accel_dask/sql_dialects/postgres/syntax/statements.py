@@ -62,7 +62,8 @@ def parse(sql: str) -> Script:
     """Parse all statements of `sql`.
 
     Raises:
-        QueryError: If a statement is invalid, writes or is not supported, or `sql` is too long.
+        QueryError: If `sql` is too long, or if a statement is invalid, unsupported or not
+            read-only.
         RecursionError: If a statement is nested too deeply.
     """
     if len(sql) > MAX_TEXT:
@@ -121,7 +122,7 @@ def _transaction(tokens: Tokens) -> TransactionControl | None:
 def _isolation(tokens: Tokens) -> str:
     """Parse the transaction modes and return the isolation level, if any.
 
-    The other modes have no effect, because no transaction can write.
+    Other modes, such as READ ONLY, are ignored.
     """
     level = ""
     while mode := tokens.take(

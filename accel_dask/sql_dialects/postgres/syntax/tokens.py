@@ -39,7 +39,7 @@ similar some symmetric table tablesample then to trailing true union user using 
 with
 """
 RESERVED: Final = frozenset(_RESERVED.split())
-"""The words that must be quoted to be used as names."""
+"""The reserved words. They can be used as names only in quotes."""
 
 _TOKEN: Final = re.compile(
     r"""(?P<space>[ \t\r\n\f]+|--[^\r\n]*) | (?P<comment>/\*)
@@ -134,9 +134,7 @@ class Tokens:
 
     @property
     def offset(self) -> int:
-        """The offset of the next token in the SQL text. After the last token, it is the text's
-        length.
-        """
+        """The next token's offset in the SQL text, or the text's length if no tokens remain."""
         return self._offsets[self.at]
 
     def peek(self, ahead: int = 0) -> Token:
@@ -144,7 +142,7 @@ class Tokens:
         return self._tokens[at] if at < len(self._tokens) else _END
 
     def key(self, ahead: int = 0) -> str:
-        """Return the text of an upcoming token without consuming it, for matching keywords.
+        """Return the text of an upcoming token, without consuming the token.
 
         `ahead` is the number of tokens to skip. The result is "" for a string or a quoted name.
         """
@@ -185,7 +183,7 @@ class Tokens:
 
     @property
     def has_name(self) -> bool:
-        """Whether the next token is a name other than a reserved word."""
+        """Whether the next token is a name. A reserved word does not count."""
         kind, text = self.peek()
         return kind is Kind.QUOTED or (kind is Kind.WORD and text not in RESERVED)
 
@@ -219,7 +217,7 @@ class Tokens:
     def closed(self, inside: T, by: str = ")") -> T:
         """Consume the closing token, which is `)` by default, and return `inside` unchanged.
 
-        The caller has already parsed the enclosed text, and passes the result as `inside`.
+        `inside` is the result of parsing the enclosed text.
         """
         self.expect(by)
         return inside

@@ -13,7 +13,10 @@ from accel_dask.sql_dialects.postgres.types import Field
 class Constant:
     text: str | None
     kind: str = "string"
-    """One of `string`, `number` and `boolean`. Untyped constants, including NULL, are `string`."""
+    """The constant's kind: `string`, `number` or `boolean`.
+
+    NULL and other untyped constants have the kind `string`.
+    """
     offset: int = field(default=-1, compare=False)
     """The offset of the constant in the SQL text, or -1 if the parser generated the constant."""
 
@@ -115,7 +118,7 @@ class Case:
 class Subquery:
     query: QueryTree
     kind: str = ""
-    """`exists`, `array`, or the empty string for a scalar subquery."""
+    """The subquery's kind: `exists`, `array`, or the empty string for a scalar subquery."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,7 +191,7 @@ class QueryText:
 
 @dataclass(frozen=True, slots=True)
 class SessionCall:
-    """A query that only calls a function with a side effect, such as `set_config`."""
+    """A query that does nothing but call a function with a side effect, such as `set_config`."""
 
     call: Call
     column: Field
@@ -212,7 +215,7 @@ class Set:
     setting, as with `SET TRANSACTION READ ONLY`.
     """
     value: str | None = None
-    """The new value. None restores the value that the setting had when the session started."""
+    """The new value, or None to reset the setting to its value at the start of the session."""
     is_local: bool = False
 
 

@@ -1,5 +1,5 @@
 """Translates PostgreSQL queries to DuckDB SQL with the same meaning. Start reading at `queries`.
 
-Every name is resolved and every expression is typed by PostgreSQL's rules. No text is passed
-through: a construct without a translation rule is rejected.
+Names and types are resolved by PostgreSQL's rules. A construct is rejected if it has no translation
+rule, so the client's text is never passed through unchanged.
 """

@@ -53,8 +53,10 @@ _INTERVAL_SUM: Final = (
     " + to_days(CAST(sum(day({0})){tail} AS INTEGER))"
     " + to_microseconds(CAST(sum(epoch_us({0} - date_trunc('day', {0}))){tail} AS BIGINT)))"
 )
-"""SQL for the sum of intervals. It adds up months, days and time separately. Averages of intervals
-also use this SQL, because DuckDB's `avg` gives a different result than PostgreSQL's.
+"""SQL for the sum of intervals.
+
+It adds up months, days and time separately. The average of intervals is computed from this sum too,
+because DuckDB's `avg` differs from PostgreSQL's.
 """
 
 
@@ -183,6 +185,7 @@ def _format(context: Context, pattern: str | None, arguments: list[Value]) -> Va
             pieces.append(constant(piece.removeprefix("%"), types.TEXT))
         else:
             raise not_supported(
-                f"{piece} in this format string", "use %s or %I, with one argument for each"
+                f"{piece} in this format string",
+                "use only %s and %I, and pass one argument for each placeholder",
             )
     return Value(f"concat({listed(pieces)})", types.TEXT)

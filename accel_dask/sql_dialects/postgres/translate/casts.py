@@ -28,7 +28,7 @@ _PROMOTIONS: Final = (
     (*types.INTEGERS, types.NUMERIC, types.INEXACT, types.FLOAT4, types.FLOAT8),
     (types.DATE, types.TIMESTAMP, types.TIMESTAMPTZ),
 )
-"""In each sequence, a type is implicitly convertible to all later types."""
+"""Sequences of types. Each type converts implicitly to any later type in its sequence."""
 _EXACT: Final = (*types.INTEGERS, types.NUMERIC)
 _DOUBLE_DIGITS: Final = 15
 _MAX_FAST_SCALE: Final = 9
@@ -85,7 +85,7 @@ def common_type(kinds: Iterable[PgType]) -> PgType:
 def unified(context: Context, values: Sequence[Value]) -> list[Value]:
     """Convert `values` to their common type.
 
-    The conversion is explicit because DuckDB would drop decimal places to find a common type.
+    The values are cast explicitly, because DuckDB's own conversion could lose decimal places.
     """
     kind = common_type(value.type for value in values)
     values = [convert(context, value, kind) for value in values]
@@ -143,7 +143,7 @@ def resolved(context: Context, value: Value) -> Value:
 
 
 def without_enum(context: Context, value: Value) -> Value:
-    """Cast a text value or text array to VARCHAR if DuckDB might store it as an ENUM.
+    """Cast text to VARCHAR if DuckDB might store it as an ENUM. Text arrays are cast likewise.
 
     Any other value is returned unchanged.
     """
@@ -186,7 +186,7 @@ def written_cast(context: Context, value: Value, to: TypeName) -> Value:
 def convert(context: Context, value: Value, to: PgType) -> Value:
     """Convert `value` to the type `to`.
 
-    In a conversion to numeric, a numeric keeps its scale and a float becomes `types.INEXACT`.
+    If `to` is numeric, a numeric value keeps its scale, and a float gets the type `types.INEXACT`.
 
     Raises:
         QueryError: If the cast is not supported, or a constant is invalid for the type.
@@ -221,8 +221,8 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
 def to_decimal(value: Value, to: PgType) -> Value:
     """Convert a number to the numeric type `to`, rounding half away from zero.
 
-    Quotients and averages are computed as doubles. Converting such a value fails the query if the
-    result needs more digits than a double has.
+    Quotients and averages are computed as doubles. The query fails if `to` requires more digits of
+    such a value than a double can provide.
     """
     if value.type != types.INEXACT:
         return _duckdb_cast(value, to)
@@ -230,7 +230,7 @@ def to_decimal(value: Value, to: PgType) -> Value:
 
 
 def rounded(function: str, value: Value, to: PgType) -> Value:
-    """Round a quotient, average or other inexact numeric to the decimal places of the type `to`.
+    """Round an inexact numeric, such as a quotient or an average, to the scale of the type `to`.
 
     `function` is `round`, `trunc`, `floor` or `ceil`.
 
@@ -274,7 +274,7 @@ def _range_checked(value: Value, scale: int, magnitude: float) -> Value:
     """Add a run-time check that the double `value` is accurate to `scale` decimal places.
 
     The check fails the query if the value is too large for that accuracy. `magnitude` is a known
-    upper bound of the value. The check is omitted if this bound is small enough.
+    upper bound on the value. The check is omitted if this bound is small enough.
     """
     # Skip the check for random(). Its last digits do not matter, and it must not be evaluated
     # twice.
@@ -424,7 +424,7 @@ def _to_datetime(context: Context, value: Value, to: PgType) -> Value | None:
 
 @lru_cache(maxsize=1024)
 def _skips_a_day(zone: str) -> bool:
-    """Return whether the time zone has ever skipped a calendar day by crossing the date line."""
+    """Return whether the time zone has ever skipped a day by moving across the date line."""
     place = zoneinfo.ZoneInfo(zone)
     years = (1800, 1900, 1980, 2000, 2030)
     offsets = [

@@ -13,8 +13,9 @@ from accel_dask.sql_dialects.postgres.settings import Settings
 from accel_dask.sql_dialects.postgres.types import PgType
 
 _MAX_WORK: Final = 8_000_000
-"""A translation may generate at most this many characters of SQL. A subexpression counts once for
-itself and again for each enclosing expression.
+"""The maximum number of SQL characters that one translation can generate.
+
+A subexpression counts once for itself and again for each enclosing expression.
 """
 
 
@@ -23,9 +24,9 @@ class Parameters:
     """The parameters of a statement (`$1`, `$2`, ...)."""
 
     kinds: list[PgType]
-    """The parameter types. The translation infers unknown and missing types from their usage."""
+    """The parameter types. Unknown or missing types are inferred from how the query uses them."""
     text_values: Sequence[str | None] | None = None
-    """The values in text format, or None if the statement is only being described."""
+    """The parameter values in text format, or None if the statement is only being described."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -36,7 +37,10 @@ class Context:
     settings: Settings
     process_id: int
     columns_of: Callable[[str], Sequence[Column]]
-    """Returns the columns of a dataset of the tenant. Raises AccelError for an unknown name."""
+    """A function that returns a dataset's columns, given the dataset's name.
+
+    It raises AccelError if the tenant has no such dataset.
+    """
     parameters: Parameters
     check: Callable[[], None] = lambda: None
     """Raises AccelError if the translation must stop."""

@@ -1,4 +1,4 @@
-"""Translates a WITH clause and determines which of its queries are visible to each other."""
+"""Translates a WITH clause, and determines which of its queries can refer to which others."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ class WithClause:
     """The common table expressions (CTEs) of one query.
 
     Without RECURSIVE, a CTE can refer to the CTEs before it. With RECURSIVE, it can refer to all of
-    them, including itself. DuckDB allows only references to earlier CTEs, so each CTE is translated
-    when it is first referenced, and the CTEs are written in the resulting order.
+    them, including itself. DuckDB allows references only to earlier CTEs. The translation therefore
+    reorders the CTEs, so that each is defined before it is used.
     """
 
     def __init__(self, context: Context, subquery: Subqueries) -> None:
@@ -31,7 +31,7 @@ class WithClause:
         self._has_recursion = False
 
     def translate(self, query: QueryTree, outer: Scope) -> tuple[str, Scope]:
-        """Return the clause in DuckDB's SQL, and the scope of the query's body.
+        """Translate the WITH clause. Return its DuckDB SQL and the scope for the query's body.
 
         Raises:
             QueryError: If a name is repeated, or a CTE is invalid or not supported.

@@ -46,8 +46,9 @@ _CALENDAR_FIELDS: Final = (
 )
 _PLACES: Final = {"second": 6, "millisecond": 3, "epoch": 6}
 _MONOTONIC: Final = ("epoch", "year", "isoyear", "decade", "century", "millennium")
-"""The fields for which `extract` returns infinity if the date or timestamp is infinite. For all
-other fields, it returns NULL.
+"""The fields that `extract` reports as infinity for an infinite date or timestamp.
+
+All other fields of such a value are NULL.
 """
 _PARSE_CODES: Final = {
     "YYYY": "%Y",
@@ -181,7 +182,7 @@ def _scaled(count: str, places: int, value: Value) -> Value:
 
 
 def _is_finite(value: Value) -> bool:
-    """Return whether a date or timestamp needs no check for infinity."""
+    """Return whether a date or timestamp can be assumed to be finite."""
     if value.is_constant:
         return "infinity" not in (value.text or "")
     is_current_time = "now()" in value.sql and not re.search(r"_t\d|infinity", value.sql)
@@ -192,8 +193,8 @@ def _failure(message: str, kind: str, *operands: str) -> str:
     """Return a SQL template that raises the error `message` if one of `operands` is infinite.
 
     Use it as `coalesce(<date function>, <template>)`. DuckDB's date functions return NULL for
-    infinite input, so the template is skipped for finite input. No error is raised if an operand is
-    NULL.
+    infinite input, and only then does `coalesce` evaluate the template. No error is raised if an
+    operand is NULL.
     """
     text = (
         " || ".join((f"'error: {message}: '", *operands)) if operands[1:] else f"'error: {message}'"
@@ -221,8 +222,8 @@ def _has_one_unit(span: Value) -> bool:
     """Return whether the interval `span` is a constant with a single unit, such as '3 days'.
 
     Adding such an interval to a timestamp gives the same result in DuckDB as in PostgreSQL. With
-    several units, the results can differ: PostgreSQL adds the time last, but DuckDB may add it
-    before the months.
+    several units, the results can differ: PostgreSQL adds the time last, but DuckDB might add the
+    time before the months.
     """
     return span.is_constant and (span.text or "").count(" ") <= 1
 

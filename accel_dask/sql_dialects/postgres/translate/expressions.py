@@ -54,8 +54,9 @@ from accel_dask.sql_dialects.postgres.translate.values import (
 Subqueries = Callable[[QueryTree, Scope], Relation]
 _TESTS: Final = (*COMPARISONS, "between", "in", "is null", "is not null")
 _DOUBLE_PLACES: Final = 6
-"""A result of `extract` can be compared as a double if it has at most this many decimal places.
-With more places, the comparison would lose accuracy.
+"""The largest scale at which a result of `extract` can be compared as a double.
+
+With more decimal places, the comparison would lose accuracy.
 """
 _CONCATENATING: Final = ("array_agg", "string_agg")
 
@@ -63,7 +64,8 @@ _CONCATENATING: Final = ("array_agg", "string_agg")
 def sort_key(sql: str, key: SortKey) -> str:
     """Return an ORDER BY item.
 
-    PostgreSQL sorts NULL as the largest value, while DuckDB sorts it last in both directions.
+    PostgreSQL sorts NULL as the largest value. By default, DuckDB puts NULL last in both ascending
+    and descending order.
     """
     return (
         sql + (" DESC" if key.is_descending else "") + (" NULLS FIRST" if key.nulls_first else "")
@@ -77,7 +79,7 @@ def is_aggregate(call: Call) -> bool:
 
 
 def _cannot_fail(node: Expression) -> bool:
-    """Return whether the expression `node` is safe from run-time errors other than overflow."""
+    """Return whether evaluating `node` can never raise an error, ignoring overflow."""
     if isinstance(node, Operation) and node.operator in ("+", "-", "*"):
         return all(map(_cannot_fail, node.operands))
     return isinstance(node, Name | Constant)
@@ -95,15 +97,14 @@ class Expressions:
         is_grouped: bool = False,
         is_opaque: bool = False,
     ) -> None:
-        """Create a translator for the expressions that see `scope`.
+        """Create a translator that resolves names in `scope`.
 
         Args:
             context: The state of the statement's translation.
             scope: The visible names.
             subquery: Translates a subquery.
             is_grouped: Whether the expressions must match the keys of a GROUP BY literally.
-            is_opaque: Whether to make every value `Value.opaque`, so that the SQL of an expression
-                contains the SQL of all its subexpressions.
+            is_opaque: Whether to drop optimization hints from every value. See `Value.opaque`.
         """
         self._is_opaque = is_opaque
         self._is_grouped = is_grouped
@@ -111,9 +112,10 @@ class Expressions:
         self._context = context
         self._subquery = subquery
         self._unmovable = 0
-        """The number of calls translated so far that cannot be moved into a subquery. These are
-        window functions, and aggregates without a column, such as `count(*)`. In a subquery, they
-        would read the wrong rows.
+        """A count of the translated calls that cannot be moved into a subquery.
+
+        These are window functions, and aggregates without a column, such as `count(*)`. In a
+        subquery, they would read the wrong rows.
         """
         self._unnested: list[Value] = []
 
@@ -127,8 +129,8 @@ class Expressions:
     def selected(self, node: Expression) -> Value:
         """Translate an expression of the select list.
 
-        The expression is rejected if its translation drops a set-returning function such as
-        `unnest`, because that would change the number of rows.
+        Reject the expression if its translation would omit a set-returning function such as
+        `unnest`. Omitting the function would change the number of rows.
         """
         self._unnested.clear()
         value = self.value(node)
@@ -358,8 +360,7 @@ class Expressions:
         """Translate a function call.
 
         For an aggregate, `anchor` is an extra condition for the FILTER clause, and `position` is a
-        column for the ORDER BY clause. Both are optional. `_aggregate` explains why they are
-        needed.
+        column for the ORDER BY clause. Both are optional. See `_aggregate` for their purpose.
         """
         tail = self._filter_and_over(node, anchor)
         if node.within_group:

@@ -1,7 +1,7 @@
 """Makes statistical aggregates treat NaN and infinity as PostgreSQL does.
 
-Each correction computes additional aggregates. To avoid that cost, it is applied only if an
-argument is a floating-point number.
+The corrections need additional aggregates, which are costly. They are therefore applied only to
+calls with a floating-point argument.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def corrected(name: str, result: Value, arguments: list[Value], tail: str) -> Va
 def interpolated(
     result: Value, key: Value, fraction: Value, tail: str, *, is_descending: bool
 ) -> Value:
-    """Return the `result` of percentile_cont, corrected for infinite values.
+    """Correct `result`, a translated call of `percentile_cont`, for infinite values.
 
     PostgreSQL interpolates between two rows as `first + (second - first) * proportion`, which is
     NaN if `first` is infinite.

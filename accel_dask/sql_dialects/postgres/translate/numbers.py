@@ -1,7 +1,7 @@
 """Arithmetic, mathematical functions, aggregates and window functions.
 
-DuckDB's `/` returns a double for integers, and DuckDB returns infinity or NaN in many cases where
-PostgreSQL raises an error.
+DuckDB differs from PostgreSQL in two main ways. Dividing integers returns a double, and many
+invalid operations return infinity or NaN instead of raising an error.
 """
 
 from __future__ import annotations
@@ -102,9 +102,9 @@ def _remainder(left: Value, right: Value, kind: PgType) -> Value:
 def _shared_group_key(operator: str, left: Value, right: Value) -> str:
     """Return a cheaper GROUP BY key for an arithmetic result, or "" if there is none.
 
-    Grouping by `x + 1` or by `x * 2` forms the same groups as grouping by `x`. This holds for
-    adding any constant and for multiplying by a nonzero constant. In those cases, the result reuses
-    the `Value.group_key` of `x`.
+    Grouping by `x + 1` or by `x * 2` forms the same groups as grouping by `x`. If a constant is
+    added to `x`, or `x` is multiplied by a nonzero constant, the result therefore reuses
+    `x.group_key`.
     """
     for value, other in (left, right), (right, left):
         if other.text and (operator in ("+", "-") or (operator == "*" and float(other.text))):
@@ -163,10 +163,10 @@ def _round_to_even(_: Context, value: Value) -> Value:
 
 
 def _checked(condition: str, message: str, template: str, value: Value) -> str:
-    """Wrap the SQL `template` in a check that raises the error `message` if `condition` is true.
+    """Add a check to the SQL `template`. The check raises `message` if `condition` is true.
 
-    The check is omitted if `value` contains random(), which is always finite and must not be
-    evaluated twice.
+    The check is omitted if `value` contains `random()`, because it would evaluate that call a
+    second time.
     """
     return template if "random()" in value.sql else raising(condition, message, template)
 

@@ -53,7 +53,7 @@ _SESSION_FUNCTIONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Translation:
-    """A query in DuckDB's SQL, and the names and types that PostgreSQL gives its columns."""
+    """A translated query: its DuckDB SQL, and the PostgreSQL names and types of its columns."""
 
     sql: str
     columns: tuple[Field, ...]
@@ -68,8 +68,7 @@ def translate(query: QueryTree, context: Context) -> Translation:
     """Translate a query to DuckDB's SQL.
 
     Raises:
-        AccelError: If the query is invalid, names an unknown object, or has no translation with the
-            same meaning.
+        AccelError: If the query is invalid or unsupported, or names an unknown object.
         RecursionError: If the query is nested too deeply.
     """
     rows = _Queries(context).relation(query, Scope())
@@ -253,9 +252,8 @@ class _Queries:
 def _continues_chain(left: QueryTree, operator: str) -> bool:
     """Return whether `left` is itself a set operation with the given `operator`.
 
-    `left` is the left operand of `operator`, so the two then form a chain, as in
-    `a UNION b UNION c`. A chain is written without parentheses, because the planner limits the
-    nesting depth.
+    If so, the operations form a chain such as `a UNION b UNION c`. A chain is written without
+    parentheses, to stay within the planner's limit on nesting.
     """
     return (
         isinstance(left.body, SetOperation)

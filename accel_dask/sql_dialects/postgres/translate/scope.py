@@ -51,7 +51,7 @@ class Relation:
 
 
 class NumberedRows(NamedTuple):
-    """A subquery in FROM with a column of row numbers. The numbers preserve its row order."""
+    """A subquery in FROM with an extra column that numbers its rows in order."""
 
     sql: str
     position: str
@@ -67,12 +67,14 @@ class Source:
     tables: Mapping[str, tuple[Output, ...]] = field(default_factory=dict)
     is_empty: bool = False
     qualifiable: frozenset[str] = frozenset()
-    """The names in `tables` that may be qualified with a schema, as in `schema.table`. Subqueries
-    and aliased tables cannot be qualified.
+    """The names in `tables` that can be qualified with a schema, as in `schema.table`.
+
+    Subqueries and aliased tables cannot be qualified.
     """
     numbered: NumberedRows | None = None
-    """A variant of this FROM clause with row numbers. It is set only if FROM is one sorted
-    subquery.
+    """A variant of this FROM clause that numbers its rows.
+
+    The field is set only if FROM consists of one sorted subquery.
     """
 
 
@@ -108,7 +110,7 @@ class Scope:
         return Scope(source, self, self.ctes)
 
     def table(self, parts: Sequence[str]) -> tuple[Output, ...]:
-        """Return the columns of a FROM item, whose name may be qualified by a schema."""
+        """Return the columns of the FROM item named `parts`. The name can include a schema."""
         name = parts[-1]
         for level in self.levels():
             if name in (level.source.qualifiable if parts[:-1] else level.source.tables):
@@ -120,7 +122,7 @@ class Scope:
         )
 
     def column(self, parts: Sequence[str]) -> Value:
-        """Return the column with the possibly qualified name `parts`.
+        """Return the column named `parts`. The name can be qualified.
 
         Raises:
             QueryError: If the column does not exist or is ambiguous.
@@ -155,16 +157,16 @@ class Scope:
             scope = scope.outer
 
     def reference_counts(self) -> list[int]:
-        """Return the number of column references so far in this scope and each enclosing scope.
+        """Count the column references found so far, in this scope and in each enclosing scope.
 
         Pass the result to `referenced_since` later, to find out which scopes were used in between.
         """
         return [level.usage.references for level in self.levels()]
 
     def referenced_since(self, counts: Sequence[int]) -> list[Scope]:
-        """Return the scopes that have had a column referenced since an earlier point.
+        """Return the scopes whose columns were used since `reference_counts` returned `counts`.
 
-        `counts` is the result of `reference_counts` at that point. The innermost scope comes first.
+        The innermost scope comes first.
         """
         pairs = zip(self.levels(), counts, strict=True)
         return [level for level, count in pairs if level.usage.references > count]

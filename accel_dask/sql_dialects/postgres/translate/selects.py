@@ -62,9 +62,11 @@ class SelectWriter:
         self._outputs: list[Output] = []
         self._positions: dict[Expression, int] = {}
         self.groups_by_estimated_value = False
-        """Whether a GROUP BY key has a fast approximation (`Value.estimate`). If so, the caller
-        must translate the SELECT again without approximations (see `Value.opaque`). DuckDB would
-        reject the approximation, because it uses columns that are not in GROUP BY.
+        """Whether a GROUP BY key has a fast approximation (`Value.estimate`).
+
+        If so, the caller must translate the SELECT again without approximations (see
+        `Value.opaque`). An approximation uses columns that are not in GROUP BY, so DuckDB would
+        reject the query.
         """
         for target in node.targets:
             self._add(target)
@@ -103,7 +105,8 @@ class SelectWriter:
     def _typed(self, value: Value) -> Value:
         """Give an output column its final type. A value whose type is still unknown becomes text.
 
-        A parameter is translated again, because a later clause may have determined its type.
+        A parameter is translated again, because a later clause might have determined the
+        parameter's type.
         """
         again = self._expressions.value(Parameter(value.parameter)) if value.parameter else value
         return resolved(self._context, again)
@@ -154,7 +157,7 @@ class SelectWriter:
         return bool(aggregates) and not any(one.sql in sql for one in aggregates)
 
     def _reject_duplicate_keys(self) -> None:
-        """Reject ROLLUP, CUBE or GROUPING SETS if one expression is used as two separate keys.
+        """Reject a ROLLUP, CUBE or GROUPING SETS that lists one expression as two keys.
 
         In `SELECT a, a ... GROUP BY ROLLUP (1, 2)`, PostgreSQL sees two keys but DuckDB sees only
         one.
@@ -208,7 +211,7 @@ class SelectWriter:
 
 
 def output_position(node: Expression, outputs: Sequence[Output]) -> int:
-    """Return the 1-based position of an output column, given its name or number in `node`.
+    """Return the 1-based position of the output column that `node` refers to by name or number.
 
     Return 0 if `node` refers to no output column.
     """
@@ -229,7 +232,8 @@ def output_position(node: Expression, outputs: Sequence[Output]) -> int:
 def _checked_for_arrow(value: Value) -> Value:
     """Add a range check to an interval that is returned to the client.
 
-    Arrow stores the time part of an interval as 64-bit nanoseconds, and DuckDB lets it overflow.
+    Arrow stores the time part of an interval as 64-bit nanoseconds, and DuckDB does not check that
+    value for overflow.
     """
     if value.type != types.INTERVAL:
         return value
@@ -262,7 +266,7 @@ def _keys(groups: Sequence[Expression]) -> Iterator[Expression]:
 
 
 def _has_total(node: Select) -> bool:
-    """Return whether the SELECT can return a row even if its FROM clause has none."""
+    """Return whether the SELECT can return a row even if its input is empty."""
     if node.groups:
         return has_grouping_sets(node)
     return node.having is not None or _has_aggregate(node.targets)

@@ -25,9 +25,10 @@ class Signature:
     parameters: tuple[str, ...]
     """The type name of each parameter, or one of the pseudo-types `any` and `array`."""
     result: str
-    """The name of the result type. Three special names depend on the type `T` of the first
-    argument. `same` means `T`, `array` means an array of `T`, and `element` means the element type
-    of the array `T`.
+    """The name of the result type.
+
+    Three special names depend on the type `T` of the first argument. `same` means `T`. `array`
+    means an array of `T`. `element` means the type of `T`'s elements.
     """
     writer: str | Writer
     """How to generate the SQL: either a function or a template string for `composed`. In a
@@ -43,7 +44,7 @@ class Signature:
         ]
 
     def write(self, context: Context, arguments: Sequence[Value], call: str = "") -> Value:
-        """Generate the SQL for a call. `arguments` must already have been cast by `converted`."""
+        """Generate the SQL for a call. First pass the arguments through `converted`."""
         if callable(self.writer):
             return self.writer(context, *arguments)
         value = composed(self.writer, self._result(arguments), *arguments, call=call)
@@ -65,7 +66,7 @@ def declare(
 ) -> list[Signature]:
     """Return the signatures of a group of overloaded functions or operators.
 
-    There is one signature for each combination of a name, a shape and a type in `each`.
+    One signature is created for every combination of the entries in `names`, `shapes` and `each`.
 
     Args:
         names: Function or operator names, separated by spaces.
@@ -85,8 +86,8 @@ def declare(
 def choose(name: str, candidates: Sequence[Signature], arguments: Sequence[Value]) -> Signature:
     """Return the best overload for `arguments`.
 
-    Candidates are ranked by their number of exact matches, then by their number of preferred types,
-    and then by their order.
+    The candidate with the most exact type matches wins. Ties go to the candidate with the most
+    preferred types, and then to the earliest one.
 
     Raises:
         InvalidQuery: If no candidate accepts the arguments.

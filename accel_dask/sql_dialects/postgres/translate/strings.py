@@ -34,7 +34,7 @@ _CLASSES: Final = {
 def _regex(pattern: str, *, uses_match: bool = False) -> str:
     """Translate a PostgreSQL regular expression to a SQL literal for DuckDB's RE2 library.
 
-    Character classes are rewritten, because those of RE2 match only ASCII.
+    Character classes such as `[:alpha:]` are rewritten to match non-ASCII letters too.
 
     Set `uses_match` if the caller needs the matched text. Patterns with alternatives are then
     rejected, because PostgreSQL prefers the longest alternative and RE2 prefers the first.
@@ -42,7 +42,7 @@ def _regex(pattern: str, *, uses_match: bool = False) -> str:
     if uses_match and re.search(r"\||[*+?}]\?", re.sub(r"\\.|\[[^]]{1,99}\]", "x", pattern)):
         raise not_supported(
             "extracting or replacing the match of a pattern that contains | or *?",
-            "use one call for each alternative, and [^x]* instead of .*?",
+            "use a separate call for each alternative. Replace .*?x with [^x]*x",
         )
     pieces, in_class = [], False
     for piece in _PIECE.findall(pattern):
@@ -138,8 +138,8 @@ def _first_match(_: Context, text: Value, pattern: Value) -> Value:
 def _substring(_: Context, text: Value, start: Value, length: Value | None = None) -> Value:
     """Translate `substring` with numeric positions.
 
-    Two cases need extra SQL. Unlike PostgreSQL, DuckDB counts a negative start from the end of the
-    string, and accepts a negative length.
+    A negative start and a negative length need extra SQL. Unlike PostgreSQL, DuckDB counts a
+    negative start from the end of the string, and accepts a negative length.
     """
     numbers = (start, length) if length else (start,)
     if all(value.text and int(value.text) > 0 for value in numbers):
@@ -196,7 +196,7 @@ def _json_member(kind: PgType, _: Context, document: Value, key: Value) -> Value
         path = f"$[{known.replace('-', '#-')}]"
     elif re.search(r'["\\]|^\*?$', known):
         raise not_supported(
-            "a JSON key that is empty, is * or contains a double quote or backslash"
+            "an empty JSON key, the key '*', or a key that contains a double quote or backslash"
         )
     else:
         path = f'$."{known}"'

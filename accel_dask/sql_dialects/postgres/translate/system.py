@@ -53,10 +53,9 @@ _PRIVILEGE_OBJECTS: Final = {
     "has_column_privilege": ("regclass", -3),
     "has_schema_privilege": ("regnamespace", -2),
 }
-"""Describes how each privilege function names the object to check, as a `(type, index)` pair.
+"""Maps each privilege function to the `(type, index)` of the argument that names an object.
 
-The index is the position of that argument. It is negative, because it counts from the end of the
-argument list.
+The index is negative: it counts from the end of the argument list.
 """
 _SIZES: Final = (
     "pg_database_size pg_indexes_size pg_relation_size pg_table_size pg_total_relation_size"
@@ -77,8 +76,9 @@ _FIXED: Final[dict[str, tuple[str | None, PgType]]] = {
     "pg_advisory_unlock_all": ("", types.TEXT),
     "version": (f"PostgreSQL {SERVER_VERSION} (accel-dask)", types.TEXT),
 }
-"""The system functions that always return the same value, with that value and its type. Many return
-NULL, because datasets have no comments, indexes, defaults or size on disk.
+"""Maps each constant system function to its value and type.
+
+Many return NULL, because datasets have no comments, indexes, defaults or size on disk.
 """
 
 
@@ -122,9 +122,9 @@ def system_call(context: Context, name: str, arguments: Sequence[Value]) -> Valu
 def _has_privilege(context: Context, name: str, arguments: Sequence[Value]) -> Value:
     """Translate a `has_*_privilege` function.
 
-    Every user may read every object in the catalog. If the object's name is a constant, the SQL
-    also checks that the object exists. A non-constant name is not checked, because tools take such
-    names from the catalog.
+    Every user is allowed to read every object in the catalog. If the object's name is a constant,
+    the SQL also checks that the object exists. A non-constant name is not checked, because tools
+    take such names from the catalog.
     """
     privileges = (arguments[-1].known("a privilege name") or "").lower().split(",")
     is_granted = any(word.strip() in ("select", "usage", "connect") for word in privileges)

@@ -67,9 +67,8 @@ class Tables:
     def _item(self, node: Table | Join, outer: Scope, lateral: Scope) -> Source:
         """Translate one item of a FROM clause.
 
-        `outer` is the scope of the enclosing query. `lateral` is used for LATERAL items. It
-        contains
-        `outer` and the preceding FROM items.
+        `outer` is the scope of the enclosing query. `lateral` is the scope for a LATERAL item. It
+        also includes the preceding FROM items.
         """
         if isinstance(node, Join):
             return self._join(node, outer, lateral)

@@ -47,17 +47,22 @@ class Value:
     that has no value yet.
     """
     parameter: int = 0
-    """The number n, if the value is a parameter `$n` whose type is not yet known. Otherwise 0."""
+    """The parameter's number if the value is a parameter of unknown type, such as 2 for `$2`.
+
+    Otherwise 0.
+    """
     items: tuple[Value, ...] | None = None
     """The elements, if the value is an array constructor or an array constant."""
     is_never_zero: bool = False
-    """Whether the value cannot be zero, as for `nullif(x, 0)`."""
+    """Whether the value is known to be nonzero or NULL. An example is `nullif(x, 0)`."""
     template: str = ""
     """The SQL template of this value, such as `({0} + {1})`. It is set by the function `composed`.
     """
     as_double: str = ""
-    """SQL that computes this value as a double. It is set if the value can be infinite. In that
-    case, `sql` would fail, because it computes a decimal.
+    """SQL that computes this value as a double.
+
+    This field is set only if the value can be infinite. `sql` computes a decimal, which cannot
+    represent infinity.
     """
     group_key: str = ""
     """A cheaper GROUP BY key that forms the same groups as `sql`.
@@ -67,17 +72,18 @@ class Value:
     include that check.
     """
     unscaled: str = ""
-    """SQL that computes a numeric's digits as an integer, such as 1234 for 12.34. It is empty
-    unless it is cheaper than `sql`.
+    """SQL that computes a numeric's digits as an integer, such as 1234 for 12.34.
+
+    This field is set only if the integer is cheaper to compute than `sql`.
     """
     magnitude: float = math.inf
-    """An upper bound of a number's absolute value, which can make a range check unnecessary."""
+    """An upper bound on the absolute value. A small bound can make a range check unnecessary."""
     estimate: str = ""
     """SQL for a fast approximation of a quotient or other inexact numeric. Unlike `sql`, it skips
     the slow rounding to 15 digits. Its relative error is below 1e-12.
     """
     day: Value | None = None
-    """The local date or local midnight from which this timestamptz was converted, if any."""
+    """The original value, if this timestamptz was converted from a local date or midnight."""
 
     @property
     def opaque(self) -> Value:
@@ -90,7 +96,7 @@ class Value:
         return replace(self, group_key="", unscaled="", magnitude=math.inf, estimate="", day=None)
 
     def is_worth_repeating(self, max_length: int) -> bool:
-        """Return whether `sql` may be repeated in the generated SQL.
+        """Return whether `sql` is cheap and safe to repeat in the generated SQL.
 
         It must be short, and must not contain a subquery, an aggregate, a window function, `unnest`
         or `random()`.
@@ -155,8 +161,8 @@ def listed(values: Iterable[Value]) -> str:
 def raising(condition: str, message: str, otherwise: str) -> str:
     """Return a SQL expression that fails with the error `message` if `condition` is true.
 
-    If the condition is not true, the result is the SQL in the `otherwise` argument. That SQL must
-    be numeric.
+    If the condition is not true, the expression evaluates to `otherwise`, which must be SQL for a
+    number.
     """
     return f"CASE WHEN {condition} THEN CAST('error: {message}' AS SMALLINT) ELSE {otherwise} END"
 
