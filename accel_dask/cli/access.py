@@ -45,7 +45,7 @@ TenantOption = Annotated[str | None, typer.Option(help="List only this tenant.")
 
 
 def describe_grant(grant: Grant) -> str:
-    """Return a line that states which rows, columns and values a grant includes."""
+    """Describe a grant's rows, columns and masks in one line."""
     parts = ["all rows" if grant.where is None else f"rows where {grant.where}"]
     parts.append("all columns" if grant.columns is None else f"columns {', '.join(grant.columns)}")
     parts += [f"{mask.column} masked as {mask.expression}" for mask in grant.masks]
@@ -64,7 +64,7 @@ def role_create(role: RoleArgument, config: ConfigOption = None) -> None:
 
 @roles.command("drop", epilog=examples("accel-dask role drop acme.eu --yes"))
 def role_drop(role: RoleArgument, yes: YesOption = False, config: ConfigOption = None) -> None:
-    """Delete a role with its grants. A role that users have cannot be dropped."""
+    """Delete a role with its grants. A role cannot be dropped while a user has it."""
     tenant, name = parse_qualified_name("role", role)
     with connection.cluster_store(config) as store:
         tables = [grant.table for grant in find_role(read_view(store), tenant, name).grants]
@@ -109,13 +109,14 @@ def role_grant(
     ] = None,
     config: ConfigOption = None,
 ) -> None:
-    """Let a role read a dataset or view, or some of its rows and columns.
+    """Let a role read all or part of a dataset or view.
 
-    The grant replaces the role's previous grant on the same table, including its row policy and
-    masks. It takes effect immediately, also for users who are already connected.
+    If the role already has a grant on the table, that grant is replaced, including its row policy
+    and masks. The change takes effect immediately, even for users who are already connected.
     """
     tenant, name = parse_qualified_name("role", role)
-    if where and len(where) > 1:  # An ordinary option would silently ignore all but the last.
+    # A single-valued option would silently ignore all but the last --where.
+    if where and len(where) > 1:
         raise ConfigError("A grant has only one --where. Combine the conditions with AND or OR.")
     grant = Grant(
         table=table.removeprefix(f"{tenant}."),
@@ -137,7 +138,7 @@ def role_grant(
 def role_revoke(role: RoleArgument, table: TableArgument, config: ConfigOption = None) -> None:
     """Remove a role's grant on a dataset or view.
 
-    The change takes effect immediately, also for users who are already connected.
+    The change takes effect immediately, even for users who are already connected.
     """
     tenant, name = parse_qualified_name("role", role)
     table = table.removeprefix(f"{tenant}.")
@@ -166,7 +167,7 @@ def role_list(
 
 @roles.command("show", epilog=examples("accel-dask role show acme.eu"))
 def role_show(role: RoleArgument, as_json: JsonOption = False, config: ConfigOption = None) -> None:
-    """Show a role's grants and users, and any problem that prevents a grant from being applied."""
+    """Show a role's grants and users, and warn about any invalid grant."""
     view, _ = _read(config)
     found = find_role(view, *parse_qualified_name("role", role))
     _warn_of_problems(view, found)
@@ -202,9 +203,10 @@ def view_create(
     ] = False,
     config: ConfigOption = None,
 ) -> None:
-    """Create a view on a tenant's datasets and other views.
+    """Create a view that reads a tenant's datasets or other views.
 
-    A role with a grant on the view can read it without grants on the tables that it reads.
+    A role with a grant on the view can read the view. The role needs no grants on the view's
+    underlying tables.
     """
     tenant, view = parse_qualified_name("view", name)
     if (sql is None) == (file is None):
@@ -220,7 +222,7 @@ def view_create(
 
 @views.command("drop", epilog=examples("accel-dask view drop acme.big_orders --yes"))
 def view_drop(name: ViewArgument, yes: YesOption = False, config: ConfigOption = None) -> None:
-    """Delete a view and the grants on it. A view that other definitions read cannot be dropped."""
+    """Delete a view and the grants on it. A view cannot be dropped while another view reads it."""
     tenant, view_name = parse_qualified_name("view", name)
     with connection.cluster_store(config) as store:
         view = read_view(store)
@@ -260,14 +262,14 @@ def view_show(name: ViewArgument, as_json: JsonOption = False, config: ConfigOpt
 
 
 def _read(config: Path | None, tenant: str | None = None) -> tuple[ClusterView, tuple[str, ...]]:
-    """Return the cluster's records, and the path prefix that selects those of `tenant`."""
+    """Return the cluster's records, and the path prefix of `tenant`'s records."""
     with connection.cluster_store(config) as store:
         view = read_view(store)
     return view, () if tenant is None else (require_tenant(view, tenant).tenant,)
 
 
 def _warn_of_problems(view: ClusterView, shown: Role | SqlView) -> None:
-    """Print why a view, a role's grants or the views that they refer to cannot be read."""
+    """Warn if `shown` is an unreadable view, or a role with a grant on an unreadable table."""
     concerned = {(shown.KIND, folded(shown.name))}
     if isinstance(shown, Role):
         concerned |= {(SqlView.KIND, folded(grant.table)) for grant in shown.grants}

@@ -15,7 +15,7 @@ from accel_dask.local.current import require_current
 from accel_dask.metastore.base import StateStore
 
 DEFAULT_FILE: Final = Path("/etc/accel-dask/accel.toml")
-"""The settings file that `serve` reads by default. Other commands do not select it implicitly."""
+"""The default settings file of `serve`. Other commands read it only if told to."""
 
 
 @contextmanager
@@ -65,14 +65,15 @@ def cluster_settings(config: Path | None) -> Settings:
 
 
 def _default_file_hint() -> str:
-    """Return a sentence on selecting the cluster that this machine belongs to, if there is one."""
-    if not DEFAULT_FILE.parent.is_dir():  # Only its owner may be able to see the file itself.
+    """Return a hint to pass `--config` if this machine belongs to a cluster, or else ''."""
+    # Check the directory, because the file may be visible only to its owner.
+    if not DEFAULT_FILE.parent.is_dir():
         return ""
     return f" For the cluster that this machine belongs to, pass --config {DEFAULT_FILE}."
 
 
 def gateway_ca_file(config: Path | None) -> str | None:
-    """Return the CA certificate file that the selected cluster's settings name for its gateways.
+    """Return the selected cluster's CA certificate file, which is used to verify gateways.
 
     Return None if `ACCEL_TLS_CA_FILE` is set, because the variable takes precedence.
     """

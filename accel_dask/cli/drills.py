@@ -62,8 +62,8 @@ def noisy_neighbour(
 ) -> None:
     """Measure how an overloaded tenant affects the latency of another tenant.
 
-    Creates two temporary tenants with synthetic data, overloads the cluster from one, and measures
-    the queries of the other. Exits with code 1 if a limit is exceeded.
+    Creates two temporary tenants with synthetic data, and measures one tenant's queries while the
+    other overloads the cluster. Exits with code 1 if a limit is exceeded.
     """
     from accel_dask.demo.drill.drill import Plan
     from accel_dask.demo.drill.plot import check_can_plot

@@ -29,8 +29,8 @@ def rotate_key(
     """Replace the key that signs tickets, session tokens and prepared statements.
 
     Queries continue during the rotation, and users' own tokens do not change. A Flight SQL session
-    that is idle for all of --keep-old must log in again. If the old key has leaked, use
-    --keep-old 0s, which ends all Flight SQL sessions.
+    must log in again if it stays idle until the old key expires. If the old key has leaked, use
+    --keep-old 0s. This ends all Flight SQL sessions.
     """
     keep_seconds = parse_duration("--keep-old", keep_old)
     when = f"in {keep_old}" if keep_seconds else "immediately"

@@ -60,7 +60,10 @@ _EXAMPLE_QUERY: Final = "query --user skyways 'SELECT count(*) FROM flights'"
 _PORT_HELP: Final = "(default: the previous port, or {} if it is free). 0 picks a free port."
 _LAST_HELP: Final = "(default: the previous value, or {})."
 _DETACHED_VARIABLE: Final = "ACCEL_UP_IS_DETACHED"
-"""Set for the background process of `up --detach`, which leaves `--file` to the foreground."""
+"""An environment variable that marks the background process of `up --detach`.
+
+That process ignores `--file`, because the foreground process applies the files.
+"""
 _DEFAULTS: Final = GatewaySettings()
 UP_EXAMPLES = examples(
     "accel-dask up --detach",
@@ -267,7 +270,7 @@ def up(
 
 
 def _apply(files: Sequence[Path]) -> None:
-    """Apply `files` to the local cluster, whatever `ACCEL_CONFIG` names, and publish the data."""
+    """Apply `files` to the local cluster and publish the data. `ACCEL_CONFIG` is ignored."""
     try:
         apply(list(files), config=Path(require_current().config_file))
     except AccelError as error:
@@ -328,9 +331,9 @@ def _stop_supervisor(current: Current) -> None:
 
 
 def own_command() -> str:
-    """Return the name by which the user can run this program from a shell.
+    """Return the shell command that runs this program.
 
-    The name is `accel-dask` if the program is on PATH. Otherwise, return the path of the program.
+    The command is `accel-dask` if the program is on PATH, and the program's path otherwise.
     """
     started = Path(sys.argv[0])
     found = shutil.which("accel-dask")

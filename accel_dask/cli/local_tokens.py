@@ -19,10 +19,10 @@ from accel_dask.system.access import read_token
 def credentials(
     user: str | None, token: str | None, config: Path | None, gateway: str | None = None
 ) -> tuple[str, str]:
-    """Return the user name and token with which to log in.
+    """Return the user name and token for logging in.
 
-    If the user or token was not given, it is taken from the logins saved for the local cluster.
-    Saved tokens are never sent to a gateway of another cluster.
+    A missing user name or token is taken from the local cluster's saved logins. Saved tokens are
+    never sent to a gateway of another cluster.
 
     Raises:
         ConfigError: If the user or token cannot be determined, or the local cluster is selected but
@@ -48,7 +48,7 @@ def credentials(
 
 
 def _missing_user_message(saved: tuple[str, ...], *, is_local: bool) -> str:
-    """Return the error message for a command that was run without the required user name."""
+    """Return the error message for a missing user name."""
     if saved:
         return (
             f"Specify a user, because the saved users ({', '.join(saved)}) belong to different "
@@ -68,7 +68,7 @@ def _missing_user_message(saved: tuple[str, ...], *, is_local: bool) -> str:
 def read_given_token(token: str | None, file: Path | None) -> str | None:
     """Return the token from `--token` or `--token-file`, or None if neither was given.
 
-    With `--token -`, the token is read from a pipe or prompted for.
+    With `--token -`, read the token from a pipe, or prompt for it.
 
     Raises:
         ConfigError: If the file cannot be read or is empty.
@@ -81,9 +81,9 @@ def read_given_token(token: str | None, file: Path | None) -> str | None:
 
 
 def save_token(user: str, token: str, tenant: str | None = None) -> None:
-    """Save a user's token in a file that only its owner can read.
+    """Save a user's token in a private file.
 
-    If `tenant` is None, the saved tenant of the user is left unchanged.
+    If `tenant` is None, keep the tenant that was saved before.
     """
     current = require_current()
     tenants = current.tenants | ({user: tenant} if tenant else {})

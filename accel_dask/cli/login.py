@@ -56,8 +56,8 @@ def login(
     """Log in with single sign-on.
 
     Prints a URL to open in a browser on any device. Afterwards, `accel-dask query` and the Python
-    client use the login automatically. Without --issuer and --client-id, the gateway's previous
-    login is repeated.
+    client use the login automatically. If you omit --issuer and --client-id, they are taken from
+    your previous login to this gateway.
     """
     url = find_url(gateway, config)
     settings = single_sign_on.saved_logins().get(url)
@@ -98,18 +98,21 @@ def logout(gateway: GatewayOption = None, config: ConfigOption = None) -> None:
 
 
 def print_token(gateway: GatewayOption = None, config: ConfigOption = None) -> None:
-    """Print a valid token of the login that `accel-dask login` saved.
+    """Print a valid token for the login that `accel-dask login` saved.
 
-    Use it as the password of the user jwt in psql, mysql and other tools.
+    In psql, mysql and other tools, connect with the user name jwt and this token as the password.
     """
     typer.echo(SavedLogin(find_url(gateway, config))())
 
 
 def find_url(gateway: str | None, config: Path | None) -> str:
-    """Return `gateway`, a gateway of the selected cluster, or that of the only saved login.
+    """Return the URL of the gateway to connect to.
+
+    Use `gateway` if it is given. Otherwise, use a gateway of the selected cluster. Failing that,
+    use the gateway of the only saved login.
 
     Raises:
-        ConfigError: If none of these exists.
+        ConfigError: If no gateway is found.
     """
     try:
         return (gateway or connection.find_gateway(config)).rstrip("/")

@@ -127,7 +127,7 @@ app.add_typer(configs, name="config")
 
 
 def _hide_token(arguments: list[str]) -> None:
-    """Hide the value of `--token` from other users, who could see it in the process list.
+    """Remove the value of `--token` from the process list, where other users could see it.
 
     If `arguments` contain a token, the program restarts itself without the flag. It passes the
     token in the environment variable `ACCEL_TOKEN` instead.
@@ -143,7 +143,7 @@ def _hide_token(arguments: list[str]) -> None:
 
 
 def main() -> None:
-    """Run the command line, and print an AccelError as a one-line message without a traceback."""
+    """Run the command line. An AccelError is printed as one line, without a traceback."""
     _hide_token(sys.argv[1:])
     redact_logs()
     logging.basicConfig(level=os.environ.get("ACCEL_LOG", "WARNING"))

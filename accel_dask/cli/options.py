@@ -78,7 +78,7 @@ def parse_dataset_id(text: str) -> DatasetId:
 
 
 def parse_qualified_name(kind: str, text: str) -> tuple[TenantId, str]:
-    """Parse TENANT.NAME, which names a dataset, role or view, or raise ConfigError."""
+    """Parse the TENANT.NAME of a dataset, role or view. Raise ConfigError if it is invalid."""
     tenant, dot, name = text.partition(".")
     if not (tenant and dot and name):
         raise ConfigError(
@@ -88,7 +88,7 @@ def parse_qualified_name(kind: str, text: str) -> tuple[TenantId, str]:
 
 
 def parse_key_value(text: str) -> tuple[str, str]:
-    """Parse KEY=VALUE, or raise ConfigError. The value may contain "="."""
+    """Parse KEY=VALUE, or raise ConfigError. The value can contain "="."""
     key, equals, value = text.partition("=")
     if not equals:
         raise ConfigError(f"Expected KEY=VALUE, but got {text!r}.")
@@ -122,7 +122,7 @@ def parse_size(field: str, text: str, default_unit: int = 1) -> int:
 
 
 def is_size(field: str) -> bool:
-    """Return whether the setting or quota field called `field` is a number of bytes."""
+    """Return whether the given setting or quota field holds a size in bytes."""
     return "bytes" in field.split("_")
 
 

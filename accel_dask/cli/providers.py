@@ -54,7 +54,10 @@ def provider_create(
         ),
     ] = None,
     roles: Annotated[
-        list[str] | None, typer.Option("--role", help="A role of every user. Can be repeated.")
+        list[str] | None,
+        typer.Option(
+            "--role", help="A role that all of the provider's users get. Can be repeated."
+        ),
     ] = None,
     groups: Annotated[
         list[str] | None,
@@ -83,8 +86,8 @@ def provider_create(
 ) -> None:
     """Accept the JSON Web Tokens of an OIDC provider or an application.
 
-    The provider's users need no `accel-dask user create`. They are named PROVIDER:SUBJECT, and have
-    only the roles that --role and --group give them.
+    You do not need to create the provider's users. Each user is named PROVIDER:SUBJECT, and gets
+    roles only through --role and --group.
     """
     tenant, short_name = _parse_name(name)
     provider = IdentityProvider(

@@ -95,7 +95,7 @@ def query(
 ) -> None:
     """Run a SQL query and print the result.
 
-    The last line shows how the query was served, the epochs that it read and the time that it took.
+    The last line shows how the query was served, which epochs it read and how long it took.
     """
     if len(words) > 1:
         raise ConfigError(
@@ -104,7 +104,8 @@ def query(
         )
     (sql,) = words
     given = read_given_token(token, token_file)
-    # A given token must not be sent to a gateway that only a saved login names.
+    # An explicitly given token must not be sent to the gateway of a saved login, so `find_url` is
+    # not used for it.
     url = (gateway or connection.find_gateway(config)) if given else find_url(gateway, config)
     secret: Token
     if given and is_jwt(given):
@@ -172,8 +173,8 @@ def _run_query(
 ) -> tuple[ResultStream, bool]:
     """Run a query, and return its result and whether a LIMIT was added.
 
-    The caller passes the original query as `sql`, and a copy with a LIMIT as `bounded`. The copy is
-    tried first. The original runs only if there is no copy or the gateway rejects the copy.
+    `bounded` is `sql` with a LIMIT, and is tried first. `sql` itself runs only if `bounded` is None
+    or the gateway rejects it.
     """
 
     def run(text: str) -> ResultStream:

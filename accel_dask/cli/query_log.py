@@ -90,11 +90,11 @@ def audit_verify(
     as_json: JsonOption = False,
     config: ConfigOption = None,
 ) -> None:
-    """Check the hash chains of the audit log, and exit with code 1 if one is broken.
+    """Check the hash chains of the audit log, and exit with code 1 if a chain is broken.
 
-    The check detects records that were modified, inserted, or removed from the start or the middle
-    of a chain. To detect the removal of a chain's end or of a whole chain, compare the output of
-    --json with an earlier output that is stored elsewhere.
+    The check detects modified, inserted and removed records. However, it cannot tell if a chain has
+    lost its last records or has been deleted entirely. To detect these cases, store the output of
+    --json elsewhere, and compare it with later outputs.
     """
     from accel_dask.query_log.chain import audit_key, verify
 
@@ -127,7 +127,7 @@ def _open_log(config: Path | None) -> Iterator[tuple[Sink, QueryLogSettings]]:
     settings = connection.cluster_settings(config).query_log
     if not settings.log_dir:
         raise ConfigError(
-            "The settings name no query log. Set query_log.log_dir to the location that the "
+            "No query log is configured. Set query_log.log_dir to the location that the "
             "gateways use."
         )
     if not is_remote(settings.log_dir) and not Path(settings.log_dir).is_dir():

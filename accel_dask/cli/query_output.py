@@ -35,8 +35,7 @@ _BOUNDED_BY: Final = frozenset(["limit", "fetch", "offset", "sample"])
 def first_rows(sql: str, count: int) -> str | None:
     """Return the query `sql` with `LIMIT count` appended.
 
-    Return None if no LIMIT should be added. That is the case if `sql` already limits its rows,
-    contains several statements, or reads no table.
+    Return None if `sql` already limits its rows, contains several statements, or reads no table.
     """
     depth = end = 0
     is_over = reads = False
@@ -64,7 +63,7 @@ def print_rows(
     Args:
         result: The result to print.
         limit: The maximum number of rows to print.
-        is_bounded: Whether a LIMIT was added to the query, so that the total row count is unknown.
+        is_bounded: Whether a LIMIT was added to the query. If so, the total row count is unknown.
         limit_error: The error that prevented reading further rows, if any.
     """
     rows: list[_Row] = []

@@ -50,8 +50,8 @@ def residency(
 ) -> None:
     """Show which shards and automatic rollups are in memory, and why.
 
-    Shards are listed for datasets with cold=allow, whose shards are loaded and evicted according to
-    the query time that they save. Also estimates the gain from more memory.
+    Only datasets with cold=allow list their shards. These shards are loaded and evicted according
+    to how much query time they save. The command also estimates the gain from more memory.
     """
     from accel_dask.admin import find_dataset
     from accel_dask.metastore.heat import read_ledgers, read_rollup_ledgers

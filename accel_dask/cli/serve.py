@@ -124,7 +124,7 @@ def cluster_init(
         str, typer.Option(help="Name that distinguishes clusters in the same etcd.")
     ] = "default",
 ) -> None:
-    """Write a folder of settings, certificates and tokens for each machine of a new cluster.
+    """Write the settings, certificates and tokens for a new cluster, in one folder per machine.
 
     A machine can have several roles. Existing files are never overwritten.
     """
@@ -163,7 +163,7 @@ def cluster_add(
     gateway: GatewayOption = "",
     master: MasterOption = "",
 ) -> None:
-    """Write folders for further machines, with certificates from the cluster's CA.
+    """Write a folder for each new machine. The cluster's CA signs the certificates.
 
     The machines that are already running need no change.
     """

@@ -34,7 +34,7 @@ def status_tables(state: Summary, *, is_all: bool = False) -> tuple[Table, ...]:
 
 
 def dataset_table(datasets: Iterable[DatasetRow]) -> Table:
-    """Return the table of datasets with their snapshots, ages and polling status."""
+    """Return a table that shows each dataset's snapshot, age and polling status."""
     return status_table(tables.DATASETS, datasets)
 
 

@@ -1,7 +1,7 @@
 """Find the rollups that would speed up past queries, and estimate the time that each saves.
 
-Suggestions use the same algorithm as automatic rollups. Unlike an automatic rollup, a suggestion
-does not have to fit a memory limit or save a minimum amount of time.
+Suggestions use the same algorithm as automatic rollups. However, suggestions have no memory limit
+and no minimum saving.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _MAX_FRACTION: Final = 0.5
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueryShape:
-    """Queries that are identical except for their literals.
+    """A group of queries that differ only in their literals.
 
     The shape records how many such queries ran and how long they took in total.
     """
@@ -122,8 +122,8 @@ def suggest(
 ) -> tuple[Suggestion, ...]:
     """Return the suggested rollups, starting with the one that saves the most time.
 
-    A dataset gets no more suggestions than its rollup limit allows. If several rollups could serve
-    the same query, the time saved on that query is not counted twice.
+    Suggestions stay within each dataset's rollup limit. If several rollups could serve the same
+    query, the time saved on that query is not counted twice.
     """
     routing = build_routing(view)
     context = PlanContext(tenant=tenant, routing=routing, quota=routing.quota_of(tenant))
@@ -141,7 +141,7 @@ def suggest(
 
 
 def full_datasets(view: ClusterView, tenant: TenantId) -> tuple[DatasetId, ...]:
-    """Return the datasets of `tenant` that have the maximum number of declared rollups."""
+    """Return the tenant's datasets that cannot take another declared rollup."""
     datasets = view.records(Dataset, tenant)
     return tuple(one.dataset_id for one in datasets if len(one.rollups) >= MAX_ROLLUPS)
 

@@ -111,10 +111,10 @@ def tenant_create(
     ] = False,
     config: ConfigOption = None,
 ) -> None:
-    """Create a tenant and a user with the same name.
+    """Create a tenant, and a user named after the tenant.
 
-    Prints the user's token. Use `accel-dask tenant quota` to change limits later, including limits
-    that have no option here.
+    Prints the user's token. Use `accel-dask tenant quota` to change the limits later. That command
+    can also set limits that have no option here.
     """
     memory_bytes = parse_size("--memory", memory, MIB)
     executor_bytes = min(Quota().executor_memory_bytes, memory_bytes // 2)
@@ -332,8 +332,8 @@ def user_set(
 ) -> None:
     """Change a user's roles and claims.
 
-    Claims that are not named keep their values, and the token stays valid. The change takes effect
-    immediately, also if the user is already connected.
+    Omitted claims keep their values, and the token stays valid. The change takes effect
+    immediately, even if the user is already connected.
     """
     if roles and has_no_roles:
         raise ConfigError("Specify either --role or --no-roles, but not both.")

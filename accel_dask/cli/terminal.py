@@ -1,6 +1,6 @@
 """Terminal output, confirmation prompts and signal handling for commands.
 
-Strings are printed literally: rich markup in a name, value or error is not interpreted, and control
+Strings are printed literally: the markup of the `rich` library is not interpreted, and control
 characters are escaped. Use a `Text` or `style=` for color.
 """
 
@@ -30,7 +30,7 @@ _CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 def visible(text: str) -> str:
-    """Return `text` with control characters escaped, so that they cannot control the terminal."""
+    """Escape the control characters in `text`, so that printing it cannot affect the terminal."""
     return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", text)
 
 

@@ -71,7 +71,7 @@ def _row(view: ClusterView, worker: WorkerId) -> _WorkerRow:
 
 @workers.command("list", epilog=examples("accel-dask worker list", "accel-dask worker list --json"))
 def worker_list(as_json: JsonOption = False, config: ConfigOption = None) -> None:
-    """List the workers with their zones, their memory use and whether they are draining."""
+    """List the workers. Show each worker's zone, memory use and drain status."""
     with connection.cluster_store(config) as store:
         view = read_view(store)
     names = draining_hosts(view).union(view.workers, view.wanted_shards)
@@ -100,10 +100,10 @@ def worker_drain(
     timeout: Annotated[float, typer.Option(help="Maximum time to wait, in seconds.")] = 3600,
     config: ConfigOption = None,
 ) -> None:
-    """Move all replicas off workers without interrupting queries.
+    """Move all replicas off the given workers without interrupting queries.
 
-    A drained worker receives no replicas until `worker resume`, even after a restart. The command
-    exits with code 0 when the workers can be stopped safely.
+    A drained worker receives no replicas until you run `worker resume`. Restarting the worker does
+    not end the drain. The command exits with code 0 when the workers can be stopped safely.
     """
     with connection.cluster_store(config) as store:
         revision = admin.drain_workers(store, *names)
@@ -149,7 +149,7 @@ def _follow(mirror: Mirror, hosts: list[WorkerId], timeout_seconds: float) -> No
                 for host, one in left.items()
             )
             raise QuotaExceeded(
-                f"{' '.join(reasons)} Add a host or memory, and the drain continues automatically. "
+                f"{' '.join(reasons)} The drain continues once you add a host or memory. "
                 f"To cancel it, run: {_resume_command(list(left))}"
             )
         if time.monotonic() >= deadline:

@@ -1,4 +1,4 @@
-"""A lazy, pandas-like client in which each frame compiles to one SQL query with a row limit.
+"""A lazy, pandas-like client. Each frame compiles to one SQL query with a row limit.
 
 The examples in the client's docstrings use the two small datasets below. Both are sorted here,
 because rows have no order by default.

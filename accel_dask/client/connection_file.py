@@ -1,4 +1,4 @@
-"""The connection file, `current.json`, which describes the running local cluster.
+"""The connection file (`current.json`) of the running local cluster.
 
 `accel-dask up` writes the file. `connect()` and the command line read it to find the gateway and
 the tokens.
@@ -34,7 +34,7 @@ class Current:
     tokens: dict[str, str]
     """The saved token of each user, by user name.
 
-    Only users who were created from this machine have a saved token.
+    A token is saved only if the user was created on this machine.
     """
     tenants: dict[str, str] = field(default_factory=dict)
     """The tenant of each user, if known."""
@@ -43,10 +43,10 @@ class Current:
 
     @property
     def default_user(self) -> str | None:
-        """The default user for callers that do not specify a user.
+        """The user to log in as if the caller names none.
 
-        If all users belong to one tenant, they see the same data, so the first user is the default.
-        The value is None if there are no users or if they belong to different tenants.
+        If all users belong to one tenant, this is the first user. The value is None if there are no
+        users or if they belong to different tenants.
         """
         tenants = {self.tenants.get(user, user) for user in self.tokens}
         return next(iter(self.tokens)) if len(tenants) == 1 else None
@@ -54,7 +54,7 @@ class Current:
     def has_gateway(self, url: str) -> bool:
         """Return whether `url` is one of this cluster's gateways.
 
-        The saved tokens may be sent only to those gateways.
+        The saved tokens must never be sent to any other gateway.
         """
         return url.rstrip("/").replace("//localhost:", "//127.0.0.1:") in self.gateways
 

@@ -64,7 +64,7 @@ def _is_notebook() -> bool:
 
 
 class Progress:
-    """A status line that shows how long a query has been running, until the query ends."""
+    """A status line that shows the elapsed time of a running query."""
 
     def __init__(self) -> None:
         self._handle: Any = None

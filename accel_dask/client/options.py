@@ -28,12 +28,12 @@ class Options:
     fallback: Fallback = Fallback.WARN
     """The policy for queries that would run on a fallback engine."""
     result_cache: bool = True
-    """Whether a result may come from a cache. If False, every query is executed."""
+    """Whether to allow cached results. If False, every query is executed."""
     rollups: bool = True
-    """Whether queries may read rollups. If False, they read the rows and bypass all caches."""
+    """Whether to allow rollups. If False, queries scan the base rows and bypass all caches."""
     preview_rows: int = 20
     """The number of rows in a notebook preview. With 0, no preview is shown and no query runs."""
     progress_ms: int = 300
     """How long a query runs before a progress line appears."""
     cache_bytes: int = 64 * 1024 * 1024
-    """The size of the cache for results of repeated queries inside `Session.snapshot()`."""
+    """The size of the cache that serves repeated queries inside `Session.snapshot()`."""

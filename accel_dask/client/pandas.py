@@ -95,9 +95,9 @@ def use_session(session: Session) -> None:
 def _session(con: Any = None) -> Session:
     """Return the session to use for the `con` argument of `read_sql`.
 
-    If `con` is a session or a gateway URL, it determines the session. If `con` is another kind of
-    connection, it is ignored with a notice. The default is the session set by `use_session`, then
-    the newest open session, and finally a new session.
+    `con` can be a session or a gateway URL. Any other connection is ignored with a notice. By
+    default, use the session from `use_session`, or else the newest open session. If neither exists,
+    open a new session.
     """
     if isinstance(con, Session):
         return con
@@ -171,10 +171,10 @@ def read_sql_table(
 
 @pandas_compatible_function("module", "concat")
 def concat(objs: Sequence[Any], *, ignore_index: bool = False, axis: Any = 0) -> Any:
-    """Stack the rows of several frames or series, or combine their columns if `axis` is 1.
+    """Concatenate frames or series by rows, or by columns if `axis` is 1.
 
-    Unlike in pandas, stacked rows are unordered. With `axis=1`, the objects must either have the
-    same rows or have an index.
+    Unlike in pandas, concatenated rows are unordered. With `axis=1`, the objects must either have
+    the same rows or have an index.
 
     Examples:
         >>> pd.concat([orders.head(1), orders.tail(1)]).sort_values("id").compute()
@@ -199,7 +199,7 @@ def concat(objs: Sequence[Any], *, ignore_index: bool = False, axis: Any = 0) ->
 @pandas_compatible_function("module", "merge")
 def merge(left: Any, right: Any, how: str = "inner", on: Any = None,
           **options: Any) -> DataFrame:  # fmt: skip
-    """Join two frames, one of which may be a small pandas frame. See `DataFrame.merge`.
+    """Join two frames. One of them can be a small pandas frame. See `DataFrame.merge`.
 
     Examples:
         >>> pd.merge(orders, cities, on="city")[["id", "code"]].head(2).compute()

@@ -1,4 +1,4 @@
-"""`connect` and `Session`, which runs queries with a row limit and records their provenance."""
+"""`connect` and `Session`. A session runs queries and records where each result came from."""
 
 from __future__ import annotations
 
@@ -55,8 +55,9 @@ def connect(url: str | None = None, *, user: str | None = None, token: Token | N
             tls_ca_file: str | None = None, **options: Any) -> Session:  # fmt: skip
     """Connect to a gateway and return a session.
 
-    If the URL or the token is neither passed nor set in the environment, it is taken from the login
-    that `accel-dask login` saved, or else from the connection file that `accel-dask up` writes.
+    The URL and the token default to environment variables. If a variable is not set, the login
+    saved by `accel-dask login` is used. The last resort is the connection file of the local cluster
+    (`accel-dask up`).
 
     Args:
         url: The gateway, as `grpc://host:port` or `grpc+tls://host:port`. Defaults to `ACCEL_URL`.
@@ -178,7 +179,7 @@ def _local(url: str | None, user: str | None, token: Token | None) -> tuple[str,
     user = user or current.default_user
     if not user:
         raise ConfigError(
-            "No user was specified, and there is no default because the local cluster's users "
+            "No user was specified. The local cluster has no default user, because its users "
             f"belong to different tenants. The users are {', '.join(users)}. Call "
             f"connect(user={users[0]!r}), or set {_USER}={users[0]}."
         )
@@ -192,7 +193,7 @@ def _local(url: str | None, user: str | None, token: Token | None) -> tuple[str,
 
 
 class Session:
-    """A user's connection to a gateway, which runs the queries of the session's frames.
+    """A user's connection to a gateway. Every frame runs its queries through a session.
 
     `options` holds the session's options, and `last_query` describes where the last result came
     from. A session is a context manager.
@@ -214,7 +215,7 @@ class Session:
         """The number of results that came from a fallback engine."""
         self._scans: dict[str, Scan] = {}
         self._seen: dict[tuple[bool, str], tuple[object, tuple[Field, ...]]] = {}
-        """The epochs and columns that each dataset or SQL query had at the last schema check.
+        """The epochs and columns from the last schema check, for each dataset or SQL query.
 
         The key is `(True, name)` for a dataset and `(False, sql)` for a query.
         """
@@ -333,7 +334,8 @@ class Session:
 
         Raises:
             ResultTooLarge: If the result has more than `cap` rows.
-            FallbackForbidden: If the query needs a fallback engine and the options forbid that.
+            FallbackForbidden: If the query needs a fallback engine but `options.fallback` forbids
+                it.
             AccelError: If the gateway rejects the query or the query fails.
         """
         pins = self._pins_of(compiled)
@@ -371,7 +373,7 @@ class Session:
         self._record(compiled, provenance)
 
     def _pins_of(self, compiled: Compiled) -> Pins | None:
-        """Return the epochs that the query must read, or None if it may read the current epochs.
+        """Return the epochs that the query must read, or None if the query is not pinned.
 
         Two things can pin a query to specific epochs: an open snapshot, and bin edges that were
         computed from the data, as in `qcut`.
@@ -452,7 +454,7 @@ class Session:
         """Check that the inputs of a frame still have the expected columns.
 
         An input is a dataset or a SQL query. The frame's SQL depends on the column types, and a new
-        epoch may change those types. The schema is therefore fetched again whenever the epoch has
+        epoch can change those types. The schema is therefore fetched again whenever the epoch has
         changed since the last check. A view has no epoch, so its schema is fetched after every
         query. Added columns are ignored.
 
@@ -473,10 +475,9 @@ class Session:
 
     @contextmanager
     def _explain_errors(self, compiled: Compiled) -> Iterator[None]:
-        """Replace two kinds of error from the `with` block with clearer errors.
+        """Catch two kinds of error in the `with` block, and raise clearer ones instead.
 
-        The first kind occurs if the SQL is too long. The second occurs if the columns of an input
-        have changed.
+        The two cases are SQL that is too long, and an input whose columns have changed.
 
         Raises:
             SchemaChanged: If the query was rejected and the columns that it reads have changed.
@@ -503,7 +504,7 @@ class Session:
     def _fields_now(self, source: Scan | Text, compiled: Compiled) -> tuple[Field, ...]:
         """Fetch the columns of `source` from the gateway.
 
-        If the query `compiled` is pinned to an epoch, return the columns of that epoch.
+        If the compiled query is pinned to an epoch, return the columns of that epoch.
         """
         pins = self._pins_of(compiled)
         if isinstance(source, Text):
@@ -515,7 +516,7 @@ class Session:
 
     @contextmanager
     def snapshot(self) -> Iterator[Mapping[str, int]]:
-        """Make all queries inside the block read the epochs that are current when the block begins.
+        """Pin the current epochs, so that all queries inside the `with` block read the same data.
 
         The context manager yields a mapping from dataset names to epoch numbers.
 
@@ -595,7 +596,7 @@ def _sort_by(schema: pa.Schema) -> tuple[str, ...]:
 
 
 def _is_same(one: Scan, other: Scan) -> bool:
-    """Return whether two scans have the same columns and declared order."""
+    """Return whether two scans have the same columns and the same `sort_by`."""
     return one.sort_by == other.sort_by and [
         (field.name, field.dtype, field.may_nan, field.may_null) for field in one.fields
     ] == [(field.name, field.dtype, field.may_nan, field.may_null) for field in other.fields]
@@ -604,9 +605,9 @@ def _is_same(one: Scan, other: Scan) -> bool:
 def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:
     """Check that previously compiled SQL is still valid for the dataset or query `source`.
 
-    The `now` argument lists the current columns of `source`. Even a column that the SQL does not
-    mention is checked, because its type may have let the compiler omit a condition. For example,
-    the compiler omits a NULL check on a column that is never NULL.
+    `now` lists the current columns of `source`. The SQL can depend on a column without mentioning
+    it. For example, the compiler omits a NULL check if the column is not nullable. Every column is
+    therefore checked.
 
     Raises:
         SchemaChanged: If a column was removed, changed its type or became nullable.

@@ -1,6 +1,7 @@
-"""Logs in at an OIDC provider with the device flow (RFC 8628), and saves and refreshes the tokens.
+"""Single sign-on at an OIDC provider, with the device flow (RFC 8628).
 
-Each login is saved for one gateway URL, and its token is never sent to another URL.
+This module also saves and refreshes the tokens. Each login is saved for one gateway URL, and its
+token is never sent to another URL.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ from accel_dask.wire import oidc
 
 DEFAULT_SCOPE: Final = "openid profile email offline_access"
 RENEW_SECONDS: Final = 60.0
-"""A token is replaced when it expires within this time, so that it outlasts most queries."""
+"""How long before its expiry a token is replaced. This margin lets most queries finish."""
 _DEVICE_GRANT: Final = "urn:ietf:params:oauth:grant-type:device_code"
 _POLL_SECONDS: Final = 5.0
-"""The default polling interval of RFC 8628, and the amount by which `slow_down` increases it."""
+"""The default polling interval of RFC 8628. Each `slow_down` response adds the same amount."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,14 +40,17 @@ class ProviderLogin:
     issuer: str
     client_id: str
     audience: str
-    """The audience that the gateway expects. It selects either the ID or the access token."""
+    """The audience that the gateway expects.
+
+    The provider issues an ID token and an access token. The client uses the one for this audience.
+    """
     scope: str = DEFAULT_SCOPE
     token: str = field(default="", repr=False)
     refresh_token: str = field(default="", repr=False)
 
 
 def payload_of(token: str) -> dict[str, Any]:
-    """Return the payload of a JWT without verifying it, or no claims if it is malformed."""
+    """Return the payload of a JWT without verifying it. A malformed JWT has an empty payload."""
     with suppress(ValueError, IndexError):
         payload = json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
         if isinstance(payload, dict):
@@ -61,10 +65,11 @@ def expiry_of(token: str) -> float:
 
 
 def name_of(token: str) -> str:
-    """Return a name that is the same for two JWTs only if they describe the same user.
+    """Return a name that identifies the user of a JWT.
 
-    Dask shares results between tasks whose gateway and user name are equal. The name therefore
-    covers every claim that a row policy could read.
+    Dask tasks share results if they have the same gateway and user name. Users with different
+    claims may see different rows and must not share results, so the name includes a hash of the
+    claims.
     """
     payload = payload_of(token)
     claims = digest(ascii(user_claims(payload)))[:16]
@@ -78,7 +83,7 @@ def log_in(
 ) -> ProviderLogin:
     """Run the device flow, and return `login` with its tokens.
 
-    `show` is called with the URL that the user must open, and the code to confirm there.
+    `show(url, code)` must tell the user to open the URL and confirm the code.
 
     Raises:
         Unauthenticated: If the provider or the user rejects the login, or the code expires.
@@ -116,8 +121,8 @@ def log_in(
 def _refreshed(login: ProviderLogin) -> ProviderLogin:
     if not login.refresh_token:
         raise Unauthenticated(
-            f"The login at {login.issuer} has ended, and the provider issued no refresh token. Run "
-            "`accel-dask login` again."
+            f"The token from {login.issuer} must be renewed, but the provider issued no refresh "
+            "token. Run `accel-dask login` again."
         )
     form = {
         "grant_type": "refresh_token",
@@ -154,7 +159,10 @@ def _with_tokens(login: ProviderLogin, response: Mapping[str, Any]) -> ProviderL
 
 
 def revoke(login: ProviderLogin) -> None:
-    """Revoke the refresh token if the provider supports that, or raise `ProviderUnavailable`."""
+    """Revoke the refresh token, if the provider supports revocation.
+
+    Raise `ProviderUnavailable` if the request fails.
+    """
     if login.refresh_token:
         url = oidc.discover(login.issuer).get("revocation_endpoint")
         if isinstance(url, str):
@@ -162,12 +170,12 @@ def revoke(login: ProviderLogin) -> None:
 
 
 def logins_path() -> Path:
-    """Return the path of the file that stores the logins. Only its owner can read it."""
+    """Return the path of the file that stores the logins. Only the file's owner can read it."""
     return home() / "logins.json"
 
 
 def saved_logins() -> dict[str, ProviderLogin]:
-    """Return the saved logins by gateway URL. A missing or invalid file has none."""
+    """Return the saved logins by gateway URL, or {} if the file is missing or invalid."""
     try:
         return msgspec.json.decode(logins_path().read_bytes(), type=dict[str, ProviderLogin])
     except (OSError, msgspec.MsgspecError):
@@ -178,8 +186,8 @@ def saved_logins() -> dict[str, ProviderLogin]:
 def changing_logins() -> Iterator[dict[str, ProviderLogin]]:
     """Yield the saved logins, and save them if the block has changed them.
 
-    The block holds a lock that all processes share. Many providers accept a refresh token only
-    once, and end the login if two processes send the same one.
+    The block holds a lock that all processes share. The lock prevents two processes from sending
+    the same refresh token. Many providers end the login if a refresh token is used twice.
 
     Raises:
         ConfigError: If the file cannot be written.
@@ -204,21 +212,22 @@ def changing_logins() -> Iterator[dict[str, ProviderLogin]]:
 
 @dataclass(frozen=True, slots=True)
 class SavedLogin:
-    """A function that returns a valid token of the login that is saved for a gateway."""
+    """A callable that returns a valid token for one gateway, using the saved login."""
 
     url: str
 
     @classmethod
     def find(cls, url: str | None, user: str | None = None) -> SavedLogin | None:
-        """Return the login for the gateway `url`, or the only login if `url` is None.
+        """Return the saved login for the gateway `url`, or None if there is none.
 
-        Return None if there is no such login, or if `user` is the name of another kind of user.
+        If `url` is None, exactly one login must be saved. If `user` is given and is not `JWT_USER`,
+        the result is None: that user logs in without a JWT.
         """
         urls = [one for one in saved_logins() if url is None or one == url.rstrip("/")]
         return cls(urls[0]) if len(urls) == 1 and user in (None, "", JWT_USER) else None
 
     def __call__(self, rejected: str = "") -> str:
-        """Return the token. Refresh it if it expires soon, or if it is the token `rejected`.
+        """Return the token, refreshing it first if it expires soon or is equal to `rejected`.
 
         Raises:
             Unauthenticated: If the login has ended.

@@ -35,7 +35,9 @@ _AS_USER: Final = "x-accel-as"
 _READ_SECONDS: Final = 3600.0
 _CONNECT_SECONDS: Final = 30.0
 _VALUE_MS: Final = 600_000
-"""The timeout of `FlightTransport.value`. The tenant's own timeout is normally shorter."""
+"""The timeout for `FlightTransport.value`, in milliseconds. The tenant's query timeout is normally
+shorter.
+"""
 _SCHEMES: Final = frozenset(["grpc", "grpc+tcp", "grpc+tls"])
 
 Token = str | Callable[[], str]
@@ -48,9 +50,9 @@ class GatewayLogin(NamedTuple):
     url: str
     user: str
     token: Token
-    """The user's token. It is empty after unpickling, and is then looked up on first use."""
+    """The user's token. It is not pickled, so an unpickled copy looks it up on first use."""
     trusted: bytes
-    """The CA certificates with which to verify the gateway's certificate."""
+    """The CA certificates that are used to verify the gateway."""
     is_temporary: bool = False
     """Whether `token` is a bearer token that the gateway issued for Dask tasks."""
 
@@ -101,7 +103,7 @@ class FlightTransport:
         self._trailers = TrailerReader()
         self._renewing = threading.Lock()
         self._renew_at = math.inf
-        """The Unix time at which to call the function `where.token` again."""
+        """The Unix time at which to get a new token by calling `where.token`."""
         self._as_user = None
         _check_address(url)
         try:
@@ -125,8 +127,8 @@ class FlightTransport:
     def __reduce__(self) -> tuple[Callable[..., FlightTransport], tuple[str, str, str, bytes]]:
         """Pickle the transport without its token.
 
-        The copy reconnects as the same user on first use. It looks up that user's token in the
-        process where it was unpickled.
+        The unpickled copy reconnects as the same user on first use. It looks up the token in its
+        own process.
         """
         return FlightTransport.later, (self.where.url, self.where.user, "", self.where.trusted)
 
@@ -232,7 +234,7 @@ class FlightTransport:
             raise from_flight(error) from error
 
     def _use_jwt(self, source: Token, rejected: str) -> None:
-        """Get a JWT from `source`, check that the gateway accepts it, and send it from now on."""
+        """Get a JWT from `source`, verify it with the gateway, and use it for later calls."""
         if isinstance(source, SavedLogin):
             token = source(rejected.removeprefix("Bearer "))
         else:

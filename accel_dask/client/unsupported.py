@@ -135,9 +135,9 @@ def pandas_owner(owner: str) -> Any:
 
 
 def unsupported_attribute(name: str, *owners: str) -> UnsupportedAttribute | None:
-    """Return the error to raise for `name`, a pandas attribute that the client lacks.
+    """Return the error for a pandas attribute that the client does not support.
 
-    `owners` names the pandas classes to search. Return None if pandas has no such attribute either.
+    Return None if none of the pandas classes in `owners` has the attribute `name`.
     """
     owner = next((owner for owner in owners if hasattr(pandas_owner(owner), name)), None)
     if owner is None and name not in _REMOVED_FROM_PANDAS:
@@ -207,7 +207,7 @@ def refuse_assignment(owner: str, name: str) -> UnsupportedAttribute:
 
 
 class ReadOnlyAttributes:
-    """A mixin that rejects assignments to public attributes, because they would have no effect."""
+    """A mixin that rejects assignments to public attributes. Such assignments would do nothing."""
 
     def __setattr__(self, name: str, value: Any) -> None:
         if not name.startswith("_"):
@@ -216,7 +216,7 @@ class ReadOnlyAttributes:
 
 
 def name_columns(error: UnsupportedOperation, *labels: Hashable) -> None:
-    """Add the column names `labels` to the start of the message of `error`.
+    """Prefix the error's message with the column names in `labels`.
 
     The message is left unchanged if it already mentions one of the columns.
     """

@@ -1,4 +1,4 @@
-"""Attribution of warnings to the line of user code that called the client."""
+"""Makes warnings point at the line of user code that called the client."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import Any, Final
 
 _CLIENT_PACKAGE: Final = __name__.rpartition(".")[0]
 TEMPORARY_REFCOUNT: Final = 3
-"""The reference count that a temporary object has inside its own `__setitem__` method.
+"""The value of `sys.getrefcount` for a temporary object, measured inside its `__setitem__`.
 
-An object is temporary if no variable refers to it. The count is measured with `sys.getrefcount`.
+An object is temporary if no variable refers to it.
 """
 
 

@@ -112,8 +112,8 @@ def apply(
     """Create and change tenants, users, roles, datasets and views to match YAML files.
 
     All files are validated before anything is changed. A setting that a file omits is reset to its
-    default, and a grant that it omits is revoked. Tenants, quotas, users, roles, datasets and views
-    that are in no file are deleted only with --prune.
+    default, and an omitted grant is revoked. Undeclared tenants, quotas, users, roles, datasets and
+    views are kept, unless you pass --prune.
     """
     policy = Policy(
         prune=prune,
@@ -165,7 +165,9 @@ def diff(
     except AccelError as error:
         errors.print(Text.assemble(("error", "red"), f" {error}"))
         raise typer.Exit(FAILED) from error
-    except Exception as error:  # Python would exit with 1, which a CI job accepts as a difference.
+    # An uncaught error would exit with code 1, which a CI job would read as "there are
+    # differences".
+    except Exception as error:
         errors.print(without_signatures(traceback.format_exc()))
         raise typer.Exit(FAILED) from error
     console.print(f"Would be applied: {_summary(plan)}." if plan.differences else "No changes.")
@@ -187,7 +189,7 @@ def export(
 ) -> None:
     """Print the tenants, users, roles, datasets and views as a YAML file for `accel-dask apply`.
 
-    Secrets and settings that have their default values are omitted.
+    The file omits secrets and default values.
     """
     with connection.cluster_store(config) as store:
         view = read_view(store)
@@ -217,7 +219,7 @@ def _checked_plan(
     check_sources: bool,
     saved_users: Sequence[User] = (),
 ) -> Plan:
-    """Read `files` and return the changes that they cause.
+    """Read `files`, and return the changes needed to apply them.
 
     Raises:
         InvalidFiles: If the files or the changes are invalid. The message lists all errors.
@@ -240,7 +242,10 @@ def _checked_plan(
 
 
 def _check_sources(reader: Reader, plan: Plan) -> None:
-    """Check each otherwise valid dataset against its source, if the change depends on it."""
+    """Check changed datasets against their sources.
+
+    Skip a dataset if it already has an error, or if the change does not involve its source.
+    """
     from accel_dask.cli.apply.writing import changed_keys
 
     invalid = {error.place.keys[:4] for error in reader.errors}
@@ -286,7 +291,10 @@ def _count_by_kind(differences: Sequence[Difference]) -> str:
 
 
 def _deliver_tokens(plan: Plan, *, is_local: bool) -> None:
-    """Save new tokens if the cluster is local. They are never printed, because CI logs output."""
+    """Save new tokens if the cluster is local.
+
+    Tokens are never printed, because CI systems store the output of commands.
+    """
     records = (one.record for one in plan.differences if one.changes_token)
     changes = {record.name for record in records if isinstance(record, User)}
     changed = [user for user in plan.configuration.users if user.record.name in changes]
@@ -304,10 +312,10 @@ def _deliver_tokens(plan: Plan, *, is_local: bool) -> None:
 
 
 def _to_publish(view: ClusterView, plan: Plan, *, wait: bool) -> list[Dataset]:
-    """Return the declared datasets that are not served with their current settings.
+    """Return the declared datasets that still need a publish with their current settings.
 
-    The result includes unchanged datasets, so that the next `apply` repeats a publish that failed
-    or was never requested.
+    This can include datasets that `plan` does not change. Running `apply` again therefore makes up
+    for a failed or skipped publish.
     """
     from accel_dask.cli.apply.writing import changed_keys
     from accel_dask.scheduler_plugin.epochs.opening import declaration_digest
@@ -336,7 +344,7 @@ def _read_token_hashes(file: Path) -> tuple[User, ...]:
         return decode(read_file_bytes(str(file), "the token hashes"), tuple[User, ...])
     except InvariantViolated as error:
         raise ConfigError(
-            f"{file} is not a file that `accel-dask export --token-hashes` has written."
+            f"{file} was not written by `accel-dask export --token-hashes`."
         ) from error
 
 

@@ -1,7 +1,7 @@
 """Walks the nodes of YAML files, remembers the line of each key, and collects errors.
 
-Scalars are read as strings and converted by the parser of their setting. YAML's own conversions,
-which turn `no` into false and `010` into 8, therefore never apply.
+Every scalar is read as a string, and each setting has its own parser. This avoids YAML's
+conversions, which turn `no` into false and `010` into 8.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _NULL: Final = "tag:yaml.org,2002:null"
 _MERGE: Final = "tag:yaml.org,2002:merge"
 _MAX_MERGE_DEPTH: Final = 8
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
-"""Characters that YAML's escape sequences can produce, but that UTF-8 cannot encode."""
+"""Matches surrogate characters. A YAML escape can produce them, but UTF-8 cannot encode them."""
 _SURROGATE_MESSAGE: Final = "Escaped surrogates are not supported. Write the character itself."
 
 
@@ -56,7 +56,7 @@ class FileError:
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """A YAML node with the place of its key."""
+    """A YAML node, together with the position of its key in the file."""
 
     place: Place
     node: yaml.Node
@@ -94,14 +94,14 @@ class Walker:
 
     @contextmanager
     def reporting(self, place: Place) -> Iterator[None]:
-        """Record an `AccelError` that the `with` block raises as an error at `place`."""
+        """Catch an `AccelError` from the `with` block, and record it as an error at `place`."""
         try:
             yield
         except AccelError as error:
             self.report(place, error)
 
     def place_of(self, keys: Keys) -> Place:
-        """Return the place of `keys`, or of the closest enclosing key that a file contains."""
+        """Return the position of `keys`. If the key is absent, use its closest enclosing key."""
         while keys not in self._places and keys:
             keys = keys[:-1]
         return self._places[keys]
@@ -126,7 +126,7 @@ class Walker:
         return []
 
     def entries(self, mapping: Value | None, depth: int = 0) -> dict[str, Value]:
-        """Return the entries of a mapping, including merged ones (`<<`). Null has no entries."""
+        """Return the entries of a mapping, including merged ones (`<<`). Treat null as empty."""
         if mapping is None or mapping.is_null:
             return {}
         if not isinstance(mapping.node, yaml.MappingNode):
@@ -165,9 +165,10 @@ class Walker:
         *,
         with_nulls: bool = False,
     ) -> dict[str, Value]:
-        """Return the entries of a mapping that are not null, and report keys that are not `known`.
+        """Return the non-null entries of a mapping, and report each key that is not in `known`.
 
-        If `known` is None, the caller validates the keys. `with_nulls` includes the null entries.
+        If `known` is None, the caller validates the keys. If `with_nulls` is true, null entries are
+        returned too.
         """
         fields = {}
         for name, value in self.entries(mapping).items():

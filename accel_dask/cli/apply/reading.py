@@ -48,8 +48,8 @@ class Reader(Walker):
         """Create a reader.
 
         Args:
-            saved_users: Records from `export --token-hashes`, for users without a token reference.
-            only_tenants: If not empty, other tenants are skipped, so their secrets are not needed.
+            saved_users: Records from `export --token-hashes`, used if a user declares no token.
+            only_tenants: The tenants to read, or empty for all. Skipped tenants need no secrets.
         """
         super().__init__()
         self._saved_users = {(user.tenant, user.name): user for user in saved_users}
@@ -63,7 +63,10 @@ class Reader(Walker):
         self._views: list[SqlView] = []
 
     def read(self, paths: Iterable[Path]) -> Configuration:
-        """Read files, and the YAML files below directories. Errors are added to `errors`."""
+        """Read the given files, and all YAML files in the given directories.
+
+        Errors are added to `errors`.
+        """
         files = {file.resolve(): file for path in paths for file in self._files(path)}
         for file in files.values():
             for document in self.documents(file):
@@ -104,8 +107,8 @@ class Reader(Walker):
     def _files_below(self, directory: Path, visited: set[Path]) -> Iterator[Path]:
         """Yield the YAML files below `directory`, except for hidden ones.
 
-        `Path.rglob` silently skips linked and unreadable directories, so pruning would delete
-        everything that their files declare.
+        This does not use `Path.rglob`, which silently skips linked and unreadable directories. If a
+        file were skipped, `--prune` would delete everything that it declares.
         """
         visited.add(directory.resolve())
         try:
@@ -124,7 +127,7 @@ class Reader(Walker):
                 yield path
 
     def _is_first(self, value: Value, *name: str) -> bool:
-        """Return whether `value` is the first declaration of `name`, and report it otherwise."""
+        """Return whether `value` is the first declaration of `name`. Report any duplicate."""
         first = self._declared.setdefault(name, value.place)
         if first is not value.place:
             self.report(value.place, f"The {' '.join(name)} is already declared at {first}.")
@@ -201,7 +204,7 @@ class Reader(Walker):
             self._views.append(SqlView(tenant=tenant, name=name, sql=trimmed_sql(sql.text())))
 
     def _values(self, fields: Mapping[str, Value], known: Mapping[str, Setting]) -> dict[str, Any]:
-        """Parse the `fields` that are `known`, and return their values by the record's names."""
+        """Parse the `known` settings in `fields`, and return their values by record field name."""
         values = {}
         for name, value in fields.items():
             if (setting := known.get(name)) is not None:
@@ -212,7 +215,8 @@ class Reader(Walker):
         return values
 
     def _user(self, tenant: TenantId, name: str, value: Value) -> DeclaredUser:
-        # `roles:` without a value means no roles. If it were omitted, a new user would be an admin.
+        # `roles:` without a value means no roles. If it were treated as omitted, a new user would
+        # be an admin.
         fields = self.fields(value, (*settings.USER_KEYS, *settings.USER_ACCESS), with_nulls=True)
         references = {k: v for k, v in fields.items() if k in settings.USER_KEYS and not v.is_null}
         user = self._user_with_token(tenant, name, value, references)
@@ -311,14 +315,14 @@ class Reader(Walker):
 
 
 def _names(value: Value) -> tuple[str, ...]:
-    """Return the names in a list or in a comma-separated string. Null has no names."""
+    """Return the names in a list or a comma-separated string. A null is an empty list."""
     if value.is_null:
         return ()
     return value.strings() if value.is_list else parse_names(value.text())
 
 
 def _beside(file: Path, path: str) -> Path:
-    """Return the absolute form of `path`, which is relative to the directory of `file`."""
+    """Resolve `path` against the directory of `file`, and return an absolute path."""
     return Path(os.path.normpath(file.absolute().parent / path))
 
 

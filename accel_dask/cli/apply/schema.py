@@ -1,4 +1,4 @@
-"""Generates the JSON Schema of the YAML files, with which editors complete and check them."""
+"""Generates the JSON Schema for the YAML files. Editors use it for completion and validation."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""The settings of quotas, datasets and rollups in a file, derived from the fields of their records.
+"""The settings that a YAML file can give for quotas, datasets and rollups.
 
-Names and parsers are those of `accel-dask tenant quota` and `accel-dask dataset set`.
+The settings are derived from the fields of the records. They use the same names and parsers as
+`accel-dask tenant quota` and `accel-dask dataset set`.
 """
 
 from __future__ import annotations
@@ -41,17 +42,17 @@ class ValueType(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A key in a file, and the field of a record that it sets."""
+    """A key in a YAML file, and the record field that the key sets."""
 
     field: str
     type: ValueType
     default: Any
     """The value of the field if the key is omitted, or `dataclasses.MISSING`."""
     parse: Callable[[str, str], Any]
-    """Converts the key and its text to the field's value, or raises `ConfigError`."""
+    """A function that parses the value, given the key and its text. It can raise `ConfigError`."""
 
     def written(self, value: Any) -> object:
-        """Return `value` as it appears in a file, in the largest unit that is exact."""
+        """Format `value` for a YAML file, using the largest unit that loses no precision."""
         match self.type:
             case ValueType.SIZE:
                 return _with_unit(value, _SIZE_UNITS)
@@ -124,7 +125,7 @@ PROVIDER: Final = _settings(
     },
 )
 DATASET_SECTIONS: Final = ("source", "rollups", "fallback")
-"""The keys of a dataset whose values are mappings."""
+"""The keys that hold nested mappings in a dataset's declaration."""
 TENANT_SECTIONS: Final = ("quota", "users", "providers", "roles", "datasets", "views")
 USER_KEYS: Final = MappingProxyType(
     {
@@ -133,7 +134,7 @@ USER_KEYS: Final = MappingProxyType(
     }
 )
 USER_ACCESS: Final = ("roles", "claims")
-"""The keys of a user that determine what the user can read."""
+"""The keys in a user's declaration that control access to data."""
 GRANT_KEYS: Final = ("where", "columns", "masks")
 ANCHOR_PREFIX: Final = "x-"
 """Top-level keys with this prefix are ignored, so that they can define YAML anchors."""

@@ -1,4 +1,4 @@
-"""Formats a configuration as YAML, and plans as lists of differences.
+"""Formats a configuration as YAML, and a plan as a list of differences.
 
 Nothing that this module returns contains a secret.
 """
@@ -29,7 +29,7 @@ from accel_dask.model.tenant import Tenant, User
 
 
 class _Lines(str):
-    """A string that is written as a block if it has several lines, so that it stays readable."""
+    """A string that uses YAML's block style if it has several lines."""
 
     __slots__ = ()
 
@@ -44,9 +44,9 @@ _Dumper.add_representer(_Lines, _Dumper.represent_lines)
 
 
 def export_yaml(records: Iterable[Declared], warn: Callable[[str], None]) -> str:
-    """Return a file that declares `records`. Settings that have their default values are omitted.
+    """Return the text of a YAML file that declares `records`. Default values are omitted.
 
-    `warn` is called for each part of a record that the file cannot contain.
+    `warn` is called whenever part of a record cannot be exported.
     """
     tenants: dict[str, dict[str, Any]] = {}
     for record in records:
@@ -119,7 +119,7 @@ def _dataset(dataset: Dataset, *, with_defaults: bool = False) -> dict[str, Any]
 
 
 def _exportable(dataset: Dataset, warn: Callable[[str], None]) -> Dataset:
-    """Return `dataset` with references in place of any secrets that it stores in plain text."""
+    """Return `dataset` with its plain-text secrets masked or replaced by variable references."""
     name = dataset.dataset_id
     if dataset.hold is not None:
         warn(

@@ -185,7 +185,7 @@ def dataset_create(
 ) -> None:
     """Create a dataset from Parquet, Iceberg, Delta Lake or a database.
 
-    No data is loaded until you run `accel-dask publish`, unless you pass --publish.
+    To load the data, pass --publish, or run `accel-dask publish` later.
     """
     declared = Dataset(
         tenant=parse_dataset_id(dataset).tenant,
@@ -377,8 +377,8 @@ def dataset_delete(
 ) -> None:
     """Delete a dataset and the grants on it, and free its memory.
 
-    The data at the source is not affected. A dataset that a view or a row policy reads cannot be
-    deleted.
+    The data at the source is not affected. A dataset cannot be deleted while a view or a row policy
+    reads it.
     """
     dataset_id = parse_dataset_id(dataset)
     with connection.cluster_store(config) as store:

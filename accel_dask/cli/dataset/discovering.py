@@ -55,7 +55,7 @@ def discover(
 ) -> None:
     """List the tables in a catalog, directory, bucket or database.
 
-    With --declare or --all, also creates datasets for them.
+    With --declare or --all, the command also creates datasets for the tables.
     """
     from accel_dask.connectors.discover import discover as tables_at
     from accel_dask.connectors.discover import pick

@@ -38,9 +38,9 @@ def fallback(
 ) -> None:
     """Set, change or remove a dataset's fallback engine.
 
-    A fallback engine is another database with the same data, which runs the queries that cannot be
-    served from memory. Changes take effect immediately. Omitted options keep their values, except
-    that a different --engine resets them all.
+    A fallback engine is another database with the same data. It runs the queries that cannot be
+    served from memory. Changes take effect immediately. Omitted options keep their values. Changing
+    --engine resets all options.
     """
     dataset_id = parse_dataset_id(dataset)
     options = dict(parse_key_value(text) for text in option or [])

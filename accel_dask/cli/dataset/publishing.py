@@ -136,7 +136,7 @@ def publish_held(
     """Hold `dataset` at `snapshot` and publish that snapshot.
 
     If `check` is set, first verify that the source has the snapshot. If the load fails, the master
-    removes the hold, whether or not this command is still waiting.
+    removes the hold, even if this command has exited.
 
     Raises:
         ConfigError: If the dataset is in an epoch set with other datasets.

@@ -37,8 +37,8 @@ def rollup(
 ) -> None:
     """Add, replace or drop a dataset's rollups.
 
-    A rollup is a precomputed aggregate that matching queries use automatically. It is built in
-    the background, without reloading the dataset.
+    A rollup is a precomputed aggregate. Matching queries use it automatically. The rollup is built
+    in the background, without reloading the dataset.
 
     A dimension is a column or an expression such as date_trunc('day', column).
     A measure is count(*), or an aggregate of an expression, such as sum(price * (1 - discount)).

@@ -99,7 +99,7 @@ IMMEDIATE_SETTINGS: Final = frozenset(
 
 
 def depends_on_source(name: str) -> bool:
-    """Return whether validating the setting requires inspecting the source."""
+    """Return whether the setting `name` must be validated against the source."""
     return name.startswith(_OPTION) or name in {"columns", "row_filter", "sort_by", "watermark"}
 
 
@@ -159,10 +159,10 @@ def differences(previous: Dataset, updated: Dataset) -> dict[str, str]:
 
 
 def masked(name: str, text: str) -> str:
-    """Return the value `text` of the setting `name`, with secrets replaced by `***`.
+    """Replace the secrets in a setting's value with `***`.
 
-    The whole value is replaced if the name indicates a secret. Otherwise, only a password or a
-    signature in a URL is replaced.
+    The whole value is replaced if the setting's name indicates a secret. Otherwise, only a password
+    or a signature in a URL is replaced.
     """
     text = re.sub(r"(://[^:/@\s]+:)[^@/\s]+@", r"\1***@", text)
     text = _SECRET_PARAMETER.sub(r"\1***", text) if "://" in text else text

@@ -1,4 +1,4 @@
-"""Options that describe a source, shared by all commands that need one."""
+"""The command-line options that describe a data source. Several commands share them."""
 
 from __future__ import annotations
 
@@ -91,8 +91,8 @@ def source_of(
     """Build a source from the flags of a command.
 
     Each of `--parquet`, `--delta`, `--engine` and `--catalog-uri` is a shortcut that sets both
-    `--connector` and `--location`. The `option_flags` argument maps the names of source options,
-    such as `table`, to the values given on the command line.
+    `--connector` and `--location`. `option_flags` has the values of the other source flags, keyed
+    by option name (such as `table`).
 
     Raises:
         ConfigError: If the flags do not name exactly one source, or if a flag does not apply to the

@@ -98,8 +98,9 @@ def source_test(
 ) -> None:
     """Test the connection to a source, step by step.
 
-    The test runs on this machine. If a cluster is running, it also runs on the master and the
-    hosts, whose environment and credentials may differ. Exits with code 1 if any step fails.
+    The test runs on this machine. If a cluster is running, the test also runs on the master and the
+    hosts, because they can have different environments and credentials. Exits with code 1 if any
+    step fails.
     """
     if dataset:
         with connection.cluster_store(config) as store:

@@ -38,7 +38,7 @@ _UNREACHABLE: Final = f"{_UNCHANGED} If only the cluster can read the source, ad
 
 
 def inspect_source(dataset: Dataset) -> SourceDescription:
-    """Describe the dataset's source, and check that it has the columns that the settings use.
+    """Describe the dataset's source, and check the dataset's settings against its columns.
 
     Raises:
         LoadError, ConfigError: If the source cannot be read from this machine, or lacks a column
@@ -102,7 +102,10 @@ def no_history_advice(dataset: DatasetId) -> str:
 
 
 def describe_dataset(dataset: Dataset, snapshot: str | None) -> SourceDescription:
-    """Describe a snapshot, or the newest one, and check the dataset's settings against it."""
+    """Describe a snapshot, and check the dataset's settings against it.
+
+    If `snapshot` is None, use the newest snapshot.
+    """
     from accel_dask.connectors.describe import describe_source
 
     with console.status(f"Inspecting the source of {dataset.dataset_id}"):

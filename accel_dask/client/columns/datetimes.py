@@ -325,8 +325,8 @@ class DateTimes(ReadOnlyAttributes):
     def tz_localize(self, tz: Any) -> Series:
         """Attach the time zone `tz` to naive timestamps, or remove the zone if `tz` is None.
 
-        Unlike in pandas, `tz` must be UTC or None, because a local time in another zone can be
-        ambiguous or nonexistent.
+        Unlike in pandas, `tz` must be UTC or None, because a local time can be ambiguous or
+        nonexistent in other zones.
 
         Examples:
             >>> orders.placed.head(2).dt.tz_localize("UTC").compute()
@@ -444,7 +444,7 @@ class DateTimes(ReadOnlyAttributes):
 
 
 def local(expr: Expr, zone: str = "") -> Expr:
-    """Return `expr` as wall-clock time in `zone`, which defaults to the column's own zone."""
+    """Return `expr` as wall-clock time in `zone`. The default is the column's own time zone."""
     if expr.dtype.kind is Kind.TIMESTAMPTZ:
         clock = dtypes.TIMESTAMP_NS if expr.dtype.unit == "ns" else dtypes.TIMESTAMP
         expr = call("timezone", clock, expr, options=(zone or expr.dtype.zone,))

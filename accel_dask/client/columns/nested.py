@@ -24,7 +24,7 @@ VALUE_OF_MAP: Final = (
 
 
 class _Parts(ReadOnlyAttributes):
-    """The base class of the `struct` and `list` accessors, which checks the column's type."""
+    """The base class of the `struct` and `list` accessors. It checks the column's type."""
 
     _kind: Kind
 
@@ -112,7 +112,7 @@ class Structs(_Parts):
 
 
 def _field(struct: Expr, name_or_index: str | int) -> tuple[Expr, str]:
-    """Return the expression for a field of `struct` and the field's name."""
+    """Look up a field of `struct`, and return its expression and its name."""
     kind = struct.dtype.arrow
     names = [field.name for field in kind]
     if isinstance(name_or_index, str):

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _FLOAT_UFUNCS: Final = {
     "log": "log", "log2": "log", "log10": "log", "log1p": "log", "sqrt": "sqrt", "exp": "exp",
 }  # fmt: skip
-"""For each NumPy ufunc that returns floats, the expression operation that implements it."""
+"""Maps each NumPy ufunc that returns floats to the name of the equivalent operation."""
 _INTEGER_UFUNCS: Final = frozenset(["floor", "ceil", "sign"])
 """The ufuncs that return integers for integer input."""
 _METHODS: Final = {"absolute": "abs", "negative": "__neg__", "invert": "__invert__",

@@ -109,7 +109,7 @@ def mapped(series: Series, arg: Any) -> Any:
 
 
 def _instead_of_map(series: Series, other: Lazy) -> str:
-    """Return advice for the error message when the user passes a lazy object to `Series.map`."""
+    """Return the error message's advice for `Series.map(other)`, where `other` is lazy."""
     fetch_first = "If the mapping is small, you can fetch it first instead: map(other.compute())."
     if len(other._view.index) != 1:
         return (
@@ -134,7 +134,7 @@ def filled(expr: Expr, value: Expr) -> Expr:
 
 
 def _like(value: Expr, column: Expr) -> Expr:
-    """If `value` is a literal, convert it to the type of `column` where that is possible."""
+    """Convert a literal `value` to the type of `column` if possible. Other values are unchanged."""
     if not isinstance(value, Literal) or value.value is None:
         return value
     if column.dtype.kind is Kind.CATEGORY:
@@ -157,7 +157,7 @@ def _default_value(mapping: Any) -> Literal:
     """Return the value that `Series.map` uses for keys that are not in `mapping`.
 
     Raises:
-        UnsupportedOperation: If `mapping` has a custom `__missing__` method, whose result could
+        UnsupportedOperation: If `mapping` has a custom `__missing__` method. Its result could
             depend on the key.
     """
     if isinstance(mapping, Counter):

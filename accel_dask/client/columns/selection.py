@@ -79,9 +79,10 @@ def sliced(view: View, key: slice) -> View:
 
 
 def present(view: View, how: str, subset: Any) -> View:
-    """Implement `dropna`: drop the rows that have missing values in the columns `subset`.
+    """Implement `dropna` for the columns in `subset`.
 
-    If `how` is `"any"`, one missing value is enough. Otherwise all of the values must be missing.
+    With `how="any"`, drop a row if any of these values is missing. Otherwise, drop it only if all
+    of them are missing.
     """
     tests = [call("notna", dtypes.BOOL, item.expr) for item in subset_of(view, subset)]
     if not tests:
@@ -118,7 +119,7 @@ def distinct(view: View, subset: Any, keep: Any) -> View:
 
 
 def duplicated(session: Session, view: View, exprs: list[Expr], keep: Any) -> Series:
-    """Return a boolean series that marks duplicate rows, comparing rows by the values of `exprs`.
+    """Return a boolean series that marks duplicate rows. Rows are compared by `exprs`.
 
     Raises:
         OrderRequired: If the result depends on row order and the rows are unordered.
@@ -141,7 +142,7 @@ def row_count(n: Any, what: str) -> int:
 
 
 def column_labels(view: View, key: Any) -> Any:
-    """Convert the column key in `.loc[:, key]` to labels, if the key is a slice or a mask.
+    """Convert a slice or a mask in `.loc[:, key]` to column labels.
 
     Any other key is returned unchanged.
 
@@ -162,14 +163,14 @@ def column_labels(view: View, key: Any) -> Any:
 
 
 def is_mask(key: Any) -> bool:
-    """Return whether `key` is a sequence of booleans, which pandas never treats as labels."""
+    """Return whether `key` is a sequence of booleans. pandas always treats these as a mask."""
     if isinstance(key, list):
         return bool(key) and all(isinstance(dtypes.plain(one), bool) for one in key)
     return getattr(key, "ndim", 0) > 0 and str(getattr(key, "dtype", "")) in {"bool", "boolean"}
 
 
 def subset_of(view: View, subset: Any) -> list[Item]:
-    """Return the columns named by `subset` (one label or several), or all columns for None."""
+    """Return the columns that `subset` names, or all columns if `subset` is None."""
     if subset is None:
         return list(view.columns)
     is_one = isinstance(subset, str) or not isinstance(subset, Iterable)
@@ -181,8 +182,7 @@ def subset_of(view: View, subset: Any) -> list[Item]:
 def columns_under(view: View, key: Any) -> list[Item]:
     """Return the columns that `df[key]` selects when the column labels are tuples.
 
-    A column is selected if its label starts with `key`. In the result, each label has this first
-    element removed.
+    For example, the key `"a"` selects the column `("a", "sum")` and drops `"a"` from its label.
     """
     if isinstance(key, tuple) or view.find(key) is not None:
         return []

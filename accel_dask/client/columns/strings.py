@@ -41,9 +41,9 @@ _REGEX_SYNTAX: Final = frozenset(".^$*+?{}[]\\|()")
 class Strings(ReadOnlyAttributes):
     """The `str` accessor of a string column.
 
-    As in pandas 3, a missing string stays missing. For a missing string, methods such as `contains`
-    return False, or `pd.NA` if the column has the nullable `string` dtype. Patterns use Python's
-    regular expression syntax, without look-around or back-references.
+    Missing strings behave as in pandas 3. Most methods leave them missing. Tests such as `contains`
+    return False for them, or `pd.NA` if the column has the nullable `string` dtype. Patterns use
+    Python's regular expression syntax, without look-around or back-references.
     """
 
     def __init__(self, series: Series) -> None:
@@ -497,7 +497,7 @@ class Strings(ReadOnlyAttributes):
         return DataFrame(self._series._session, self._series._view.with_columns(items))
 
     def _group(self, pat: str, number: int) -> Expr:
-        """Return the captured text for the group `number` in the first match of `pat`."""
+        """Return the text that group `number` captures in the first match of `pat`."""
 
         def group(text: Expr) -> Expr:
             given = (text, literal(as_re2(pat)))
@@ -515,8 +515,8 @@ class Strings(ReadOnlyAttributes):
     def _checked(self, pat: str, make: Callable[[Expr], Expr]) -> Expr:
         """Apply the function `make` to the column, and add a run-time check for the pattern `pat`.
 
-        DuckDB and Python match some regular expressions differently. The check fails the query if
-        the column contains a string for which DuckDB and Python would give different results.
+        DuckDB and Python match some regular expressions differently. The check raises an error if
+        the two would disagree about any string in the column.
         """
         result = make(self._expr)
         if WORD_EDGE.search(pat):
@@ -545,7 +545,7 @@ class Strings(ReadOnlyAttributes):
         return operations.fail_if_matches(expr, self._expr, in_range, message)
 
     def cat(self, others: Any = None, sep: str = "", na_rep: str | None = None) -> Series:
-        """Concatenate the strings row by row with those of the series `others`.
+        """Concatenate this column and the series `others`, row by row.
 
         The result is missing if either string is missing, unless `na_rep` gives a replacement.
         Unlike pandas, the client requires exactly one other series.
@@ -605,8 +605,8 @@ def _function(name: str, dtype: DType, *operands: Expr) -> Expr:
 def _without_other_letters(text: Expr, pat: str) -> Expr:
     """Replace each non-ASCII letter in `text` with an ASCII word character.
 
-    DuckDB treats only ASCII letters as part of a word, so the replacement makes DuckDB find the
-    same word boundaries as Python. If the pattern `pat` does not use word boundaries, `text` is
+    Unlike Python, DuckDB does not treat non-ASCII letters as part of a word. After the replacement,
+    both find the same word boundaries. If the pattern `pat` does not use word boundaries, `text` is
     returned unchanged.
     """
     if not WORD_EDGE.search(pat):

@@ -1,7 +1,7 @@
 """Dask's collection protocol for lazy frames, as used by `dask.compute` and `dask.delayed`.
 
-A frame becomes one task that runs its query. On a cluster, the worker reconnects the session with a
-temporary token. Dask is imported only when a scheduler is needed.
+A frame becomes one task that runs its query. On a Dask cluster, the worker logs in to the gateway
+with a temporary token. Dask is imported only when a scheduler is needed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class QueryTask:
     """A Dask task that runs the query of a lazy frame.
 
-    Wrapping the frame in this object prevents Dask from treating it as a nested collection.
+    This wrapper prevents Dask from treating the frame as a nested collection.
     """
 
     def __init__(self, frame: Any, key: str) -> None:
@@ -46,14 +46,15 @@ class DaskCollection:
     def to_dask_dataframe(self, *, dtype_backend: str = "numpy") -> Any:
         """Return a Dask DataFrame or Series with one partition per shard.
 
-        The result always reads the epoch that is current at the time of the call. A task reads its
-        shard locally if its host has a replica.
+        The result always reads the epoch that is current at the time of the call. Each shard is
+        read locally if the task's host has a replica.
 
         The dtypes are the same as with `compute()`, with one exception. If an integer or boolean
-        column may have missing values in any shard, it becomes float or object in every partition.
+        column could have missing values in any shard, the column becomes float or object in every
+        partition.
 
-        Dask's divisions are known if the index is a column whose ranges do not overlap between
-        shards.
+        Dask's divisions are known if the index is a column and the shards do not overlap in that
+        column.
 
         Raises:
             UnsupportedOperation: If the frame does more than filter the rows and compute the

@@ -1,4 +1,4 @@
-"""`to_dask_dataframe()`, which builds a Dask DataFrame with one partition per shard of an epoch.
+"""Implements `to_dask_dataframe()`. Each shard of an epoch becomes one Dask partition.
 
 The frame's filters and columns are compiled to the SQL that each partition runs. The module `reads`
 runs that SQL.

@@ -153,7 +153,7 @@ class ShardReader:
         return _with_dtypes(result, wanted, len(self.view.index))
 
     def _dtype(self, expr: Expr, kind: pa.DataType) -> Any:
-        """Return the pandas dtype that the column `expr` has in all partitions."""
+        """Return the pandas dtype of the column `expr`. It is the same in all partitions."""
         is_numpy = self.dtype_backend == "numpy" and not expr.dtype.has_na
         if is_numpy and expr.dtype.kind in _WITH_MISSING and _may_miss(expr, self.missing):
             return _WITH_MISSING[expr.dtype.kind]
@@ -162,7 +162,7 @@ class ShardReader:
 
 @cache
 def _executors() -> Connections:
-    """Return this process's connections to executors, which use the host's `[executor_tls]`.
+    """Return this process's connections to executors. They use the `[executor_tls]` settings.
 
     Raises:
         ConfigError: If the settings or the certificate cannot be read.
@@ -199,7 +199,7 @@ def sql_of(view: View) -> str:
 
 
 def _may_miss(expr: Expr, missing: frozenset[str]) -> bool:
-    """Return whether an integer or boolean expression may be missing in any row."""
+    """Return whether an integer or boolean expression could have a missing value."""
     if isinstance(expr, Column):
         if isinstance(expr.source, Derived):
             return _may_miss(dict(expr.source.columns)[expr.name], missing)
@@ -231,7 +231,7 @@ def _check_exact(column: pa.ChunkedArray, dtype: Any, item: Item) -> None:
 
 
 def _with_dtypes(found: Any, wanted: Sequence[Any], index: int) -> Any:
-    """Convert a pandas object to the `wanted` dtypes, so that all partitions have equal dtypes."""
+    """Convert a pandas object to the `wanted` dtypes, which all partitions share."""
     if index == 1 and found.index.dtype != wanted[0]:
         found.index = found.index.astype(wanted[0])
     if found.ndim == 1:

@@ -1,4 +1,4 @@
-"""The credentials of Dask tasks, which use a temporary token instead of the user's own token."""
+"""Credentials for Dask tasks. A task gets a temporary token instead of the user's own token."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from accel_dask.client.transport import FlightTransport, GatewayLogin
 from accel_dask.model.access.providers import is_jwt
 
 _REUSE_SECONDS: Final = 3600
-"""The number of seconds for which a temporary token is reused for new task graphs.
+"""How long new task graphs keep using the same temporary token, in seconds.
 
 Reusing the token lets workers keep their connections.
 """
@@ -30,9 +30,9 @@ class TaskLogin:
     def __reduce__(self) -> tuple[Callable[..., TaskLogin], tuple[Any, ...]]:
         """Pickle the login with a temporary token instead of the user's own token.
 
-        Obtaining a temporary token requires a blocking call to the gateway. If the token is already
-        temporary, it is reused. The Dask scheduler can therefore forward a task without calling the
-        gateway. A JWT is temporary too, so it is sent as it is.
+        Obtaining a temporary token requires a blocking call to the gateway. A token that is already
+        temporary, such as a JWT, is sent unchanged. The Dask scheduler can therefore forward a task
+        without blocking.
         """
         where = self.where
         token = where.token if isinstance(where.token, str) else where.token()
@@ -52,5 +52,5 @@ def _temporary_token(where: GatewayLogin, _period: int) -> str:
 
 @lru_cache(maxsize=8)
 def connected(where: GatewayLogin) -> FlightTransport:
-    """Return the connection for the given login. It is opened once and shared by this process."""
+    """Return this process's shared connection for the given login, opening it on first use."""
     return FlightTransport.later(*where)

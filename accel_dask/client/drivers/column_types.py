@@ -23,7 +23,7 @@ class OtherInteger(types.Integer):
 
 
 class OtherType(types.UserDefinedType):  # type: ignore[type-arg]
-    """A list, struct, map, JSON or UUID type, whose values are passed through unchanged."""
+    """A list, struct, map, JSON or UUID type. Its values are passed through unchanged."""
 
     __visit_name__ = "named"
     cache_ok = True
@@ -72,7 +72,7 @@ _PLAIN: Final[dict[str, type[types.TypeEngine[Any]]]] = {
 def type_of(field: pa.Field) -> types.TypeEngine[Any]:
     """Return the SQLAlchemy type of a column, given its Arrow field.
 
-    The field comes from a table schema that Flight SQL's GetTables command returned.
+    The field comes from the result of Flight SQL's GetTables command.
     """
     name, kind = field.metadata[_TYPE_NAME].decode(), field.type
     if name in _PLAIN:

@@ -1,4 +1,4 @@
-"""Overrides for the places where DuckDB's SQL differs from SQLAlchemy's default."""
+"""Adapts the SQL that SQLAlchemy generates to DuckDB's dialect."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from accel_dask.client.drivers.parameters import literal
 class IdentifierPreparer(compiler.IdentifierPreparer):
     """Quotes every identifier.
 
-    This is safe, because quoting never changes the meaning of an identifier in DuckDB. It also
-    avoids maintaining a list of keywords, which grows with every DuckDB release.
+    This is safe, because quoting never changes the meaning of an identifier in DuckDB. Quoting only
+    keywords would require updating a keyword list for every DuckDB release.
     """
 
     def _requires_quotes(self, value: str) -> bool:

@@ -44,7 +44,7 @@ class DatabaseError(Error):
 
 
 class OperationalError(DatabaseError):
-    """A failure that the statement did not cause, such as a lost connection or a cancellation."""
+    """A failure unrelated to the statement, such as a lost connection or a cancellation."""
 
 
 class ProgrammingError(DatabaseError):
@@ -117,7 +117,7 @@ class Connection:
         self._headers = headers
         self._in_transaction = False
         self.autocommit = True
-        """Whether each statement runs on its own and reads the current epochs.
+        """Whether statements run outside a transaction, so that each reads the current epochs.
 
         If false, the first statement begins a transaction. All statements then read the same epochs
         as the first one, until `commit` or `rollback` is called.
@@ -130,8 +130,8 @@ class Connection:
         """End the current transaction, if there is one.
 
         Raises:
-            ProgrammingError: If the gateway lost the transaction. Its queries may then have read
-                different epochs.
+            ProgrammingError: If the gateway lost the transaction. The transaction's queries might
+                then have read different epochs.
         """
         if self._in_transaction:
             try:
@@ -153,7 +153,7 @@ class Connection:
             transport.close()
 
     def read(self, sql: str, request: str) -> pa.Table:
-        """Run `sql` and return the whole result. `request` is a name that `cancel` can refer to."""
+        """Run `sql` and return the whole result. To cancel it, pass `request` to `cancel`."""
         if not (self.autocommit or self._in_transaction):
             self._execute("BEGIN")
         return self._execute(sql, request)
@@ -161,7 +161,7 @@ class Connection:
     def cancel(self, request: str) -> bool:
         """Cancel the query with the name `request`, and return whether it was running.
 
-        The query may be running on any of the user's connections to this gateway.
+        This also works for a query on any of the user's other connections to this gateway.
         """
         with self._gateway() as gateway:
             return bool(gateway.action("accel.cancel", {"request": request}))
@@ -213,8 +213,8 @@ class Connection:
 class Cursor:
     """A DB-API cursor. `execute` reads the whole result before it returns.
 
-    A query that fails midway therefore returns no rows. An open cursor does not count toward the
-    tenant's limit on concurrent queries.
+    A query that fails midway therefore returns no rows. Keeping a cursor open afterward does not
+    count as a running query in the tenant's quota.
     """
 
     def __init__(self, connection: Connection) -> None:

@@ -1,7 +1,8 @@
 """Client-side binding of parameters as SQL literals, as in psycopg2 and PyMySQL.
 
-The planner can then use the values to prune shards and choose rollups. Binding on the client also
-makes `date_trunc(?, day)` the same expression in SELECT and GROUP BY, and saves a round trip.
+Binding on the client saves a round trip, and lets the planner use the values to prune shards and
+choose rollups. It also lets DuckDB match `date_trunc(?, day)` in SELECT with the same call in GROUP
+BY.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from accel_dask.sql_text.tokens import tokens
 
 
 def bind(sql: str, values: Sequence[object]) -> str:
-    """Return `sql` with each `?` replaced by the literal of the corresponding value.
+    """Replace each `?` in `sql` with the corresponding value, written as a literal.
 
     Raises:
         InvalidQuery: If the number of values is wrong or a value has an unsupported type.

@@ -65,5 +65,5 @@ def _values(column: pa.Array) -> list[Any]:
 
 
 def _timedelta(months: int, days: int, nanoseconds: int) -> dt.timedelta:
-    """Convert an interval, counting a month as 30 days as DuckDB's own driver does."""
+    """Convert an interval to a `timedelta`. A month counts as 30 days, as in DuckDB's driver."""
     return dt.timedelta(days=30 * months + days, microseconds=nanoseconds // 1000)

@@ -26,7 +26,7 @@ _LEVELS: Final = ("AUTOCOMMIT", "REPEATABLE READ")
 
 
 class AccelDialect(DefaultDialect):
-    """A dialect in which the user's tenant is the only schema and its datasets are the tables."""
+    """The SQLAlchemy dialect. The user's tenant appears as a schema, and datasets as tables."""
 
     name = "accel"
     driver = "flightsql"

@@ -1,9 +1,8 @@
-"""Check method arguments against pandas' signatures, so that none is ignored or misread.
+"""Checks method calls against pandas' signatures, so that no argument is ignored or misread.
 
-Positional arguments are first named according to pandas' signature. An argument is dropped if it
-has pandas' default value or cannot change the result. Each remaining argument must match a
-parameter of the client's method in name and type. If it does not, an error reports the argument as
-unsupported.
+First, each positional argument gets its name from pandas' signature. An argument is dropped if it
+has pandas' default value or cannot change the result. The client's method must accept the name and
+type of each remaining argument. Otherwise, the call is rejected as unsupported.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ _AXES: Final[Mapping[Any, int]] = {0: 0, "index": 0, "rows": 0, 1: 1, "columns":
 _IMPLIED_AXIS: Final = {
     "add_prefix": 1, "add_suffix": 1, "filter": 1, "bfill": 0, "ffill": 0, "sample": 0,
 }  # fmt: skip
-"""The axis that a frame method uses when its `axis` argument is None, by method name."""
+"""The axis that `axis=None` stands for, by method name."""
 _CHOICES: Final[Mapping[str, tuple[Any, ...]]] = {
     "axis": tuple(_AXES),
     "dropna.how": ("any", "all"),
@@ -54,7 +53,7 @@ _TYPES: Final[Mapping[str, type]] = {
     "str": str, "Word": str, "int": Integral, "bool": Integral, "float": Real,
     "tuple[str, ...]": tuple, "None": type(None),
 }  # fmt: skip
-"""The class to use for the run-time type check of an argument, by type annotation."""
+"""Maps a type annotation to the class that an argument is checked against at run time."""
 _ADVICE: Final = {
     "sum.axis": "Add the columns, counting missing values as 0 as pandas does: df.a.fillna(0) "
     "+ df.b.fillna(0).",
@@ -88,9 +87,8 @@ _ADVICE: Final = {
 def pandas_compatible(owner: str, *shared: type) -> Callable[[C], C]:
     """Return a class decorator that makes public methods accept pandas' arguments.
 
-    `owner` names a pandas class. Each method accepts the arguments of the method with the same name
-    in that class. The decorator also wraps the methods inherited from the base classes listed in
-    `shared`.
+    `owner` names a pandas class. With `DataFrame`, for example, `head` accepts the arguments of
+    `pandas.DataFrame.head`. Inherited methods are wrapped too if their class is in `shared`.
     """
 
     def wrap(cls: C) -> C:

@@ -1,8 +1,8 @@
-"""Assignments to frames and series, which either behave as in pandas or are rejected.
+"""Assignments to frames and series. An assignment either behaves as in pandas or is rejected.
 
-An assignment is compiled to SQL if possible. Otherwise, pandas applies it to the fetched result. An
-assignment in pandas requires an index and a defined row order. The result of a `groupby`
-aggregation has both.
+An assignment is compiled to SQL if possible. Otherwise, pandas applies it to the fetched result.
+The second method requires an index and a defined row order, as in the result of a `groupby`
+aggregation.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def assign_index(owner: Any, labels: Any) -> None:
 
 
 def assign_rows(owner: Any, rows: Any, value: Any) -> bool:
-    """Try to compile `owner[rows] = value` on a series to SQL. Return whether that succeeded."""
+    """Try to compile the series assignment `owner[rows] = value` to SQL. Return True on success."""
     if is_whole_slice(rows):
         rows = owner._with(Literal(dtypes.BOOL, True))
     if not isinstance(rows, Series):
@@ -93,6 +93,6 @@ def delete_row(owner: Series, label: Any) -> None:
 def _in_pandas(owner: Lazy, what: str, advice: str) -> Finished:
     result = deferred_to_pandas(owner, what)
     if result is None:
-        needs = "It requires rows that have an index and a defined order."
+        needs = "This operation requires the rows to have an index and a defined order."
         raise refuse(what.capitalize(), f"{needs} {advice}")
     return result

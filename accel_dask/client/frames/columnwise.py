@@ -20,7 +20,7 @@ from accel_dask.client.unsupported import no_inplace, refuse
 def _is_row(value: Any) -> bool:
     """Return whether `value` is a local pandas Series.
 
-    As an operand of a frame, such a Series supplies one value for each column.
+    In an expression such as `df + series`, the Series supplies one value for each column.
     """
     return type(value).__name__ == "Series" and not isinstance(value, Lazy)
 
@@ -147,7 +147,9 @@ class ColumnWise(Operators, WindowMethods, Lazy):
     isnull, notnull = isna, notna
 
     def isin(self, values: Any) -> Self:
-        """Return whether each value is in `values`: a list, or a dict with a list per column.
+        """Return whether each value is in `values`.
+
+        `values` is a list, or a dict with one list per column.
 
         Examples:
             >>> orders[["id", "city"]].isin({"id": [1, 2], "city": ["Rome"]}).compute()
@@ -173,7 +175,9 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         )
 
     def round(self, decimals: Any = 0) -> Self:
-        """Round the numeric columns to `decimals` places. Pass a dict to set places per column.
+        """Round the numeric columns to `decimals` places.
+
+        To round each column differently, pass a dict.
 
         Examples:
             >>> (orders[["id", "amount"]] / 3).round({"id": 1, "amount": 2}).compute()
@@ -257,8 +261,8 @@ class ColumnWise(Operators, WindowMethods, Lazy):
     def replace(self, to_replace: Any, value: Any = None) -> Self:
         """Replace values in all columns.
 
-        Pass a dict that maps old values to new values, or pass `to_replace` and `value` as scalars
-        or lists. Different replacements for each column are not supported.
+        Pass a dict that maps old values to new values. Alternatively, pass `to_replace` and `value`
+        as scalars or lists. Different replacements for each column are not supported.
 
         Examples:
             >>> orders[["city"]].replace({"Rome": "Roma"}).compute()
@@ -279,7 +283,9 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         return self._each("replace", lambda column, _: column.replace(to_replace, value))
 
     def where(self, cond: Any, other: Any = None) -> Self:
-        """Keep the values where `cond` (a series or frame) is true, and use `other` elsewhere.
+        """Keep the values where `cond` is true, and replace the rest with `other`.
+
+        `cond` is a series or a frame.
 
         Examples:
             >>> orders[["id", "amount"]].where(orders.city == "Rome", 0).compute()
@@ -299,7 +305,7 @@ class ColumnWise(Operators, WindowMethods, Lazy):
         )
 
     def mask(self, cond: Any, other: Any = None) -> Self:
-        """Where `cond` (a series or frame) is true, replace the value with `other`.
+        """Replace values with `other` where `cond` is true. `cond` is a series or a frame.
 
         Examples:
             >>> orders[["id", "amount"]].mask(orders.city == "Rome", 0).compute()

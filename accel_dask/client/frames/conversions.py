@@ -14,7 +14,7 @@ from accel_dask.client.lowering.operations import category_names, decoded, fail_
 from accel_dask.client.unsupported import refuse
 
 _NULLABLE: Final = re.compile(r"U?Int\d+|Float\d+|boolean|string")
-"""The names of pandas' nullable dtypes, most of which differ from NumPy's only by case."""
+"""Matches the names of pandas' nullable dtypes, such as `Int64` (NumPy's is `int64`)."""
 
 _NARROW: Final = {"int8": "TINYINT", "int16": "SMALLINT", "int32": "INTEGER"}
 
@@ -92,9 +92,9 @@ def times_of(expr: Expr) -> Expr:
 
 
 def exact_times(text: Expr, dtype: DType) -> Expr:
-    """Convert the strings `text` to timestamps of `dtype`.
+    """Convert the string expression `text` to timestamps of type `dtype`.
 
-    The query fails if a string is more precise than microseconds.
+    The query fails if a string has more than microsecond precision.
     """
     return fail_if_matches(call("cast", dtype, text), text, _NANOSECONDS, _LOSES_PRECISION)
 

@@ -1,9 +1,9 @@
-"""Results that end with a finishing step, such as those of `pivot_table` and `resample`.
+"""Results whose last steps run in pandas, such as the results of `pivot_table` and `resample`.
 
-A finishing step is a computation that pandas applies after the query has returned. No SQL can run
-after such a step, so the methods of the lazy `DataFrame` and `Series` cannot be used. The result is
-a `Finished` object instead. This object records further pandas operations and replays them on every
-fetch. An operation that cannot be recorded raises an error.
+These *finishing steps* run after the query has returned, so no SQL can follow them. The result is
+therefore a `Finished` object instead of a lazy `DataFrame` or `Series`. This object records further
+pandas operations and replays them on every fetch. An operation that cannot be recorded raises an
+error.
 """
 
 from __future__ import annotations
@@ -78,10 +78,9 @@ class Finished(Lazy):
         assert view is not None
         self._is_series = is_series
         self._root = root or view
-        """The root view, which is the view before any pandas operations were recorded.
+        """The view as it was before any pandas operations were recorded.
 
-        Two `Finished` objects can be combined if they have the same root, because they then come
-        from one query.
+        Two `Finished` objects with the same root come from one query, and can be combined.
         """
 
     def _like(self, view: View) -> Self:
@@ -102,11 +101,11 @@ class Finished(Lazy):
         self, method: str | Callable[..., Any], /, *given: Any, is_series: bool | None = None,
         in_place: bool = False, **named: Any,
     ) -> Self:  # fmt: skip
-        """Return a new `Finished` object with one more pandas step, which calls `method`.
+        """Return a new `Finished` object that also calls `method` on the fetched result.
 
-        `method` is a function or the name of a pandas method. An argument of the call may be
-        another `Finished` object, provided that it comes from the same query as this object. Set
-        `in_place` if the method modifies its input instead of returning a new value.
+        `method` is a function or the name of a pandas method. The arguments can include other
+        `Finished` objects from the same query. Set `in_place` if the method modifies its input
+        instead of returning a new value.
         """
         before, line = self._finish.apply, user_line()
         operands = [self._operand(one) for one in given]
@@ -213,13 +212,13 @@ class Finished(Lazy):
 
     @property
     def shape(self) -> tuple[int, ...]:
-        """The shape of the result. Reading it runs the query."""
+        """The shape of the result. Reading this property runs the query."""
         result: tuple[int, ...] = self.compute().shape
         return result
 
     @property
     def size(self) -> int:
-        """The number of values. Reading it runs the query."""
+        """The number of values. Reading this property runs the query."""
         return int(self.compute().size)
 
     @property
@@ -292,7 +291,7 @@ class Windows(ReadOnlyAttributes):
     """Moving windows over a `Finished` result, such as a seven-day window over daily totals."""
 
     def __init__(self, windows: Finished, kind: str) -> None:
-        """Wrap `windows`, which is the lazy result of calling `rolling`, `expanding` or `ewm`.
+        """Wrap the lazy result of `rolling`, `expanding` or `ewm`.
 
         `kind` is the name of the method that was called.
         """
@@ -300,7 +299,7 @@ class Windows(ReadOnlyAttributes):
         self._kind = kind
 
     def __getattr__(self, name: str) -> Any:
-        """Return a function that records a call of the window aggregate `name`, such as `mean`.
+        """Return a lazy version of the window aggregate `name`, such as `mean`.
 
         Raises:
             UnsupportedAttribute: If the aggregate does not return one value per row.
@@ -321,7 +320,7 @@ class Windows(ReadOnlyAttributes):
 
 
 def finished(session: Session, view: View, *, is_series: bool) -> Finished:
-    """Return a `Finished` object for `view`, whose last steps must run in pandas."""
+    """Wrap `view` in a `Finished` object. Use this if the view's last steps run in pandas."""
     finish = view.finish
     assert finish is not None
     if is_series:
@@ -337,7 +336,7 @@ def finished(session: Session, view: View, *, is_series: bool) -> Finished:
 
 
 def deferred_to_pandas(owner: Any, what: str) -> Finished | None:
-    """Convert a lazy frame or series to a `Finished` object, whose operations run in pandas.
+    """Convert a lazy frame or series to a `Finished` object, so that pandas runs later steps.
 
     The `what` argument names the operation in error messages. Return None if the rows have no index
     or no defined order, because pandas needs both to compute the correct result.
@@ -350,7 +349,7 @@ def deferred_to_pandas(owner: Any, what: str) -> Finished | None:
 
 
 def pandas_step(owner: Any, name: str) -> Any:
-    """Return a lazy version of the pandas method or indexer `name` for the object `owner`.
+    """Return a lazy version of `owner`'s pandas method or indexer `name`.
 
     Calls are recorded, and pandas applies them after the result is fetched. Return None if the
     method cannot be recorded, or if `owner` lacks an index or a defined row order.

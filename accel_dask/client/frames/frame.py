@@ -148,7 +148,7 @@ class DataFrame(Aggregates, ColumnWise):
 
     @property
     def dtypes(self) -> Any:
-        """The pandas dtype that each column will have. Reading it runs no query.
+        """The pandas dtype that each column will have. Reading this property runs no query.
 
         An integer column of a dataset is reported as float if its statistics show missing values.
         Computed columns are assumed to have no missing values.
@@ -189,7 +189,7 @@ class DataFrame(Aggregates, ColumnWise):
 
     @property
     def shape(self) -> tuple[int, int]:
-        """The number of rows and columns. Reading it runs a query.
+        """The number of rows and columns. Reading this property runs a query.
 
         Examples:
             >>> orders.shape
@@ -207,7 +207,7 @@ class DataFrame(Aggregates, ColumnWise):
 
     @property
     def size(self) -> int:
-        """The number of rows times the number of columns. Reading it runs a query.
+        """The number of rows times the number of columns. Reading this property runs a query.
 
         Examples:
             >>> orders.size
@@ -308,7 +308,7 @@ class DataFrame(Aggregates, ColumnWise):
         return Series(self._session, view.with_columns((view.get(key),)))
 
     def __setitem__(self, label: Any, value: Any) -> None:
-        """Set a column of this frame. Frames that were derived from it earlier do not change."""
+        """Set a column of this frame. Frames already derived from this one do not change."""
         warn_if_chained(sys.getrefcount(self) - TEMPORARY_REFCOUNT)
         parts = label if isinstance(label, tuple) else (label,)
         if all(map(is_label, parts)):
@@ -350,8 +350,7 @@ class DataFrame(Aggregates, ColumnWise):
     def _column_expr(self, value: Any, what: str) -> tuple[Expr, Node]:
         """Convert `value` to an expression that can be assigned to a column of this frame.
 
-        Return the expression and a relational node. The node supplies the rows for both the new
-        column and the existing columns.
+        Return the expression, and the node from which the new and existing columns read their rows.
         """
         if isinstance(value, Series):
             value._sql_view(what)
@@ -438,8 +437,8 @@ class DataFrame(Aggregates, ColumnWise):
              inplace: bool = False, errors: str = "raise") -> DataFrame:  # fmt: skip
         """Return a frame without the given columns.
 
-        Rows can be dropped by label only if the frame has an index and a defined row order, like
-        the result of a `groupby` aggregation.
+        To drop rows by label, the frame needs an index and a defined row order. The result of a
+        `groupby` aggregation has both.
 
         Raises:
             UnknownColumn: If a column does not exist, unless `errors` is `"ignore"`.
@@ -474,8 +473,8 @@ class DataFrame(Aggregates, ColumnWise):
                axis: Any = 0, inplace: bool = False) -> DataFrame:  # fmt: skip
         """Rename columns according to a dict or function.
 
-        Index labels can be renamed only if the frame has an index and a defined row order, like
-        the result of a `groupby` aggregation.
+        To rename index labels, the frame needs an index and a defined row order. The result of a
+        `groupby` aggregation has both.
 
         Examples:
             >>> orders.rename(columns={"amount": "total"}).columns
@@ -629,7 +628,7 @@ class DataFrame(Aggregates, ColumnWise):
               parser: str = "pandas") -> DataFrame:  # fmt: skip
         """Return the rows for which the expression `expr` is true.
 
-        The expression may use column names, backticks and `@variables`, as in pandas. `engine` has
+        The expression can use column names, backticks and `@variables`, as in pandas. `engine` has
         no effect.
 
         Examples:
@@ -699,7 +698,7 @@ class DataFrame(Aggregates, ColumnWise):
         return self._like(view.sorted(keys))
 
     def sort_index(self, *, ascending: Any = True) -> DataFrame:
-        """Sort the rows by their index, which must come from `groupby` or `set_index`.
+        """Sort the rows by their index. The index must come from `groupby` or `set_index`.
 
         Examples:
             >>> cities.set_index("code")[["city"]].sort_index().compute()
@@ -730,7 +729,7 @@ class DataFrame(Aggregates, ColumnWise):
     def head(self, n: int = 5) -> DataFrame:
         """Return the first `n` rows, or arbitrary rows if the frame is unordered.
 
-        If the cutoff falls among rows with equal sort keys, earlier sorts break the tie. Any
+        If several rows tie for the last place, earlier sorts decide which ones are returned. Any
         remaining tie is broken by the dataset's `sort_by` columns.
 
         Examples:
@@ -756,8 +755,7 @@ class DataFrame(Aggregates, ColumnWise):
         return self._like(last_rows(self._sql_view("tail"), n))
 
     def peek(self, n: int = 5) -> DataFrame:
-        """Return any `n` rows, whichever the query finds first. This method does not exist in
-        pandas.
+        """Return the first `n` rows that the query happens to find. pandas has no such method.
 
         Examples:
             >>> len(session.table("orders").peek(2))
@@ -801,7 +799,7 @@ class DataFrame(Aggregates, ColumnWise):
             keep: Which duplicate to keep: `"first"`, `"last"`, or False to drop all duplicates.
 
         Raises:
-            OrderRequired: If the rows are unordered and their order decides which row is kept.
+            OrderRequired: If the result depends on row order and the rows are unordered.
 
         Examples:
             >>> orders.drop_duplicates("city", keep="last").compute()
@@ -834,7 +832,7 @@ class DataFrame(Aggregates, ColumnWise):
         """Return `n` pseudorandom rows.
 
         The sample depends only on the data and `random_state`, so it is repeatable even if
-        `random_state` is None. It differs from the sample that pandas would draw.
+        `random_state` is None. pandas would draw a different sample.
 
         Examples:
             >>> len(orders.sample(3, random_state=1))
@@ -939,8 +937,8 @@ class DataFrame(Aggregates, ColumnWise):
 
         Args:
             window: A number of rows, or a duration such as `"7D"`.
-            min_periods: The minimum number of values in a window required for a result.
-            center: Whether to center a window of rows on the current row.
+            min_periods: How many values a window needs to produce a result.
+            center: Whether to center a row-count window on the current row.
             on: The timestamp column for a duration window. The default is the index.
             closed: Only `"right"` is supported.
 
@@ -987,9 +985,8 @@ class DataFrame(Aggregates, ColumnWise):
     def resample(self, rule: Any, *, on: Hashable = None) -> DataFrameGroupBy:
         """Group the rows into time bins, including empty bins.
 
-        Bins such as `"2W"` or `"14D"` are counted from the earliest timestamp. For these bins, a
-        query runs immediately to find that timestamp. The result is then tied to the epoch that
-        this query read.
+        Bins such as `"2W"` or `"14D"` are counted from the earliest timestamp. A query runs
+        immediately to find that timestamp, and the result is pinned to the current epoch.
 
         Args:
             rule: A frequency such as `"h"`, `"D"`, `"W"` or `"MS"`.
@@ -1058,10 +1055,10 @@ class DataFrame(Aggregates, ColumnWise):
     def join(self, other: Any, on: Any = None, how: str = "left", lsuffix: str = "",
              rsuffix: str = "", *, suffixes: tuple[str, str] | None = None,
              validate: str | None = None) -> DataFrame:  # fmt: skip
-        """Join this frame with another frame, `other`.
+        """Join this frame with the frame `other`.
 
-        The join key of `other` is its index. The join key of this frame is also its index, unless
-        the `on` argument names key columns.
+        Rows are matched by index. With `on`, the given columns of this frame are matched with the
+        index of `other`.
 
         Examples:
             >>> orders.join(cities.set_index("city"), on="city")[["id", "code"]].head(2).compute()
@@ -1127,9 +1124,9 @@ class DataFrame(Aggregates, ColumnWise):
                     margins: bool = False, margins_name: str = "All") -> DataFrame:  # fmt: skip
         """Create a spreadsheet-style pivot table that aggregates `values`.
 
-        `index` gives the row keys and `columns` the column keys. One query computes the groups, and
-        pandas arranges the result. `margins` adds totals. A list of aggregates in `aggfunc` is not
-        supported.
+        `index` gives the row keys, and `columns` gives the column keys. One query computes the
+        groups, and pandas arranges the result. `margins` adds totals. A list of aggregates in
+        `aggfunc` is not supported.
 
         Examples:
             >>> df = orders.assign(month=orders.placed.dt.month)
@@ -1176,8 +1173,9 @@ class DataFrame(Aggregates, ColumnWise):
     def agg(self, func: Any) -> Any:
         """Aggregate the columns.
 
-        `func` is the name of an aggregate, a list of names, or a dict that maps columns to names or
-        lists of names. The result is a frame if any list is given, and a series otherwise.
+        `func` is an aggregate such as `"sum"`, or a list of aggregates. It can also be a dict with
+        an aggregate or a list for each column. The result is a frame if any list is given, and a
+        series otherwise.
 
         Examples:
             >>> orders[["id", "amount"]].agg(["min", "max"]).compute()
@@ -1263,12 +1261,12 @@ class DataFrame(Aggregates, ColumnWise):
     # Interoperability
 
     def __narwhals_dataframe__(self) -> Any:
-        """Run the query for a library that uses narwhals, such as Altair, Plotly or itables."""
+        """Run the query. Altair, Plotly and itables call this through the narwhals library."""
         return as_narwhals(self.to_arrow())
 
 
 def _directions(ascending: Any, count: int) -> list[bool]:
-    """Return whether each of `count` sort keys is ascending."""
+    """Expand `ascending` into a list of `count` booleans, one per sort key."""
     directions = list(ascending) if isinstance(ascending, list | tuple) else [ascending] * count
     if len(directions) != count or not all(
         isinstance(dtypes.plain(is_ascending), int) for is_ascending in directions

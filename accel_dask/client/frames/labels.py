@@ -23,11 +23,7 @@ if TYPE_CHECKING:
     from accel_dask.client.frames.frame import DataFrame
 
 _ROUNDED: Final = {"D": "D", "h": "h", "min": "min", "s": "s"}
-"""The `dt.floor` frequency for each period unit, from days down to seconds.
-
-`_period` rounds the index down to this frequency, to check whether the index is more precise than
-the period.
-"""
+"""The `dt.floor` frequency for each unit of a period, from days down to seconds."""
 
 
 class Loc(ReadOnlyAttributes):
@@ -141,14 +137,14 @@ def rows_at(owner: Any, key: Any) -> Any:
 def _look_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = False) -> Any:
     """Look up an index label, and return the matching value, row or rows.
 
-    The tuple `key` is compared with the first levels of the index. An element `slice(None)` matches
-    any label. If `has_rows` is true, the result is a lazy frame or series even if only one row
-    matches.
+    The tuple `key` is compared with the first levels of the index. Within `key`, `slice(None)`
+    matches any label. If `has_rows` is true, the result is a lazy frame or series even if only one
+    row matches.
     """
     what = key[0] if len(key) == 1 else key
     if len(key) > len(view.index):
         raise UnknownLabel(
-            f"The key {what!r} has too many levels for the index, whose levels are {_names(view)}."
+            f"The key {what!r} has more levels than the index. The index levels are {_names(view)}."
         )
     if any(not is_label(one) and not is_whole_slice(one) for one in key):
         raise refuse(
@@ -166,7 +162,7 @@ def _look_up(owner: Any, view: View, key: tuple[Any, ...], *, has_rows: bool = F
 
 
 def _labelled(owner: Any, view: View, key: tuple[Any, ...]) -> tuple[View, Any]:
-    """Return a view of the rows whose index matches `key`, and a sample of those rows.
+    """Select the rows whose index matches `key`. Return a view and a sample of these rows.
 
     The sample is a pandas object with at most two rows. Fetching it runs a query.
     """
@@ -179,7 +175,7 @@ def _labelled(owner: Any, view: View, key: tuple[Any, ...]) -> tuple[View, Any]:
 
 
 def group_at(owner: Any, keys: tuple[Item, ...], label: Any) -> Any:
-    """Return one group of `owner`: the rows in which the grouping `keys` equal `label`.
+    """Return the rows of `owner` whose group keys (`keys`) equal `label`.
 
     If there are several keys, `label` is a tuple.
     """
@@ -270,7 +266,7 @@ def _between(view: View, key: slice) -> View:
 
 
 def _compared(op: str, expr: Expr, label: Any) -> Expr:
-    """Return a condition that compares `expr` with `label`, which is one bound of a slice.
+    """Return a condition that compares `expr` with the slice bound `label`.
 
     If `label` names a period, such as `2024-03`, the slice includes that whole period.
     """
@@ -369,7 +365,7 @@ def index_items(view: View, level: Any) -> tuple[Item, ...]:
 
 
 def without_levels(view: View, level: Any = None) -> View:
-    """Return `view` without the given index levels, or without any index if `level` is None."""
+    """Remove the given index levels from `view`. If `level` is None, remove the whole index."""
     dropped = range(len(view.index) + 1) if level is None else _level_positions(view, level)
     remaining = tuple(item for place, item in enumerate(view.index) if place not in dropped)
     has_row_level = view.has_row_level and bool(remaining) and len(view.index) not in dropped
@@ -377,7 +373,7 @@ def without_levels(view: View, level: Any = None) -> View:
 
 
 def levels_as_columns(view: View, level: Any = None) -> View:
-    """Return `view` with its index levels turned into its first columns.
+    """Turn the index levels of `view` into leading columns, and return the new view.
 
     If `level` is given, only those levels are moved.
     """

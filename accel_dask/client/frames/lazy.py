@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 class Lazy(DaskCollection):
-    """The base class of lazy frames and series, which run one query when their result is needed."""
+    """The base class of lazy frames and series. Each runs one query when its result is needed."""
 
     _is_series = False
 
     def __new__(cls, session: Session | None = None, view: View | None = None, **_: Any) -> Any:
-        """Create the object. It is a `Finished` if `view` ends with steps that run in pandas."""
+        """Create the object. Return a `Finished` if the last steps of `view` run in pandas."""
         if session is None or view is None or view.finish is None:
             return object.__new__(cls)
         from accel_dask.client.frames.finished import finished
@@ -55,7 +55,7 @@ class Lazy(DaskCollection):
 
     @property
     def sql(self) -> str:
-        """The SQL query that `compute()` would send. Reading it runs no query.
+        """The SQL query that `compute()` would send. Reading this property runs no query.
 
         Examples:
             >>> session.table("orders").city.sql
@@ -76,7 +76,7 @@ class Lazy(DaskCollection):
         return self._session.explain(self._compiled(), self._cap())
 
     def limit_rows(self, count: int) -> Self:
-        """Return a copy whose result may have up to `count` rows, overriding `options.max_rows`.
+        """Return a copy that uses `count` as its row limit instead of `options.max_rows`.
 
         A larger result raises `ResultTooLarge` and is never truncated. Use `head` to truncate.
 
@@ -175,7 +175,7 @@ class Lazy(DaskCollection):
         return pl.from_arrow(self.to_arrow())
 
     def to_pandas_batches(self, *, dtype_backend: str = "numpy") -> Iterator[Any]:
-        """Run the query and yield the result as pandas objects, batch by batch, as it arrives.
+        """Run the query, and yield each batch of rows as a pandas object when it arrives.
 
         The row limit applies to the total of all batches.
 
@@ -209,7 +209,7 @@ class Lazy(DaskCollection):
 
     @property
     def empty(self) -> bool:
-        """Whether there are no rows. Reading it runs a query.
+        """Whether there are no rows. Reading this property runs a query.
 
         Examples:
             >>> orders[orders.amount > 100].empty
@@ -219,7 +219,7 @@ class Lazy(DaskCollection):
 
     @property
     def plot(self) -> Any:
-        """The pandas plotting accessor of the result. Reading it runs the query.
+        """The pandas plotting accessor of the result. Reading this property runs the query.
 
         Examples:
             >>> axes = orders.groupby("city").amount.sum().plot.bar()
@@ -248,9 +248,9 @@ class Lazy(DaskCollection):
     # Helpers for subclasses
 
     def _replace_with(self, other: Lazy) -> None:
-        """Replace the contents of this object with those of `other`, to implement an assignment.
+        """Turn this object into a copy of `other`. Assignments use this method.
 
-        The object also takes on the class of `other`, which may be `Finished`.
+        The object's class changes too, so it can become a `Finished`.
         """
         object.__setattr__(self, "__class__", type(other))
         for name in [name for name in vars(self) if name.startswith("_")]:
@@ -275,7 +275,7 @@ class Lazy(DaskCollection):
         return result
 
     def _sql_view(self, what: str) -> View:
-        """Return the object's view, after checking that more SQL operations can be applied to it.
+        """Check that the object's view can take more SQL operations, and return the view.
 
         `what` names the operation in the error message.
 
@@ -334,7 +334,7 @@ def _table_of(result: Any, what: str) -> pa.Table:
     """Convert a pandas result to an Arrow table.
 
     Raises:
-        UnsupportedOperation: If a column mixes types, which Arrow cannot represent.
+        UnsupportedOperation: If a column has mixed types. Arrow does not allow that.
     """
     frame = result.to_frame() if result.ndim == 1 else result
     try:

@@ -1,4 +1,4 @@
-"""Small pandas frames as operands of lazy frames. Their values are inlined in the query."""
+"""Writes the values of a small pandas frame into SQL, so that lazy frames can use them."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def as_lazy(given: Any, session: Session, what: str, *, with_index: bool = False
 
 
 def _field(column: Any, name: str) -> tuple[Field, exp.Expr]:
-    """Return the `Field` that describes a pandas column, and SQL that produces its values."""
+    """Describe a pandas column as a `Field`. Also return SQL that produces the column's values."""
     import pandas as pd
 
     found = pa.Array.from_pandas(column)

@@ -52,7 +52,7 @@ def merge(
     The `validate` check runs immediately.
 
     Raises:
-        pandas.errors.MergeError: If a side has duplicate keys that `validate` forbids.
+        pandas.errors.MergeError: If the `validate` check finds duplicate keys.
         UnsupportedOperation: If the join type is unsupported or the keys are not comparable.
         UnknownColumn: If a key does not exist.
     """
@@ -198,11 +198,11 @@ def _are_levels(left: View, left_keys: list[Item], right: View, right_keys: list
 
 
 def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
-    """Rename each index level in `levels` after the key column that it is joined with.
+    """Give each index level in `levels` the name of its matching key column.
 
-    This is needed when one frame (`view`) joins on its index and the other frame joins on columns.
-    Because the names are then equal, the merge combines each level and its key column into one
-    column. For a row that exists only in `view`, the combined column gets its value from the index.
+    This is needed when `view` joins on its index and the other frame joins on columns. The merge
+    then combines each level and its key into one column, so that rows found only in `view` keep
+    their key.
     """
     return [
         Item(key.label, level.expr) if view.find(key.label) is None else level
@@ -213,8 +213,7 @@ def _named_like(levels: list[Item], keys: list[Item], view: View) -> list[Item]:
 def _common_labels(left: list[Item], right: list[Item]) -> list[Hashable]:
     """Return the names of the index levels after a join.
 
-    A level keeps its name if the left and right frames agree on the name. Otherwise its name is
-    None.
+    A level keeps its name if both frames use the same name. Otherwise its name is None.
     """
     return [a.label if a.label == b.label else None for a, b in zip(left, right, strict=True)]
 
@@ -316,10 +315,10 @@ def _joined(
 
 
 def _left_value(item: Item, keys: Sequence[Item]) -> Expr:
-    """Return the expression for the left frame's column `item` in the result of a merge.
+    """Return the expression that the left frame's column `item` has after a merge.
 
-    If the column is a categorical join key and the merge compares it as strings, the result column
-    also contains strings. This matches pandas.
+    As in pandas, a categorical join key becomes a string column if the merge compares the keys as
+    strings.
     """
     is_decoded = any(key.label == item.label and key.expr.dtype.kind is Kind.STRING for key in keys)
     return operations.decoded(item.expr) if is_decoded else item.expr
@@ -340,8 +339,8 @@ def _order_of(
 
     Each key is paired with the join column that it sorts by. An outer merge is sorted by the join
     keys. A right merge follows the order of the right frame, and a left or inner merge follows the
-    order of the left frame. Ties follow the order of the opposite frame. Return an empty list if
-    the merge would follow an unsorted frame.
+    order of the left frame. The other frame's order breaks ties. Return an empty list if the frame
+    that determines the order is unsorted.
     """
     sides = [
         [(side, key) for key in nodes.order_of(view.rows, declared=False)]
@@ -387,8 +386,8 @@ def _suffixed(label: Hashable, overlap: set[Hashable], suffix: str | None) -> Ha
 def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
     """Concatenate the rows of `frames`.
 
-    If a frame lacks a column, its rows have missing values in that column. If `keeps_index` is
-    true, the rows keep their index labels.
+    If a frame lacks a column, missing values are filled in. If `keeps_index` is true, the rows keep
+    their index labels.
 
     Raises:
         UnsupportedOperation: If columns with the same name have incompatible types.
@@ -440,10 +439,9 @@ def concat(frames: Sequence[Any], *, keeps_index: bool = False) -> DataFrame:
 
 
 def _common_levels(views: Sequence[View]) -> dict[_Mark, Hashable]:
-    """Return the names of the index levels that result from concatenating `views`.
+    """Return the name that each index level has after `views` are concatenated.
 
-    The result maps a temporary column label to the name of each level. The name is None if the
-    views disagree on it.
+    The names are keyed by temporary column label. A name is None if it differs between the views.
 
     Raises:
         UnsupportedOperation: If the indexes have different numbers of levels.
@@ -511,8 +509,7 @@ def filtered_by_groups(frame: DataFrame, mask: Series) -> DataFrame:
     The frame and the series are merged on their group keys, so both must have the same keys.
 
     Raises:
-        AlignmentError: If `frame` is not sorted by its keys. The merge can preserve only that
-            order.
+        AlignmentError: If `frame` is not sorted by its keys. The merge would lose any other order.
     """
     view, mark = frame._view, _Mark()
     order = nodes.order_of(view.rows, declared=False)

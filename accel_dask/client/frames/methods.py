@@ -1,4 +1,4 @@
-"""The pandas methods that frames, series and groups share: operators, aggregates and windows.
+"""The operators, aggregates and window methods that are common to frames, series and groups.
 
 Each mixin delegates to one abstract method, which the concrete classes implement.
 """
@@ -320,7 +320,7 @@ class NestedParts:
 
 
 class Aggregates:
-    """Aggregates of a series, of each column of a frame, or of each group.
+    """The aggregate methods, such as `sum`, for series, frames and groups.
 
     An aggregate of a series runs a query immediately and returns a scalar. Aggregates of frames and
     groups are lazy.
@@ -498,9 +498,9 @@ class Aggregates:
 
 
 class WindowMethods:
-    """Window functions of a series, of each column of a frame, or within groups.
+    """The window methods, such as `cumsum`, for series, frames and groups.
 
-    All except `rank` raise `OrderRequired` if the rows are unordered.
+    If the rows are unordered, every method except `rank` raises `OrderRequired`.
     """
 
     def _window(self, what: str, make: Callable[[Over, Expr], Expr]) -> Any:
@@ -556,7 +556,7 @@ class WindowMethods:
         return self._window("bfill", lambda over, expr: over.filled(expr, backwards=True))
 
     def diff(self, periods: int = 1) -> Any:
-        """Return each value minus the value `periods` rows earlier. The rows must be ordered.
+        """Return the change since `periods` rows earlier. The rows must be ordered.
 
         Examples:
             >>> orders.amount.diff().compute()
@@ -570,7 +570,7 @@ class WindowMethods:
         return self._window("diff", lambda over, expr: over.diff(expr, periods))
 
     def pct_change(self, periods: int = 1) -> Any:
-        """Return the fractional change from the value `periods` rows earlier.
+        """Return the fractional change since `periods` rows earlier.
 
         The rows must be ordered.
 

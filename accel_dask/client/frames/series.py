@@ -63,9 +63,9 @@ Word = str  # Inside the class below, `str` names the accessor.
 class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     """A lazy column with the methods of `pandas.Series`.
 
-    Operators combine a series with a scalar or with another series that has the same rows, such as
-    a column of the same frame. Combining series that have different rows raises `AlignmentError`,
-    unless both are indexed by group keys.
+    The other operand of an operator can be a scalar or a series. Two series must have the same
+    rows, as two columns of one frame do. Alternatively, both can be indexed by group keys. Any
+    other combination raises `AlignmentError`.
 
     Examples:
         >>> (orders.amount * 2 + orders.id).compute()
@@ -79,9 +79,9 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     _is_series = True
     _ungrouped: Series | None = None
-    """The series that `droplevel` returns when it removes the group keys from the index.
+    """This series without the group keys in its index, as `droplevel` returns it.
 
-    This attribute is set only on the result of a moving window over groups.
+    The attribute is set only on the result of a moving window over groups.
     """
 
     @classmethod
@@ -109,7 +109,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
             self._ungrouped = self._ungrouped.rename(label)
 
     def __setattr__(self, name: Word, value: Any) -> None:
-        """Set the name, the index or a user-defined attribute."""
+        """Set `name`, `index` or a user-defined attribute of the series."""
         if name == "index":
             from accel_dask.client.frames.assignments import assign_index
 
@@ -199,7 +199,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def _operand(self, other: Any, what: Word) -> tuple[Expr, Node]:
         """Convert the operand `other` to an expression that can be combined with this series.
 
-        Return the expression and the node that supplies the rows for both operands.
+        Return the expression and the node from which both operands read their rows.
         """
         rows = self._sql_view(what).rows
         if not isinstance(other, Series):
@@ -466,7 +466,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._chosen(cond, other, keep=False)
 
     def _put(self, cond: Series, value: Any) -> Series:
-        """Replace the values with `value` where `cond` is true, treating `pd.NA` as false."""
+        """Substitute `value` wherever `cond` is true. `pd.NA` in `cond` counts as false."""
         return self._chosen(cond, value, keep=False, is_strict=True)
 
     def _chosen(self, cond: Any, other: Any, *, keep: bool, is_strict: bool = False) -> Series:
@@ -497,8 +497,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def replace(self, to_replace: Any, value: Any = None) -> Series:
         """Replace the values given in `to_replace` with `value`.
 
-        Both can be scalars or lists. Alternatively, pass one dict that maps old values to new
-        values.
+        Each argument can be a scalar or a list. Alternatively, pass one dict that maps old values
+        to new values.
 
         Examples:
             >>> cities.city.replace({"Rome": "Roma"}).compute()
@@ -515,7 +515,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         """Look up each value in `func`, which is a dict or a pandas Series.
 
         Values that are not found become missing. A Python function is accepted only if the series
-        has an index and a defined row order, like the result of a `groupby` aggregation.
+        has an index and a defined row order. The result of a `groupby` aggregation has both.
 
         Examples:
             >>> cities.city.map({"Oslo": "NOK", "Rome": "EUR"}).compute()
@@ -598,7 +598,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         """Return the series with a new name.
 
         Pass a dict or function to rename the index labels instead. Labels can be renamed only if
-        the series has an index and a defined row order, like the result of a `groupby` aggregation.
+        the series has an index and a defined row order. The result of a `groupby` aggregation has
+        both.
 
         Examples:
             >>> orders.amount.rename("total").name
@@ -636,8 +637,8 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
     def reset_index(self, level: Any = None, *, drop: bool = False, name: Hashable = None) -> Any:
         """Move the index into columns, or discard it if `drop` is true.
 
-        After `groupby(...).rolling(...)` and an aggregate, `reset_index(level=0, drop=True)`
-        removes the group key. The result can then be assigned to a column of the original frame.
+        The result of `groupby(...).rolling(...).mean()` has the group key in its index. To assign
+        such a result to the original frame, first call `reset_index(level=0, drop=True)`.
 
         Examples:
             >>> orders.groupby("city").size().reset_index(name="orders").compute()
@@ -789,7 +790,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
             _VALUE, ascending=ascending, na_position=na_position, kind=kind))  # fmt: skip
 
     def sort_index(self, ascending: Any = True) -> Series:
-        """Sort the rows by their index, which must come from `groupby` or `set_index`.
+        """Sort the rows by their index. The index must come from `groupby` or `set_index`.
 
         Examples:
             >>> orders.groupby("city").amount.sum().sort_index(ascending=False).compute()
@@ -846,7 +847,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return self._like(changed.with_columns((Item(self.name, changed.columns[0].expr),)))
 
     def sample(self, n: int = 1, *, random_state: int | None = None) -> Series:
-        """Return `n` pseudorandom values, which depend only on the data and `random_state`.
+        """Return `n` pseudorandom values. They depend only on the data and `random_state`.
 
         Examples:
             >>> len(orders.amount.sample(3, random_state=1))
@@ -977,7 +978,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     @property
     def is_unique(self) -> bool:
-        """Whether all values are distinct. Reading it runs two queries.
+        """Whether all values are distinct. Reading this property runs two queries.
 
         Examples:
             >>> orders.city.is_unique
@@ -987,7 +988,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     @property
     def size(self) -> int:
-        """The number of rows. Reading it runs a query.
+        """The number of rows. Reading this property runs a query.
 
         Examples:
             >>> orders.amount.size
@@ -997,7 +998,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     @property
     def shape(self) -> tuple[int]:
-        """The number of rows, as a tuple. Reading it runs a query.
+        """The number of rows, as a tuple. Reading this property runs a query.
 
         Examples:
             >>> orders.amount.shape
@@ -1116,7 +1117,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
         return SeriesGroupBy(self._session, view.rows, keys, view.columns[0], view.index)
 
     def resample(self, rule: Any) -> Any:
-        """Group the values into time bins by their timestamp index, including empty bins.
+        """Group the values into time bins by their timestamp index. Empty bins are included.
 
         Examples:
             >>> orders.set_index("placed").amount.resample("MS").sum().compute()
@@ -1129,7 +1130,7 @@ class Series(Operators, Aggregates, WindowMethods, NestedParts, Lazy):
 
     def rolling(self, window: Any, min_periods: int | None = None, center: bool = False,
                 closed: Word | None = None) -> Moving:  # fmt: skip
-        """Return a moving window of `window` rows, or of a duration such as `"7D"`.
+        """Return a moving window. `window` is a number of rows or a duration such as `"7D"`.
 
         A duration requires a timestamp index. See `DataFrame.rolling` for the arguments.
 

@@ -23,7 +23,7 @@ from accel_dask.errors import UnsupportedOperation
 
 
 def one_row(rows: Node, values: Sequence[Expr], finish: Finish) -> View:
-    """Return a view with one row that contains the aggregates `values`."""
+    """Return a one-row view that computes the aggregates in `values`."""
     named = tuple((f"v{i}", expr) for i, expr in enumerate(values))
     source = Aggregate(rows, (), named)
     columns = aggregate_columns(source)
@@ -31,7 +31,7 @@ def one_row(rows: Node, values: Sequence[Expr], finish: Finish) -> View:
 
 
 def several(series: Series, funcs: Sequence[str]) -> Series:
-    """Return a series with several aggregates of a column."""
+    """Compute several aggregates of a column, and return them as a series."""
     rows = series._sql_view("agg").rows
     values = [aggregate(func, series._expr, rows) for func in funcs]
     finish = Finish("agg with a list", finishing.row_as_series(funcs, series.name, is_typed=False))
@@ -39,7 +39,7 @@ def several(series: Series, funcs: Sequence[str]) -> Series:
 
 
 def quantiles(series: Series, at: Sequence[float]) -> Series:
-    """Return a series with several quantiles of a column."""
+    """Compute several quantiles of a column, and return them as a series."""
     rows = series._sql_view("quantile").rows
     values = [aggregate("quantile", series._expr, rows, q=q) for q in at]
     finish = Finish("quantile with a list", finishing.row_as_series(at, series.name))
@@ -130,7 +130,7 @@ def corr(frame: DataFrame, *, numeric_only: bool) -> DataFrame:
 
 
 def reduce_frame(frame: DataFrame, func: str, *, numeric_only: bool, **options: Any) -> Series:
-    """Return a series with the aggregate `func` of each column."""
+    """Apply the aggregate `func` to each column, and return the results as a series."""
     view = frame._sql_view(func)
     items = _numbers(view) if numeric_only else list(view.columns)
     if not items:
@@ -197,7 +197,7 @@ def _numbers(view: View) -> list[Item]:
 
 
 def label_of_extreme(series: Series, what: str, *, ascending: bool) -> Any:
-    """Return the index label of the first row with the maximum or minimum value."""
+    """Find the first maximum or minimum of the series, and return its index label."""
     view = series._sql_view(what)
     if len(view.index) != 1:
         raise refuse(

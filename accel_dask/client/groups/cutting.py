@@ -18,7 +18,7 @@ _CUT: Final = frozenset([Kind.INT, Kind.FLOAT, Kind.DECIMAL, Kind.DURATION]) | d
 
 
 def _sample_dtype(expr: Expr) -> Any:
-    """Return the dtype that `pandas.cut` needs in order to compute bins for the column `expr`."""
+    """Return the dtype to use when `pandas.cut` computes the bins for the column `expr`."""
     is_number = expr.dtype.is_number
     return "float64" if is_number else pandas_dtype(expr.dtype)
 
@@ -33,7 +33,7 @@ def cut(
     Args:
         x: A lazy series of numbers, timestamps or durations.
         bins: A list of edges, or a number of equal-width bins. If it is a number, a query runs
-            immediately to find the range of `x`. The result is then tied to the epoch that this
+            immediately to find the range of `x`. The result is then pinned to the epoch that this
             query read.
         right: Whether each bin includes its right edge rather than its left edge.
         labels: The names of the bins, or False for bin numbers.
@@ -81,8 +81,7 @@ def qcut(x: Series, q: Any, *, labels: Any = None, precision: int = 3,
          duplicates: str = "raise") -> Series:  # fmt: skip
     """Assign each value to a quantile bin.
 
-    A query runs immediately to find the quantiles. The result is then tied to the epoch that this
-    query read.
+    A query runs immediately to find the quantiles. The result is then pinned to the current epoch.
 
     Args:
         x: A lazy series.
@@ -123,10 +122,9 @@ Pins = tuple[tuple[str, int], ...]
 
 
 def epochs_of(result: Any) -> Pins:
-    """Return the (dataset, epoch) pairs from the provenance of a pandas result.
+    """Return the (dataset, epoch) pairs that a pandas result was read from.
 
-    The pairs identify the data that the query read. There are none if the query ran on a fallback
-    engine.
+    There are no pairs if the query ran on a fallback engine.
     """
     provenance = result.attrs["accel"]
     if provenance["route"] == "olap":

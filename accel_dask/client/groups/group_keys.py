@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Bins:
-    """A grouping key given as a `Grouper`: a column or index level, and an optional frequency."""
+    """A grouping key from a `Grouper`. It names a column or level, and can have a frequency."""
 
     key: Hashable = None
     freq: Any = None
@@ -37,7 +37,7 @@ class GroupKeys:
 
     items: tuple[Item, ...]
     frequency: Frequency | None = None
-    """The frequency of the time bins, if the rows are grouped by time bins and nothing else.
+    """The frequency of the time bins. It is set only if time bins are the sole grouping key.
 
     The result of such a grouping includes empty bins.
     """
@@ -46,7 +46,7 @@ class GroupKeys:
     dropna: bool = True
     """Whether rows with a missing key are dropped."""
     as_index: bool = True
-    """Whether aggregates have the keys as their index, rather than as columns."""
+    """Whether the group keys become the result's index rather than columns."""
     is_resampled: bool = False
     """Whether `resample` created the groups."""
     columns: frozenset[Hashable] = frozenset()
@@ -179,7 +179,7 @@ def _binned(view: View, bins: Bins) -> Item:
 
 
 def _column_or_level(view: View, label: Hashable) -> Item:
-    """Return the column `label`, or else the index level with that name."""
+    """Return the column named `label`. If there is none, return the index level of that name."""
     return view.find(label) or view.find_in_index(label) or view.get(label)
 
 

@@ -67,7 +67,7 @@ def quantiles(
 ) -> Any:
     """Return several quantiles of each column in each group.
 
-    `wanted` lists the quantiles and `items` lists the columns. The result is a series if `is_one`
+    `wanted` lists the quantiles, and `items` lists the columns. The result is a series if `is_one`
     is true, and a frame otherwise.
     """
     if not groups._keys.as_index:

@@ -347,8 +347,8 @@ class DataFrameGroupBy(Groups):
         """Aggregate each group.
 
         Args:
-            func: The name of an aggregate, a list of names, or a dict that maps columns to names or
-                lists of names.
+            func: An aggregate such as `"sum"`, or a list of aggregates. A dict gives an aggregate
+                or a list for each column.
             **named: Output columns, each given as `name=(column, aggregate)`.
 
         Raises:
@@ -410,7 +410,9 @@ class DataFrameGroupBy(Groups):
         return (self._view.find(label) or result or self._view.get(label)).expr
 
     def transform(self, func: Any) -> DataFrame:
-        """Replace each value with the aggregate `func` of its group, omitting the key columns.
+        """Apply the aggregate `func` to each group, and repeat the result on the group's rows.
+
+        The key columns are omitted.
 
         Examples:
             >>> orders.groupby("city")[["id", "amount"]].transform("max").compute()

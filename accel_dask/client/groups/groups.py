@@ -1,4 +1,4 @@
-"""The base class of `DataFrameGroupBy` and `SeriesGroupBy`, which builds their aggregates."""
+"""The base class of `DataFrameGroupBy` and `SeriesGroupBy`. It implements the aggregates."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
 
     @property
     def ngroups(self) -> int:
-        """The number of groups. Reading it runs a query.
+        """The number of groups. Reading this property runs a query.
 
         Examples:
             >>> orders.groupby("city").ngroups
@@ -198,7 +198,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
         return Over(self._rows, self._partition(), keeps_missing=not self._keys.dropna)
 
     def _over_for(self, method: str) -> Over:
-        """Return a builder of per-group window functions for the pandas method `method`."""
+        """Return an `Over` that partitions the rows by group, for the pandas method `method`."""
         if self._keys.is_resampled and method in {"ffill", "bfill"}:
             raise refuse(
                 f"Upsampling with resample(...).{method}",
@@ -232,7 +232,7 @@ class Groups(Aggregates, WindowMethods, ReadOnlyAttributes):
     def _aggregated(self, wanted: Sequence[AggregateSpec]) -> View:
         """Return a view with the aggregates of each group, sorted by key.
 
-        With `sort=False`, if the input is sorted, groups are ordered by their first row.
+        With `sort=False` and a sorted input, the groups are instead ordered by first appearance.
         """
         rows = self._grouped_rows()
         items = [*self._keys.items, *(Item(one.label, _expression(one, rows)) for one in wanted)]

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class WindowSpan:
-    """The size of a window and the minimum number of values that it needs."""
+    """A window's size, and how many values the window needs to produce a result."""
 
     min_periods: int
     rows: int | None = None
@@ -86,8 +86,8 @@ def expanding_span(min_periods: int) -> WindowSpan:
 def time_column(span: WindowSpan, on: Item | None, index: Sequence[Item]) -> Item | None:
     """Return the timestamp column of a moving window.
 
-    A window that spans a duration uses the column `on`, or the index if `on` is None. A window that
-    spans a number of rows needs no timestamps, so `on` is returned unchanged.
+    For a duration window, return the column `on`, or the index if `on` is None. For a row-count
+    window, return `on` unchanged.
 
     Raises:
         UnsupportedOperation: If a duration window has no timestamp column.
@@ -107,7 +107,7 @@ def time_column(span: WindowSpan, on: Item | None, index: Sequence[Item]) -> Ite
 def moved(
     over: Over, expr: Expr, time: Expr | None, span: WindowSpan, func: str, **options: Any
 ) -> Expr:
-    """Return the aggregate `func` of `expr` over the window of each row."""
+    """Return an expression that applies the aggregate `func` to `expr` in each row's window."""
     at = span.extent(over, time)
     min_periods_required = span.min_periods
     if func == "count":
@@ -327,7 +327,7 @@ class Moving(Aggregates):
         self._made = made
 
     def _aggregate(self, func: str, **options: Any) -> Expr:
-        """Return the aggregate `func` over the window of each row."""
+        """Return an expression that computes the aggregate `func` for each row's window."""
         return moved(self._over, self._expr, self._time, self._reach, func, **options)
 
     def _apply(self, func: str, **options: Any) -> Any:
@@ -352,9 +352,9 @@ class MovingFrame(Aggregates):
         self._moving_of = moving_of
         self._made = made
         self._time = time
-        """The label of the `on` column, which is passed through without aggregation."""
+        """The label of the `on` column. That column is not aggregated."""
         self._made_of_selection = made_of_selection
-        """The function that builds the result after a column selection, as in `window[[...]]`.
+        """A function that builds the result if the user selects columns with `window[[...]]`.
 
         In that result, the window's `on` column is an index level instead of a column.
         """
@@ -400,7 +400,7 @@ def _named(items: dict[Hashable, Item], label: Hashable) -> Item:
 def of_groups(
     groups: Groups, items: Sequence[Item], index: Sequence[Item], span: WindowSpan, on: Item | None
 ) -> MovingFrame:
-    """Return moving windows over the columns `items`, computed separately within each group."""
+    """Return moving windows over the columns in `items`. A window never spans two groups."""
     from accel_dask.client.frames.frame import DataFrame
 
     time = time_column(span, on, index)

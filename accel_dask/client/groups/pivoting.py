@@ -84,11 +84,11 @@ def _with_totals(
     frame: DataFrame, groups: View, keys: GroupKeys, rows: int, wanted: Sequence[AggregateSpec],
     whole: Sequence[Item],
 ) -> View:  # fmt: skip
-    """Add the row totals, column totals and grand total to the groups of a pivot table.
+    """Add the row totals, column totals and grand total to a pivot table.
 
-    The first group keys label the table's rows, and the remaining keys label its columns. The
-    `rows` argument is the number of row keys. As in pandas, an input row counts toward the totals
-    only if it has a value in every column listed in `whole`.
+    The group keys consist of the row keys followed by the column keys. `rows` is the number of row
+    keys. As in pandas, an input row counts toward the totals only if it has a value in every column
+    listed in `whole`.
     """
     view = frame._view
     for item in (*keys.items, *whole) if keys.dropna else ():

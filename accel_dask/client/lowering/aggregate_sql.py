@@ -1,4 +1,4 @@
-"""SQL for aggregates with the semantics of pandas, over groups or over windows."""
+"""Generates SQL for aggregates over groups or windows, so that the results match pandas."""
 
 from __future__ import annotations
 
@@ -25,8 +25,7 @@ At this precision, a sum of ten billion values still fits in DuckDB's limit of 3
 def lower_aggregation(values: Values, call: Aggregation, over: Over | None = None) -> exp.Expr:
     """Return the SQL for the aggregate `call`.
 
-    To compute it over a window, pass `over`, a function that adds the OVER clause to a SQL
-    aggregate.
+    For a window aggregate, pass a function as `over`. That function adds the OVER clause.
     """
     return _FUNCTIONS[call.func](values, call, over or (lambda found: found))
 
@@ -61,7 +60,7 @@ def _sum(values: Values, call: Aggregation, over: Over) -> exp.Expr:
 def _with_min_count(
     values: Values, call: Aggregation, over: Over, node: exp.Expr, min_count: int
 ) -> exp.Expr:
-    """Make the SQL aggregate `node` return NULL for fewer than `min_count` input values."""
+    """Make the SQL aggregate `node` return NULL if it has fewer than `min_count` input values."""
     count = over(sql.func("count", values.cleaned(call.operands[0])))
     return sql.case([(sql.binary(exp.GTE, count, sql.number(min_count)), node)], None)
 
@@ -200,7 +199,7 @@ def _product(values: Values, call: Aggregation, over: Over) -> exp.Expr:
 def _window_function(name: str) -> Callable[[Values, Aggregation, Over], exp.Expr]:
     """Return a function that generates the SQL of the window function `name`.
 
-    Unlike an aggregate, such a function does not skip missing values.
+    Unlike an aggregate, a window function does not skip missing values.
     """
 
     def lower(values: Values, call: Aggregation, over: Over) -> exp.Expr:

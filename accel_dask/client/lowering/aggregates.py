@@ -1,4 +1,4 @@
-"""Aggregate expressions and their pandas result types, for groups, columns and windows."""
+"""Builds aggregate expressions, and determines their pandas result types."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ _KEEP_MISSING: Final = frozenset(
 
 
 def function_name(func: Any, *values: Expr) -> str:
-    """Return the name of the aggregate for `func`, a string or a function such as `np.sum`.
+    """Return the name of the aggregate `func`, given as a string or a function like `np.sum`.
 
     Raises:
-        UnsupportedOperation: If no SQL aggregate gives the same result for the columns `values`.
+        UnsupportedOperation: If no SQL aggregate matches `func` on the columns in `values`.
     """
     if isinstance(func, str):
         module, own_name = "", func
@@ -62,7 +62,7 @@ def function_name(func: Any, *values: Expr) -> str:
         if value.may_null or value.may_nan:
             raise UnsupportedOperation(
                 f"The function {own_name}() does not skip missing values, and "
-                f"{described(value)} may contain some. To skip them, pass the string {name!r} "
+                f"{described(value)} might contain some. To skip them, pass the string {name!r} "
                 "instead of the function."
             )
     return name

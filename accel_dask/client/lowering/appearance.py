@@ -11,11 +11,11 @@ from accel_dask.client.lowering.nodes import Aggregate, aggregate_columns, order
 def ordered_by_appearance(source: Aggregate) -> tuple[Aggregate, tuple[Key, ...]]:
     """Order the groups of the aggregation `source` by their first appearance in the input.
 
-    Return a new aggregation and its sort keys. The new aggregation has extra columns, which contain
-    the sort values of each group's first row.
+    Return a new aggregation and its sort keys. Extra columns hold the sort values from the first
+    row of each group.
 
-    Only an explicit sort of the input counts. Without one, `source` is returned unchanged, with no
-    keys. The dataset's `sort_by` order does not count, because rollups do not preserve that order.
+    If the input has no explicit sort, return `source` unchanged, with no keys. The dataset's
+    `sort_by` order is ignored, because rollups do not preserve it.
     """
     order = order_of(source.input, declared=False)
     if not order:

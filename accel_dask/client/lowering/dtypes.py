@@ -29,7 +29,7 @@ class Kind(StrEnum):
     DURATION = "duration"
     """A duration, stored as a BIGINT number of microseconds or nanoseconds."""
     CATEGORY = "category"
-    """A categorical, whose values are stored as INTEGER positions in `DType.categories`."""
+    """A categorical. Each value is stored as an INTEGER index into `DType.categories`."""
     STRUCT = "struct"
     LIST = "list"
     MAP = "map"
@@ -44,7 +44,7 @@ class DType:
     kind: Kind
     sql: str
     zone: str = "UTC"
-    """The time zone in which the fields of a TIMESTAMPTZ are evaluated."""
+    """The time zone for extracting fields, such as the hour, from a TIMESTAMPTZ."""
     categories: tuple[Hashable, ...] = ()
     """The categories of a CATEGORY, in order."""
     is_ordered: bool = True
@@ -70,9 +70,9 @@ class DType:
     def is_exact(self) -> bool:
         """Whether this is a decimal type that must not lose digits in a conversion to float.
 
-        The property is true for a decimal column, the sum of such a column, and a decimal
-        multiplied by an integer. It is false for the product of two decimals, because the extra
-        digits of that product are not significant.
+        This is true for a decimal column and for its sum. It is also true for a decimal times an
+        integer. It is false for the product of two decimals, because the extra digits of that
+        product are not significant.
         """
         return self.kind is Kind.DECIMAL and "(" in self.sql
 
@@ -81,7 +81,7 @@ class DType:
         """The precision of a decimal type.
 
         The value is 0 if the precision is unknown or the type is not a decimal. HUGEINT counts as
-        38 digits, because it may stand for a decimal with scale 0.
+        38 digits, because it can stand for a decimal with scale 0.
         """
         if self.sql == "HUGEINT":
             return 38
@@ -119,7 +119,7 @@ NA: Final = DType(Kind.NULL, "NULL", unit="na")
 NUMBERS: Final = frozenset([Kind.BOOL, Kind.INT, Kind.FLOAT, Kind.DECIMAL])
 TIMES: Final = frozenset([Kind.DATE, Kind.TIMESTAMP, Kind.TIMESTAMPTZ])
 WITHOUT_ORDER: Final = frozenset([Kind.STRUCT, Kind.LIST, Kind.MAP, Kind.OTHER])
-"""The types that pandas cannot sort or use as index labels or grouping keys."""
+"""The types that pandas cannot sort. They also cannot be index labels or grouping keys."""
 _HAVE_NULLABLE_VARIANT: Final = frozenset([Kind.BOOL, Kind.INT, Kind.FLOAT, Kind.STRING])
 """The types that have both a NumPy dtype and a nullable dtype in pandas."""
 
@@ -212,7 +212,8 @@ _INTEGERS: Final = {
 def plain(value: Any) -> Any:
     """Convert NumPy and pandas scalars to plain Python values, and all missing values to None.
 
-    pandas' `Timestamp` and `Timedelta` subclass the standard types and are returned unchanged.
+    A pandas `Timestamp` or `Timedelta` is returned unchanged, because it is already an instance of
+    the standard type.
     """
     if value is None or value is NotImplemented:
         return None

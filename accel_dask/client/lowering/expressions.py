@@ -1,8 +1,7 @@
-"""Immutable, typed value expressions, which the module `values` lowers to SQL.
+"""Immutable, typed value expressions. The module `values` compiles them to SQL.
 
-Each node records its type, its size, whether it may be NULL and whether it may be NaN. NaN matters
-because pandas treats it as missing and DuckDB treats it as a number. Nodes are compared by
-identity.
+Each node records its type and size, and whether it can be NULL or NaN. NaN matters because pandas
+treats it as missing, whereas DuckDB treats it as a number. Nodes are compared by identity.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ class Expr:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Column(Expr):
-    """A reference to a column of a relational node, such as a table scan or a join."""
+    """A reference to one output column of a relational node."""
 
     source: Node
     name: str
@@ -69,7 +68,7 @@ class Literal(Expr):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Call(Expr):
-    """An operation on values of the same row. The module `values` maps each `op` to SQL."""
+    """An operation whose operands come from one row. `values` has the SQL for each `op`."""
 
     op: str
     operands: tuple[Expr, ...]
@@ -117,7 +116,7 @@ class Aggregation(Expr):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Frame:
-    """The extent of a window around the current row. None means unbounded."""
+    """How far a window extends before and after the current row. None means unbounded."""
 
     preceding: int | Expr | None = None
     following: int | None = 0
@@ -156,7 +155,7 @@ class Window(Expr):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class InRows(Expr):
-    """A test of whether a value occurs in a column of another query, like `IN (SELECT ...)`."""
+    """An `IN (SELECT ...)` test, which looks for a value in a column of another query."""
 
     value: Expr
     rows: Node
@@ -206,7 +205,7 @@ def literal(value: Any) -> Literal:
 def call(op: str, dtype: DType, *operands: Expr, options: tuple[Any, ...] = ()) -> Call:
     """Return an expression that applies the operation `op` to `operands`.
 
-    Its type is `dtype`, or the nullable variant of `dtype` if an operand has a nullable dtype.
+    The result has the type `dtype`. That type is made nullable if an operand is nullable.
     """
     if any(value.dtype.has_na for value in _values_of(op, operands)):
         dtype = dtypes.nullable(dtype)
@@ -238,7 +237,7 @@ def _values_of(op: str, operands: tuple[Expr, ...]) -> tuple[Expr, ...]:
 
 
 def retyped(expr: Expr, has_na: bool) -> Expr:
-    """Return `expr` with a nullable dtype if `has_na` is true, and with a NumPy dtype otherwise."""
+    """Give `expr` a nullable dtype if `has_na` is true, or a NumPy dtype otherwise."""
     dtype = dtypes.nullable(expr.dtype, has_na)
     return expr if dtype is expr.dtype else call("retyped", dtype, expr)
 
@@ -264,7 +263,7 @@ def aggregation_of(
 
 
 def walk(*exprs: Expr) -> Iterator[Expr]:
-    """Yield `exprs` and all of their subexpressions, each once."""
+    """Yield `exprs` and all of their subexpressions, without duplicates."""
     pending = list(exprs)
     seen: set[Expr] = set()
     while pending:

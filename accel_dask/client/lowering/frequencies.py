@@ -1,4 +1,4 @@
-"""Frequencies such as `D`, `6h` or `ME`, and the assignment of timestamps to their bins."""
+"""Parses frequencies such as `D`, `6h` or `ME`, and assigns timestamps to time bins."""
 
 from __future__ import annotations
 
@@ -43,9 +43,9 @@ class Frequency:
     unit: str
     count: int
     shift: int = 0
-    """The offset of the start of each period, for a frequency such as `W-WED` or `QS-FEB`.
+    """Where each period starts in an anchored frequency, such as `W-WED` or `QS-FEB`.
 
-    For weeks, the offset is the number of days before Monday. For quarters and years, it is the
+    For weeks, the value is the number of days before Monday. For quarters and years, it is the
     number of months after January.
     """
 
@@ -55,7 +55,7 @@ class Frequency:
 
     @property
     def microseconds(self) -> int:
-        """The length of a bin, for a fixed frequency."""
+        """The length of one bin in microseconds. Only fixed frequencies have a length."""
         return _MICROSECONDS[self.unit] * self.count
 
 
@@ -110,7 +110,7 @@ def fixed_microseconds(freq: Any) -> int:
 
 
 def floored(expr: Expr, freq: Any) -> Expr:
-    """Round the timestamp `expr` down to a fixed frequency, counted from 1970."""
+    """Round the timestamp `expr` down to a fixed frequency. Intervals are counted from 1970."""
     unit = _TRUNCATED.get(parse(freq).text)
     if unit is not None:
         # Use date_trunc, because the planner recognizes it when it looks for a rollup, and because
@@ -129,8 +129,8 @@ def zone_of_bins(frequency: Frequency, zone: str) -> str:
     daylight saving change does not alter their length.
 
     Raises:
-        UnsupportedOperation: If the bins are shorter than a day and would start at different
-            instants in UTC than in `zone`.
+        UnsupportedOperation: If the bins are shorter than a day, and their boundaries in UTC differ
+            from those in `zone`.
     """
     if frequency.is_calendar or frequency.unit == "D" or zone == "UTC":
         return zone
@@ -150,8 +150,8 @@ def zone_of_rounding(freq: Any, zone: str) -> str:
     """Return the time zone in which to round timestamps. `zone` is the zone of the timestamps.
 
     When daylight saving time ends, one local hour occurs twice, so rounding in local time is
-    ambiguous. The function therefore returns UTC if the frequency `freq` is at most an hour and
-    rounds to the same instants in both zones. In all other cases, it returns `zone`.
+    ambiguous. UTC avoids this problem. Return UTC if `freq` is at most an hour and gives the same
+    instants in both zones. Otherwise, return `zone`.
     """
     step = fixed_microseconds(freq)
     boundaries_coincide = step <= _HOUR and not any(shift % step for shift in _utc_offsets(zone))
@@ -172,9 +172,9 @@ def _utc_offsets(zone: str) -> frozenset[int]:
 def bin_label(expr: Expr, frequency: Frequency, first_of: Callable[[Expr], Expr]) -> Expr:
     """Return the label of the time bin that contains the timestamp `expr`.
 
-    Fixed-length bins that divide a day evenly start at midnight. All other fixed-length bins, and
-    bins of several weeks, months or years, are counted from the earliest timestamp, as in pandas.
-    `first_of` runs a query to find that timestamp.
+    Bins that divide a day evenly, such as `6h`, start at midnight. Bins such as `7h`, `2W` or `3MS`
+    are counted from the earliest timestamp, as in pandas. `first_of` runs a query to find that
+    timestamp.
     """
     if not frequency.is_calendar:
         if not _DAY % frequency.microseconds:
@@ -208,7 +208,7 @@ def _joined(start: Expr, first: Expr, frequency: Frequency) -> Expr:
     as `ME`, uses the start of the last period instead.
 
     Args:
-        start: The start of the period in which the row's timestamp falls.
+        start: The start of the period that contains the row's timestamp.
         first: The start of the earliest period. Bins are counted from this time.
         frequency: The frequency of the bins.
     """

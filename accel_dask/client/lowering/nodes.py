@@ -1,8 +1,8 @@
-"""Immutable relational nodes, which the module `rows` lowers to SQL.
+"""Immutable relational nodes. The module `rows` compiles them to SQL.
 
 A source node (scan, aggregate, join, union, SQL text or derived table) defines its own columns.
-Filter, sort and limit nodes keep the columns of their input. An expression over the input of such a
-node is therefore also valid over its output.
+Filter, sort and limit nodes keep the columns of their input. An expression therefore stays valid
+when a filter, sort or limit is added.
 """
 
 from __future__ import annotations
@@ -43,24 +43,23 @@ class Scan(Node):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Text(Node):
-    """The result of SQL text: a query that the user wrote, or inlined local values."""
+    """The result of a SQL string, which is either the user's query or a list of local values."""
 
     sql: str
     fields: tuple[Field, ...]
     is_constant: bool = False
-    """Whether the query is independent of all datasets. The columns of such a query never change.
-    """
+    """Whether the query reads no dataset. The columns of such a query never change."""
     sort_by: tuple[str, ...] = ()
     """The `sort_by` columns that the query inherits from its dataset.
 
-    They are inherited only if the query reads a single dataset and does nothing but filter rows and
-    select columns. For any other query, the tuple is empty.
+    To inherit them, the query must read one dataset, and only filter rows and select columns. For
+    any other query, the tuple is empty.
     """
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Filter(Node):
-    """The rows for which `predicate` is true under the semantics of pandas."""
+    """The rows that satisfy `predicate`, according to pandas' rules."""
 
     input: Node
     predicate: Expr
@@ -85,7 +84,7 @@ class Limit(Node):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Aggregate(Node):
-    """One row per combination of keys, or a single row if there are no keys."""
+    """An aggregation. It has one row per group, or a single row if there are no keys."""
 
     input: Node
     keys: tuple[tuple[str, Expr], ...]
@@ -119,7 +118,7 @@ class JoinColumn:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Join(Node):
-    """Pairs of rows with equal keys. As in pandas, missing keys are equal to each other."""
+    """A join on equal keys. As in pandas, missing keys match each other."""
 
     left: Node
     right: Node
@@ -149,7 +148,7 @@ class Union(Node):
 class Derived(Node):
     """A subquery that computes named expressions, so that each is evaluated only once.
 
-    It also selects the sort keys as hidden columns, which preserves the row order.
+    To preserve the row order, the subquery also selects the sort keys as hidden columns.
     """
 
     input: Node
@@ -157,7 +156,7 @@ class Derived(Node):
     order: tuple[tuple[str, bool, bool], ...] = ()
     """The sort keys, each as (column, ascending, nulls first)."""
     elements: str = ""
-    """The name of the column that contains the list elements, if the subquery unnests a list."""
+    """The column that holds the list elements. It is set only if the subquery unnests a list."""
 
 
 def column(source: Node, name: str, dtype: DType, *, may_nan: bool, may_null: bool) -> Column:
@@ -204,7 +203,7 @@ def unsorted(node: Node) -> Node:
 
 
 def passes_through(node: Node, ancestor: Node) -> bool:
-    """Return whether `node` only filters, sorts or limits the rows of the node `ancestor`."""
+    """Return whether `node` is derived from `ancestor` by filters, sorts and limits alone."""
     below: Node | None = node
     while below is not None:
         if below is ancestor:

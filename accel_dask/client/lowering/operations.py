@@ -1,4 +1,4 @@
-"""Operators between expressions, with the result types of pandas."""
+"""Builds expressions for operators such as `+` and `<`. The result types follow pandas."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _NANOSECONDS: Final = re.compile(r"\.\d{7}")
 
 
 def arithmetic(op: str, left: Expr, right: Expr) -> Expr:
-    """Return `left op right` for an arithmetic operator.
+    """Build the arithmetic expression `left op right`, such as `a + b`.
 
     Raises:
         UnsupportedOperation: If the operator is not supported for these types.
@@ -194,7 +194,7 @@ def negative(expr: Expr) -> Expr:
 def compare(op: str, left: Expr, right: Expr) -> Expr:
     """Return the comparison `left op right`.
 
-    NaN is unequal to everything, and a comparison with `pd.NA` is `pd.NA`.
+    NaN is unequal to everything, and a comparison with `pd.NA` gives `pd.NA`.
 
     Raises:
         UnsupportedOperation: If the types are not comparable.
@@ -319,7 +319,7 @@ def check_alike(left: Expr, right: Expr, what: str) -> None:
 
 
 def time_literal(expr: Expr, beside: DType) -> Expr:
-    """Convert a literal to a date or timestamp, for comparison with a column of type `beside`.
+    """Convert a literal to a date or timestamp that is comparable with the type `beside`.
 
     Raises:
         UnsupportedOperation: If the literal is not a valid time, or only one side has a time zone.
@@ -335,14 +335,14 @@ def time_literal(expr: Expr, beside: DType) -> Expr:
         ):
             if isinstance(expr, Literal) and not isinstance(expr.value, str):
                 raise UnsupportedOperation(
-                    "Cannot combine a column that has a time zone with a timestamp that has no "
-                    f"time zone. Use pd.Timestamp({str(value)!r}, tz={beside.zone!r})."
+                    "The column has a time zone, but the timestamp has no time zone. "
+                    f"Use pd.Timestamp({str(value)!r}, tz={beside.zone!r})."
                 )
             value = _localized(value, beside.zone)
         return literal(value)
     if isinstance(value, dt.datetime) and value.tzinfo is not None:
         raise UnsupportedOperation(
-            "Cannot combine a timestamp that has a time zone with a column that has no time zone. "
+            "The timestamp has a time zone, but the column has no time zone. "
             "Call .dt.tz_localize() on the column first."
         )
     if beside.kind is Kind.DATE:
@@ -431,8 +431,7 @@ def inverse(expr: Expr) -> Expr:
 def is_in(expr: Expr, members: list[Any]) -> Expr:
     """Return an expression that tests whether `expr` is in the list `members`.
 
-    The list may contain a missing value, such as None. Whether that member matches a missing value
-    in `expr` follows the rules of pandas.
+    A missing value in the list, such as None, is matched according to pandas' rules.
     """
     literals = [literal(one) for one in members]
     has_times = any(isinstance(one.value, dt.datetime | dt.timedelta) for one in literals)
@@ -453,9 +452,9 @@ def is_in(expr: Expr, members: list[Any]) -> Expr:
 def _finds_missing(dtype: DType, member: Any, *, has_times: bool) -> bool:
     """Return whether `isin([member])` matches the missing values in a column of type `dtype`.
 
-    `member` is a missing value, such as None or NaN. A numeric or timestamp column matches only its
-    own kind of missing value, such as NaT for timestamps. `has_times` is true if the list passed to
-    `isin` also contains timestamps. In that case, pandas treats `member` as NaT.
+    `member` is a missing value, such as None or NaN. In a numeric or timestamp column, only the
+    column's own kind of missing value matches. For timestamps, that is NaT. `has_times` is true if
+    the list passed to `isin` also contains timestamps. In that case, pandas treats `member` as NaT.
     """
     name = type(member).__name__
     if dtype.is_time or dtype.kind is Kind.DURATION:
@@ -472,8 +471,7 @@ def _compares(one: Kind, other: Kind) -> bool:
 def fail_if_matches(found: Expr, text: Expr, pattern: str, message: str) -> Expr:
     """Add a run-time check to the expression `found`.
 
-    The query fails with the given message if the string expression `text` matches `pattern`, which
-    is an RE2 regular expression.
+    The query fails with `message` if `text` matches the RE2 regular expression `pattern`.
     """
     has = call("matches", dtypes.BOOL, text, literal(pattern), options=("regexp_matches",))
     return call("checked", found.dtype, found, has, Literal(dtypes.BOOL, False), options=(message,))
@@ -536,7 +534,7 @@ def converted(expr: Expr, dtype: DType) -> Expr:
 
 
 def _in_unit(expr: Expr, dtype: DType) -> Expr:
-    """Convert the duration `expr` to `dtype`. The new unit must not be coarser than the old."""
+    """Convert the duration `expr` to `dtype`, which must have the same or a finer unit."""
     if expr.dtype.unit == dtype.unit:
         return expr
     if isinstance(expr, Literal):

@@ -10,7 +10,7 @@ from accel_dask.client.unsupported import refuse
 
 _NOT_IN_RE2: Final = re.compile(r"\(\?(?:[=!>]|<[=!])|\\[1-9]|\(\?P=|[*+?}]\+")
 ABSENT_GROUP: Final = re.compile(r"\||\)[?*{]")
-"""Detects patterns in which a capture group may stay unmatched, such as `(a)?` or `(a)|b`."""
+"""Detects patterns with an optional capture group, such as `(a)?` or `(a)|b`."""
 WORD_EDGE: Final = re.compile(r"\\[bB]")
 """Matches patterns that use word boundaries. In RE2, only ASCII letters are word characters."""
 _EACH_LINE: Final = re.compile(r"\(\?[a-zA-Z]*m")
@@ -49,7 +49,7 @@ def as_test(pat: str) -> str:
 
 
 def before_last_line_end(pat: str) -> str | None:
-    """Return a pattern that detects the strings on which `pat` behaves differently in RE2.
+    """Return a pattern that finds the strings for which Python and RE2 disagree about `pat`.
 
     In Python, `$` also matches before a trailing newline, but in RE2 it does not. Return None if
     this difference does not affect `pat`.
@@ -59,15 +59,15 @@ def before_last_line_end(pat: str) -> str | None:
 
 
 def ascii_substitute(pat: str) -> tuple[str, str]:
-    """Return a pattern that matches non-ASCII letters, and an ASCII character to replace them with.
+    """Return a pattern that matches non-ASCII letters, and an ASCII replacement character.
 
     RE2 finds word boundaries only around ASCII word characters. Replacing the non-ASCII letters in
     a string makes RE2 find the same boundaries as Python. The replacement character does not occur
     in `pat`, so the replacement creates no new matches.
 
     Raises:
-        UnsupportedOperation: If `pat` is not ASCII, or contains every candidate for the
-            replacement.
+        UnsupportedOperation: If `pat` is not ASCII, or contains every possible replacement
+            character.
     """
     ranges = re.findall(r"(.)-([^\]])", pat)
     for letter in "_" + string.ascii_letters:
@@ -83,7 +83,7 @@ def ascii_substitute(pat: str) -> tuple[str, str]:
 
 
 def _with_unicode_classes(pat: str, *, end: str = "$") -> str:
-    """Expand `\\d`, `\\w` and `\\s` to Unicode classes, because RE2 limits them to ASCII."""
+    """Expand `\\d`, `\\w` and `\\s` to Unicode classes. RE2's classes are ASCII-only."""
     pieces: list[str] = []
     in_brackets = False
     at = 0

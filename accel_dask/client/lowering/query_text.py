@@ -1,4 +1,4 @@
-"""The interpreter for `df.query("...")`, which walks the syntax tree and never calls `eval`."""
+"""The interpreter for `df.query("...")`. It walks the syntax tree and never calls `eval`."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ _LOCAL: Final = "__local_"
 _QUOTED: Final = "__quoted_"
 _PIECES: Final = re.compile(r"""('(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*")|`([^`]+)`|@(\w+)|([&|])""")
 _WORDS: Final = {"&": " and ", "|": " or "}
-"""The replacements for the operators & and |.
+"""Maps the operators & and | to `and` and `or`.
 
-In `query`, these operators have lower precedence than comparisons, like Python's `and` and `or`.
+In `query`, `a > 1 & b > 2` means `a > 1 and b > 2`.
 """
 
 _OPERATORS: Final[dict[type, Any]] = {
@@ -35,7 +35,7 @@ _OPERATORS: Final[dict[type, Any]] = {
 
 
 def evaluate(frame: DataFrame, text: str, variables: Mapping[str, Any]) -> Series:
-    """Return the boolean series that the expression `text` describes.
+    """Evaluate the condition `text`, and return a boolean series.
 
     Raises:
         UnsupportedOperation: If `text` is not an expression over columns, values and @variables.

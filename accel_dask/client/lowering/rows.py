@@ -49,7 +49,7 @@ _RESERVED_PREFIXES: Final = ("duckdb_", "pragma_", "pg_", "sqlite_", "s_", "info
 
 @dataclass(slots=True)
 class Select:
-    """The clauses of a SELECT statement that is being built, except for its output columns."""
+    """A SELECT statement under construction. It has every clause except the select list."""
 
     from_: exp.Expr
     scope: dict[ScopeKey, Binding]
@@ -85,9 +85,9 @@ class Compiled:
     columns: tuple[tuple[str, str], ...]
     """The table and name of each column that the query reads."""
     sources: tuple[Scan | Text, ...]
-    """The inputs of the frame, each of which is a dataset or a SQL query.
+    """The datasets and SQL queries that the frame reads.
 
-    The compiled SQL becomes invalid if a column of an input changes its type.
+    If one of their columns changes its type, the compiled SQL becomes invalid.
     """
     pins: tuple[tuple[str, int], ...] = ()
     """The (dataset, epoch) pairs for which the SQL is valid."""
@@ -330,10 +330,10 @@ class _Lowering:
     ) -> tuple[Select, Sequence[Expr]]:
         """Build the SELECT for one side of a join.
 
-        Return the SELECT and the expressions `exprs`, rewritten to use the columns of the SELECT.
+        Return the SELECT, and a copy of `exprs` that refers to the SELECT's columns.
 
         Args:
-            is_filled: Whether an outer join may pad this side with NULLs.
+            is_filled: Whether an outer join can pad this side with NULLs.
             is_flat: Whether the joins and filters within this side can be moved into the enclosing
                 query. If not, they are placed in a subquery.
         """
@@ -454,7 +454,7 @@ _JOIN_ARGS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class _Both:
-    """A join key that takes the left value, or the right value if the left one is missing."""
+    """A join key that uses the left value if it is present, and the right value otherwise."""
 
     left: Expr
     right: Expr
@@ -469,9 +469,9 @@ class _Both:
 
 
 def _can_flatten(right: Select, condition: exp.Expr) -> bool:
-    """Return whether a nested join on the `right` side can be rewritten as a chain of joins.
+    """Return whether the nested join `right` can be flattened into a chain of joins.
 
-    The rewrite turns `a JOIN (b JOIN c) ON condition` into `a JOIN b ON condition JOIN c`. It is
+    Flattening turns `a JOIN (b JOIN c) ON condition` into `a JOIN b ON condition JOIN c`. It is
     valid if `condition` does not refer to `c`, and `right` has only inner and left joins.
     """
     joined = {join.this.alias for join in right.joins}
@@ -508,8 +508,8 @@ def _keys_of(
 ) -> dict[ScopeKey, None]:
     """Return the `Scope` keys of the columns and window functions that `exprs` use.
 
-    A window function that appears in `windows` or `scope` is computed by a subquery. Such a
-    function gets one key, like a column. Its input columns get no keys.
+    A window function in `windows` or `scope` counts as a single column, because a subquery computes
+    it. The function's input columns are left out.
     """
     keys: dict[ScopeKey, None] = {}
     pending = list(exprs)[::-1]
@@ -533,9 +533,9 @@ def _all_windows(*exprs: Expr) -> set[Window]:
 
 
 def _windows_at(node: Node, above: Iterable[Expr]) -> dict[Window, int]:
-    """Return the window functions that run over the rows of `node`, with their nesting depths.
+    """Find the window functions in `above` that run over the rows of `node`.
 
-    The function searches the expressions listed in `above`. Depths start at 1.
+    Return the nesting depth of each one, starting at 1.
     """
     windows: dict[Window, int] = {}
 

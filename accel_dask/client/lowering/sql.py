@@ -24,7 +24,7 @@ _ATOMS: Final = (exp.Column, exp.Literal, exp.Anonymous, exp.Paren, exp.Coalesce
 
 
 def render(node: exp.Expr) -> str:
-    """Return `node` as SQL text. The generator may modify `node`."""
+    """Return `node` as SQL text. This can modify `node` as a side effect."""
     return _GENERATOR.generate(node, copy=False)
 
 
@@ -69,7 +69,7 @@ def paren(node: exp.Expr) -> exp.Expr:
 
 
 def no_position(node: exp.Expr) -> exp.Expr:
-    """Wrap `node` in a cast if it is a constant, so that it can appear in GROUP BY or ORDER BY.
+    """Wrap a constant in a cast for use in GROUP BY or ORDER BY. Other nodes are unchanged.
 
     In those clauses, DuckDB reads a plain integer as a column position and rejects other constants.
     """

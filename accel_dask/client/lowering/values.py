@@ -1,4 +1,4 @@
-"""Lowering of value expressions to sqlglot nodes, with one function per operation."""
+"""Compiles value expressions to sqlglot nodes. Each operation has its own function."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from accel_dask.client.lowering.nodes import Node
 from accel_dask.errors import EpochRetired
 
 _ENUM_COLUMN: Final = "enum_column"
-"""The key under which the sqlglot node for `enum_code(column)` stores its column in `meta`."""
+"""The `meta` key that holds the column in the sqlglot node for `enum_code(column)`."""
 
 
 class Reference(NamedTuple):
@@ -63,8 +63,7 @@ class Values:
     ) -> None:
         self.scope = scope
         self.pins = pins
-        """For each dataset, the epoch that the SQL must read. Entries are added during generation.
-        """
+        """The epoch that the SQL must read, by dataset. Entries are added as SQL is generated."""
         self._subquery = subquery
 
     def of(self, expr: Expr) -> exp.Expr:
@@ -97,9 +96,9 @@ class Values:
     def when(self, expr: Expr, wanted: bool = True) -> exp.Expr:
         """Return a SQL condition that is true where the boolean `expr` equals `wanted`.
 
-        `expr` is evaluated by the rules of pandas. Where it does not equal `wanted`, the condition
-        is false or NULL. Converting NULL to false would require a COALESCE, which would prevent
-        DuckDB and the planner from using the condition to skip data.
+        `expr` is evaluated by the rules of pandas. In all other rows, the condition is false or
+        NULL. A COALESCE could turn NULL into false, but DuckDB and the planner could then no longer
+        use the condition to skip data.
         """
         match expr:
             case Column():
@@ -128,9 +127,9 @@ class Values:
     def keys(self, keys: Sequence[Key]) -> list[exp.Expr]:
         """Return the ORDER BY terms for `keys`, treating NaN as missing.
 
-        Each term normally replaces NaN with NULL. The last key skips this replacement if it sorts
-        in ascending order with missing values last, because DuckDB already sorts NaN after all
-        numbers.
+        Each term normally replaces NaN with NULL. However, DuckDB already sorts NaN after all
+        numbers. The last key therefore needs no replacement if it is ascending and puts missing
+        values last.
         """
         last = len(keys) - 1
         return [
@@ -166,8 +165,7 @@ class Values:
     def _is_certain(self, expr: Expr) -> bool:
         """Return whether the SQL condition for `expr` can be used as a value without COALESCE.
 
-        COALESCE is unnecessary if pandas would also return a missing value wherever the condition
-        is NULL.
+        This is true if the condition is NULL only where pandas would return a missing value.
         """
         if isinstance(expr, Call):
             if expr.op in {"isna", "notna"} or (expr.dtype.has_na and expr.op in _PROPAGATE_NA):
@@ -230,7 +228,7 @@ class Values:
 def _negated(expr: Expr, node: exp.Expr) -> exp.Expr:
     """Negate `node`, which is the SQL for `expr`.
 
-    Unless `expr` has a nullable dtype, NULL counts as false, so its negation is true.
+    If `expr` has a NumPy dtype, NULL counts as false, and negating NULL gives true.
     """
     negated = sql.negation(node)
     is_false = expr.may_null and not expr.dtype.has_na
@@ -256,7 +254,7 @@ _OPPOSITES: Final = {"lt": "ge", "le": "gt", "gt": "le", "ge": "lt", "eq": "ne",
 
 
 def _three_valued(values: Values, expr: Call) -> exp.Expr:
-    """Return SQL for AND, OR or NOT with three-valued logic, in which NULL means unknown."""
+    """Return SQL for AND, OR or NOT. The SQL uses three-valued logic, where NULL means unknown."""
     operands = [values.of(operand) for operand in expr.operands]
     if expr.op == "not":
         return sql.negation(operands[0])
@@ -294,7 +292,7 @@ def _is_plain(expr: Expr) -> bool:
 
 
 def _guarded(op: str, left: Expr, right: Expr) -> Expr | None:
-    """Return the operand that must be checked for NaN in a comparison, or None if neither must.
+    """Return the operand of a comparison that needs a NaN check, or None if no check is needed.
 
     In DuckDB, NaN is greater than all numbers, so `x > 1` is true if `x` is NaN. In pandas, the
     same comparison is false.
@@ -481,7 +479,7 @@ def _field(values: Values, expr: Call) -> exp.Expr:
 
 
 def _elements(values: Values, expr: Call) -> exp.Expr:
-    """Unnest a list into one row per element, or into one NULL row if it is empty."""
+    """Unnest a list into one row per element. An empty list gives one NULL row."""
     result = values.of(expr.operands[0])
     is_any = sql.binary(exp.GT, sql.func("len", result), sql.number(0))
     nothing = exp.Array(expressions=[exp.Null()])
@@ -502,7 +500,7 @@ def _double_function(values: Values, expr: Call) -> exp.Expr:
 
 
 def _logarithm(values: Values, expr: Call) -> exp.Expr:
-    """Return SQL for a logarithm that gives -inf for 0 and NaN for negative values, as in NumPy.
+    """Return SQL for a logarithm. As in NumPy, 0 gives -inf and a negative value gives NaN.
 
     DuckDB's own functions raise an error for these values.
     """
@@ -530,7 +528,7 @@ def _logarithm(values: Values, expr: Call) -> exp.Expr:
 
 
 def _square_root(values: Values, expr: Call) -> exp.Expr:
-    """Return SQL for a square root that gives NaN for negative values instead of an error."""
+    """Return SQL for a square root. A negative value gives NaN instead of an error."""
     value = _double(values, expr.operands[0])
     is_negative = sql.binary(exp.LT, value, sql.number(0))
     return sql.case([(is_negative, _special("nan"))], sql.func("sqrt", value.copy()))
@@ -657,9 +655,8 @@ def _microseconds(values: Values, expr: Call) -> exp.Expr:
 def _checked(values: Values, expr: Call) -> exp.Expr:
     """Return SQL for a value with a run-time check.
 
-    `expr` has three operands: the value, and two expressions that must be equal. If those two
-    differ, the query fails with the message `expr.options[0]`. The SQL triggers the failure with an
-    invalid cast of the message.
+    `expr` has three operands: the value, and two expressions that must be equal. If the two
+    expressions differ, the query fails with the message `expr.options[0]`.
     """
     result, one, other = (values.of(operand) for operand in expr.operands)
     differ = exp.NullSafeNEQ(this=sql.paren(one), expression=sql.paren(other))
@@ -677,7 +674,7 @@ def _of_nanoseconds(values: Values, expr: Call) -> exp.Expr:
 def _to_microseconds(values: Values, expr: Call) -> exp.Expr:
     """Truncate a nanosecond timestamp to microseconds.
 
-    A cast is not used because it rounds, which could move the timestamp into the next year.
+    A cast would round instead, and rounding up could move the timestamp into the next year.
     """
     return sql.func("make_timestamp", sql.func("epoch_us", values.of(expr.operands[0])))
 

@@ -1,4 +1,4 @@
-"""The immutable state of a frame or series: its rows and the labeled expressions over them."""
+"""The immutable state of a frame or series, which consists of rows and labeled expressions."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from accel_dask.errors import (
 MAX_SIZE: Final = 150
 """The maximum number of nodes in a column's expression.
 
-A larger expression is moved into a subquery. Otherwise, the SQL could grow exponentially when
-columns are repeatedly computed from each other.
+A larger expression is moved into a subquery. Without this limit, repeating `df["a"] = df.a + df.a`
+would double the SQL each time.
 """
 
 
@@ -38,12 +38,12 @@ class Item:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Finish:
-    """A finishing step, which pandas applies to the fetched result. Pivoting is an example."""
+    """A step that pandas applies to the fetched result, such as a pivot."""
 
     what: str
-    """The name of the step in messages, such as `pivot_table`."""
+    """The step's name for use in error messages, such as `pivot_table`."""
     apply: Callable[[Any], Any]
-    """A function from a pandas frame to a pandas frame or series."""
+    """The function to apply. It takes a pandas frame and returns a pandas frame or series."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -103,7 +103,7 @@ class View:
     def missing_column_message(self, label: Hashable) -> str:
         """Return the error message for the unknown column `label`.
 
-        The message may add a hint on how to see a recently added column.
+        The message can include a hint about recently added columns.
         """
         message, source = unknown_column(label, self.labels), nodes.source_of(self.rows)
         if not isinstance(source, Scan) or "Did you mean" in message:
@@ -117,7 +117,7 @@ class View:
         return replace(self, columns=tuple(columns))
 
     def with_column(self, label: Hashable, expr: Expr) -> View:
-        """Return the view with the column `label` replaced in place, or appended if it is new."""
+        """Return a view with the column `label` set to `expr`. A new column is added last."""
         item = Item(label, expr)
         if self.find(label) is None:
             result = self.with_columns((*self.columns, item))
@@ -205,10 +205,10 @@ def _derived(
 
 
 def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
-    """Return a node that supplies the rows for both `expr` and the columns of the node `rows`.
+    """Return a node from which both `expr` and the columns of `rows` can be read.
 
-    The expression `expr` was built on a second node, `other`. Return None unless `rows` and `other`
-    contain the same rows. The returned node is sorted like `rows`.
+    `expr` belongs to the node `other`. Return None unless the two nodes contain the same rows. The
+    returned node is sorted like `rows`.
     """
     if other is rows or nodes.passes_through(rows, other) or not has_columns(expr):
         return rows
@@ -224,10 +224,7 @@ def common_rows(rows: Node, other: Node, expr: Expr) -> Node | None:
 
 
 def are_separate_groupings(one: View, other: View) -> bool:
-    """Return whether the two views come from separate aggregations.
-
-    Each view must also be indexed by its own group keys.
-    """
+    """Return whether the two views are separate aggregations, each indexed by its group keys."""
     sources = [nodes.source_of(view.rows) for view in (one, other)]
     return (
         sources[0] is not sources[1]
@@ -319,9 +316,9 @@ def key_expr(expr: Expr, what: str) -> Expr:
 
 
 def exploded(view: View, item: Item) -> View:
-    """Return `view` with one row per element of the list column `item`, preserving order.
+    """Expand the list column `item` into one row per element, and return the new view.
 
-    An empty or missing list gives one row.
+    The order is preserved. An empty or missing list gives one row.
     """
     exprs, list_position = [one.expr for one in view.items], view.items.index(item)
     element = dtypes.of_arrow(item.expr.dtype.arrow.value_type)

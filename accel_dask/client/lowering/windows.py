@@ -1,7 +1,7 @@
 """Window expressions: shifts, cumulative aggregates, ranks and moving windows.
 
-`Over` builds them for whole columns and within groups. The corresponding pandas methods are in
-`frames.methods` and `groups.moving`.
+The class `Over` builds these expressions, with or without groups. The corresponding pandas methods
+are in `frames.methods` and `groups.moving`.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Extent:
 
 @dataclass(frozen=True, slots=True)
 class Over:
-    """A builder of window functions over a set of rows, optionally partitioned into groups."""
+    """Builds window functions over a set of rows. The rows can be partitioned into groups."""
 
     rows: Node
     partition: tuple[Expr, ...] = ()
@@ -65,7 +65,7 @@ class Over:
         return Window(dtype, self.rows, aggregation, self.partition, tuple(order), frame)
 
     def of(self, expr: Expr, order: Sequence[Key] = (), frame: Frame | None = None) -> Expr:
-        """Return `expr` with each aggregate in it turned into a window function."""
+        """Turn each aggregate in `expr` into a window function, and return the result."""
         if isinstance(expr, Aggregation):
             return Window(expr.dtype, self.rows, expr, self.partition, tuple(order), frame)
         if isinstance(expr, Call):
@@ -74,7 +74,7 @@ class Over:
         return expr
 
     def grouped(self, expr: Expr) -> Expr:
-        """Make `expr` missing in the rows that belong to no group, as pandas does.
+        """Replace `expr` with NULL in the rows that belong to no group, as pandas does.
 
         A row belongs to no group if one of its group keys is missing. If the grouping keeps such
         rows as a group of their own, `expr` is returned unchanged.
@@ -206,7 +206,7 @@ class Over:
 
 
 def _plain(found: Expr, expr: Expr) -> Expr:
-    """Mark the window function `found` as possibly NaN if its input `expr` may be NaN."""
+    """Mark the window function `found` as possibly NaN if its input `expr` can be NaN."""
     if not expr.may_nan:
         return found
     return call("nan_guarded", found.dtype, found)
@@ -223,6 +223,6 @@ def reversed_keys(keys: Sequence[Key]) -> tuple[Key, ...]:
 
 
 def share_of_all(rows: Node, expr: Expr, partition: tuple[Expr, ...] = ()) -> Expr:
-    """Return `expr` divided by its sum over all `rows`, or over its `partition`."""
+    """Divide `expr` by its total. The total covers all `rows`, or one `partition` if given."""
     total = Over(rows, partition).of(aggregate("sum", expr, rows))
     return operations.arithmetic("div", expr, total)

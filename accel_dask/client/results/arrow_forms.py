@@ -1,4 +1,4 @@
-"""Conversion of results to Arrow tables with proper categorical, duration and time zone types."""
+"""Converts results to Arrow tables, and restores their categories, durations and time zones."""
 
 from __future__ import annotations
 

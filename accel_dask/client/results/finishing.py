@@ -72,7 +72,7 @@ def row_as_series(
 ) -> Callable[[Any], Any]:
     """Return a function that turns a one-row pandas frame into a series indexed by `labels`.
 
-    If `is_typed` is true and any column has a nullable dtype, the series also has a nullable dtype.
+    With `is_typed`, the series gets a nullable dtype if any column has one.
     """
 
     def apply(frame: Any) -> Any:

@@ -20,9 +20,9 @@ from accel_dask.client.user_lines import warn
 from accel_dask.errors import UnsupportedOperation
 
 EXACT: Final = 2**53
-"""The limit up to which a float can represent every integer exactly."""
+"""A float can represent every integer up to this limit exactly."""
 DIGITS: Final = 15
-"""The highest precision at which decimals survive a round trip through a float."""
+"""A decimal with at most this many digits can be converted to a float and back without loss."""
 _POWERS: Final = 22
 """The highest power of ten that a float represents exactly."""
 _DTYPES: Final = {
@@ -160,7 +160,7 @@ def _with_labels(frame: Any, view: View) -> Any:
 
 
 def _with_missing_keys(index: Any, keys: Any, items: Sequence[Item]) -> Any:
-    """Return a MultiIndex that represents missing group keys in the same way as pandas' `groupby`.
+    """Return a MultiIndex that stores missing group keys as pandas' `groupby` does.
 
     A missing key becomes the last value of its level, instead of having the code -1. `unstack`
     depends on this representation.
@@ -188,7 +188,7 @@ def labels_index(labels: Sequence[Hashable]) -> Any:
 
 
 def dtype_of(kind: pa.DataType, dtype: DType, backend: str) -> Any:
-    """Return the pandas dtype that an empty column gets if its Arrow type is `kind`."""
+    """Return the pandas dtype for an empty column of the Arrow type `kind`."""
     return _column(pa.chunked_array([], kind), dtype, backend).dtype
 
 
@@ -220,7 +220,7 @@ def _column(column: pa.ChunkedArray, dtype: DType, backend: str) -> Any:
 
 
 def _typed(column: pa.ChunkedArray, dtype: DType) -> pa.ChunkedArray:
-    """Cast the Arrow `column` so that converting it to pandas gives the right dtype for `dtype`."""
+    """Cast the Arrow `column` so that pandas converts it to the equivalent of `dtype`."""
     kind = column.type
     if dtype.kind is Kind.DATE:
         return column.cast(pa.timestamp("us"))
@@ -268,7 +268,7 @@ def _without_nan(column: pa.ChunkedArray) -> pa.ChunkedArray:
 
 
 def _as_int64(column: pa.ChunkedArray) -> pa.ChunkedArray:
-    """Convert decimals of scale 0 to int64, unless a value does not fit."""
+    """Convert decimals of scale 0 to int64. If a value does not fit, leave the column unchanged."""
     bounds = pc.min_max(column).as_py()
     largest = max(abs(bounds["min"] or 0), abs(bounds["max"] or 0))
     return column.cast(pa.int64()) if largest < 2**63 else column

@@ -25,7 +25,7 @@ class Pivot:
     fill_value: Any = None
     dropna: bool = True
     margins: str | None = None
-    """The label of the totals row and column, or None for no totals."""
+    """The label for the row and column of totals, or None for no totals."""
 
 
 def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
@@ -58,8 +58,8 @@ def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
         def relabelled(index: Any) -> Any:
             """Replace the column positions in `index` with the original labels.
 
-            Positions occur as the names of levels. They also occur as the entries of the unnamed
-            level, which lists the value columns.
+            The positions are in two places: the level names, and the entries of the unnamed level.
+            That level lists the value columns.
             """
             if index.names[0] is None and isinstance(index, pd.MultiIndex):
                 index = index.set_levels([names[level] for level in index.levels[0]], level=0)
@@ -80,11 +80,10 @@ def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
 
 
 def _groups(frame: Any, kind: int, dtypes: Sequence[DType]) -> Any:
-    """Select the rows of one kind from the fetched result of a pivot table.
+    """Select the fetched rows of one `kind` for a pivot table.
 
-    A row is a cell, a row total, a column total or the grand total. Totals have NULL keys, so
-    pandas may have converted integer key columns to floats. This function restores the dtypes of
-    the key columns.
+    The kinds are cells, row totals, column totals and the grand total. This function also restores
+    the dtypes of the key columns, because the NULL keys of totals turn integers into floats.
     """
     result = frame[frame.iloc[:, -1] == kind].iloc[:, :-1]
     for place, dtype in enumerate(dtypes):
@@ -128,10 +127,10 @@ def _with_margins(table: Any, margins: Sequence[Any], places: list[int], pivot: 
 
 
 def _check_is_free(margins: Any, table: Any) -> None:
-    """Check that the label of the totals is not in use.
+    """Check that no row or column has the label that is meant for the totals.
 
     Raises:
-        ValueError: If a row or column already has that label.
+        ValueError: If the label is taken.
     """
     for index in (table.index, table.columns):
         if any(margins in index.get_level_values(level) for level in range(index.nlevels)):

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsedDataset:
-    """A record of which epoch and shards a query read from one dataset."""
+    """The epoch and the shards that a query read from one dataset."""
 
     dataset: str
     epoch: int
@@ -17,9 +17,9 @@ class UsedDataset:
     shards: int = 0
     total_shards: int = 0
     same_rows_as: int | None = None
-    """The originally published epoch, if `epoch` was created from it by merging shards.
+    """The published epoch that has the same rows as `epoch`.
 
-    Both epochs contain the same rows.
+    This field is set only if `epoch` was created by merging shards.
     """
 
 
@@ -34,7 +34,10 @@ class Provenance:
     reason: str = ""
     """Why the query ran on the fallback engine."""
     fallback: str = ""
-    """The cause of the fallback (`miss`, `breach`, `error` or `policy`), or empty if none."""
+    """Why the query used a fallback engine: `miss`, `breach`, `error` or `policy`.
+
+    The value is empty if no fallback engine was used.
+    """
     engine: str = ""
     is_pinned: bool | None = None
     """Whether the fallback engine read the same snapshot that accel-dask serves.
@@ -53,7 +56,7 @@ class Provenance:
     not_reused: str = ""
     """Why the result did not come from the gateway's result cache or a rollup."""
     saved_cpu_ms: float = 0.0
-    """For a cache hit, the CPU time that computing the result originally took."""
+    """For a cache hit, the CPU time of the query that originally computed the result."""
 
     @property
     def epochs(self) -> tuple[tuple[str, int], ...]:
@@ -99,11 +102,11 @@ _ROUTE_DESCRIPTIONS: Final = {
 
 
 def published_epoch(dataset_info: Mapping[str, Any]) -> int:
-    """Return the number of the dataset's published epoch, ignoring later merges of shards.
+    """Return the number of the epoch that the dataset's last publish created.
 
-    `dataset_info` is the gateway's description of the dataset. A merge creates a new epoch without
-    changing any rows. Queries can request the published epoch to keep reading the same data, even
-    after a merge.
+    `dataset_info` is the gateway's description of the dataset. Merging shards later creates a new
+    epoch with the same rows. A query that requests the published epoch still works after such a
+    merge.
     """
     return int(dataset_info.get("same_rows_as") or dataset_info["epoch"])
 

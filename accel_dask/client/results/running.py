@@ -1,4 +1,4 @@
-"""Interactive execution of a query, with cancellation by Ctrl-C and a progress line."""
+"""Runs a query interactively: shows a progress line, and cancels the query on Ctrl-C."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class InterruptibleQuery:
             raise
 
     def receipt(self) -> dict[str, Any]:
-        """Return the receipt. The result must have been read completely."""
+        """Return the query's receipt. Call this method only after reading the whole result."""
         assert self._stream is not None
         return self._stream.receipt()
 
@@ -102,7 +102,7 @@ class InterruptibleQuery:
     def _end(self) -> None:
         """Cancel the query.
 
-        The result stream may not exist yet. This method therefore also asks the server to cancel
+        The result stream might not exist yet. This method therefore also asks the server to cancel
         the query by name.
         """
         with self._lock:

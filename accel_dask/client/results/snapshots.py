@@ -1,4 +1,4 @@
-"""The open `Session.snapshot()` blocks of a session, and the cache of their query results."""
+"""Tracks a session's open `Session.snapshot()` blocks, and caches their query results."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Snapshots:
         self._open: list[tuple[int, Pins]] = []
         """A (thread ID, pinned epochs) pair for each open snapshot.
 
-        The ID is that of the thread that opened the snapshot, or 0 if the snapshot was unpickled.
+        The ID identifies the thread that opened the snapshot. An unpickled snapshot has the ID 0.
         """
 
     def current(self) -> Pins | None:
@@ -75,8 +75,9 @@ _Key = tuple[str, tuple[tuple[str, int], ...]]
 class ResultCache:
     """A thread-safe LRU cache for the results of queries inside `Session.snapshot()`.
 
-    The key consists of the SQL and the pinned epochs. It covers every dataset, because the client
-    does not always know which datasets a query reads. A pickled copy of the cache is empty.
+    The key consists of the SQL and the pinned epochs of all datasets. All datasets are included
+    because the client does not always know which datasets a query reads. A pickled copy of the
+    cache is empty.
     """
 
     def __init__(self) -> None:
