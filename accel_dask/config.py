@@ -33,7 +33,7 @@ class ServeSettings:
     """The `accel-dask serve` command."""
 
     roles: tuple[Role, ...] = ()
-    """Roles that the command runs if it names none: `master`, `worker` and `gateway`."""
+    """Roles to run if the command line names none: any of `master`, `worker` and `gateway`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,26 +83,28 @@ class MasterSettings:
     http_port: int = 8787
     """HTTP port for the status pages, metrics, health checks and the publish webhook."""
     etcd_peers: tuple[str, ...] = ()
-    """The `host:port` address at which each etcd member accepts connections from the other members.
-    If set, `accel-dask serve` runs this machine's member, with the certificate from `[store]`.
+    """The peer addresses of all etcd members, as `host:port`. Members connect to each other at
+    these addresses. If set, `accel-dask serve` runs this machine's member, with the certificate
+    from `[store]`.
     """
     etcd_port: int = 2379
     """Port on which this master's etcd member accepts clients."""
     etcd_join: bool = False
-    """Whether this master's etcd member joins a running etcd instead of founding one. Set this
-    to replace a member whose data was lost. It has no effect on a member that has data.
+    """Whether this master's etcd member joins a running etcd cluster instead of creating a new one.
+    Set this to replace a member whose data was lost. The setting is ignored if the member already
+    has data.
     """
     data_dir: str = "/var/lib/accel-dask"
-    """Directory on a persistent disk in which this master's etcd member stores its data."""
+    """Directory for the data of this master's etcd member. It must be on a persistent disk."""
     lease_seconds: float = 5.0
-    """How long it takes another master to take over after the leader exits, is frozen or loses
-    its connection to the metastore. If the leader's process keeps running but makes no progress,
-    the takeover takes 10 seconds longer.
+    """Time until another master takes over from a failed leader. A leader has failed if it exits,
+    freezes or loses its connection to the metastore. If the leader's process keeps running but
+    makes no progress, the takeover needs 10 more seconds.
     """
     tick_seconds: float = 1.0
     """Maximum interval between runs of the control loop. The loop also runs after every change."""
     load_attempts: int = 3
-    """Number of attempts to load a shard on a host before the epoch fails."""
+    """Number of times that a host tries to load a shard. If all attempts fail, the epoch fails."""
     idle_host_seconds: float = 600.0
     """Time limit for a host to start loading an epoch's shards. The limit applies only if the host
     has free threads. If the host starts no load within this time, the epoch fails.
@@ -113,9 +115,9 @@ class MasterSettings:
     validate_seconds: float = 60.0
     """An epoch fails if its executors do not start within this time."""
     reach_seconds: float = 10.0
-    """An epoch fails if more than half of the gateways cannot reach its executors for this long.
-    A move of replicas fails likewise. With 0, the master does not check whether gateways can reach
-    new executors.
+    """Time limit for gateways to reach a new epoch's executors. The epoch fails if more than half
+    of the gateways cannot reach them in this time. The same limit applies when replicas move to
+    another host. With 0, the master does not check whether gateways can reach new executors.
     """
     retire_grace_seconds: float = 0.0
     """Minimum time that a replaced epoch stays loaded after all gateways have switched to the new
@@ -129,26 +131,26 @@ class MasterSettings:
     keep_failed: int = 5
     """Number of FAILED epochs to retain for each dataset. They are useful for troubleshooting."""
     residency_seconds: float = 30.0
-    """Interval at which the master decides again which shards to keep in memory. This applies only
-    to datasets with `cold=allow`. The master collects access statistics from the gateways, and then
-    loads or evicts shards. With 0, shards stay as they were published.
+    """How often the master chooses which shards to keep in memory. This applies only to datasets
+    with `cold=allow`. The master collects access statistics from the gateways, and then loads or
+    evicts shards. With 0, shards stay as they were published.
     """
     turnover_per_hour: float = 1.0
     """Limits how fast shards in memory are replaced by more useful shards. The value is the
-    fraction of a tenant's shard memory that may be replaced per hour.
+    fraction of a tenant's shard memory that can be replaced per hour.
     """
     rebalance_seconds: float = 60.0
-    """Pause between two moves of replicas that even out the hosts or separate replicas by zone. A
-    new host receives replicas after it has been running for this long. With 0, replicas move only
-    to drain a host.
+    """Pause between two rebalancing moves. The master moves replicas to balance the hosts' load and
+    to spread each shard across zones. A new host must run for this long before it receives
+    replicas. With 0, replicas move only to drain a host.
     """
     scale_in_seconds: float = 600.0
-    """Time limit for moving the replicas off a worker that Dask retires. If it is exceeded, the
-    worker is not retired.
+    """Time limit for moving a worker's replicas to other hosts when Dask retires the worker. If the
+    limit is exceeded, the worker is not retired.
     """
     target_utilization: float = 0.7
-    """Fraction of the hosts' memory and cores that autoscalers aim to use. It determines Dask's
-    adaptive target and the metric `accel_hosts_desired`.
+    """The target utilization of the hosts' memory and cores, as a fraction. Autoscalers aim for
+    this value. It determines Dask's adaptive target and the metric `accel_hosts_desired`.
     """
     automatic_rollups: bool = True
     """Whether the master creates and drops rollups according to the queries that tenants run.
@@ -183,11 +185,11 @@ class HostSettings:
     `accel-dask serve` uses the machine's host name.
     """
     dask_ports: str = "8790-8799"
-    """Range from which `accel-dask serve` takes the two ports of the Dask worker and its nanny. If
-    empty, any free ports are used.
+    """Range of ports for the Dask worker and its nanny process under `accel-dask serve`. Each needs
+    one port. If empty, any free ports are used.
     """
     concurrent_loads: int = 2
-    """Number of shards that the host loads at the same time under `accel-dask serve`."""
+    """Number of shards that the host loads concurrently. Applies only to `accel-dask serve`."""
     shard_dir: str = ""
     """Directory for shard files. If empty, a directory under /dev/shm is used. If that is not
     possible, the host uses a directory on disk and issues a warning.
@@ -217,23 +219,23 @@ class HostSettings:
     stops without moving them.
     """
     executor_grace_seconds: float = 300.0
-    """How long an executor keeps serving queries after its lease was last renewed."""
+    """How long an executor keeps serving queries if its lease is not renewed."""
     loader_memory_bytes: int = 1024 * 1024 * 1024
     """DuckDB memory limit for each loader."""
     load_stall_seconds: float = 300.0
-    """A load is aborted if it uses no CPU and writes nothing for this long, for example because its
-    source hangs.
+    """A load is aborted if it makes no progress for this long, for example because the source
+    hangs. Progress means using CPU time or writing data.
     """
     drain_seconds: float = 30.0
     """Maximum time that a replaced executor gets to finish its running queries."""
     enforcement: str = "auto"
     """How CPU and memory budgets are enforced: `cgroup`, `nice`, `none` or `auto`. `auto` uses
-    control groups if they are available, and otherwise nice values with memory monitoring.
+    control groups if they are available. Otherwise, it sets nice values and monitors memory use.
     """
     cpu_policy: str = "adaptive"
     """How tenants share the CPU. With `fixed`, the CPU is divided according to the tenants'
-    weights. With `adaptive`, a tenant that exceeds its share also has its weight lowered
-    temporarily. With `none`, no sharing rules apply.
+    weights. `adaptive` does the same, but temporarily lowers the weight of a tenant that exceeds
+    its share. With `none`, no sharing rules apply.
     """
     cgroup: str = ""
     """Path of an empty cgroup v2 directory that is delegated to the host. If not set, the host uses
@@ -255,12 +257,13 @@ class GatewaySettings:
     host: str = "127.0.0.1"
     """Address that the gateway listens on."""
     advertised_host: str = ""
-    """Name or IP address under which the gateway registers itself, if it differs from `host`. If
-    `host` is 0.0.0.0, `accel-dask serve` defaults to the address from which it reaches etcd.
+    """Name or IP address that the gateway registers, if it differs from `host`. Under
+    `accel-dask serve` with `host` set to 0.0.0.0, the default is the address from which this
+    machine reaches etcd.
     """
     public_url: str = ""
-    """Flight SQL URL that `accel-dask query` connects to, such as that of a load balancer. If
-    empty, the command picks one of the registered gateways.
+    """Flight SQL URL for `accel-dask query`, such as a load balancer's URL. If empty, the command
+    picks one of the registered gateways.
     """
     processes: int = 1
     """Number of gateway processes that `accel-dask serve` runs on the same ports. One process uses
@@ -297,45 +300,46 @@ class GatewaySettings:
     result_cache: bool = True
     """Whether the gateway caches query results. The `result_cache_bytes` quota sets the size."""
     warm_seconds: float = 2.0
-    """Maximum time for which a gateway delays its switch to a new epoch. The gateway uses this time
-    to recompute popular cached results on the new epoch. The value can be at most 2. With 0, the
+    """How long a gateway can delay its switch to a new epoch. The gateway uses this time to
+    recompute popular cached results on the new epoch. The value can be at most 2. With 0, the
     gateway switches immediately.
     """
     verify_cpu_percent: float = 1.0
-    """Average CPU use that a gateway may spend on verifying results, as a percentage of one core.
-    The gateway takes a sample of cached results and rollup results, and recomputes them from the
-    rows. The executors' CPU time counts toward the limit. With 0, nothing is verified.
+    """Limit on a gateway's average CPU use for verifying results, as a percentage of one core. The
+    gateway takes a sample of cached results and rollup results, and recomputes them from the rows.
+    The executors' CPU time counts toward the limit. With 0, nothing is verified.
     """
     compile_cpu_percent: float = 5.0
-    """Maximum percentage of a gateway's time that one tenant may spend on parsing. Only large,
+    """Maximum percentage of a gateway's time spent on parsing one tenant's statements. Only large,
     uncached statements count. Above this limit, the tenant's large statements wait. The limit
     applies only while other tenants are active.
     """
     retry_seconds: float = 5.0
     """How long a gateway retries a query while the executors that it needs are unavailable."""
     token_seconds: float = 0.0
-    """Lifetime of a Flight SQL session token. The token is renewed while the session is in use.
-    Drivers log in only once per connection, so a connection must be reopened if it is idle for
-    longer than this lifetime. With 0, a session lasts as long as the user's token.
+    """Lifetime of a Flight SQL session token. The token is renewed while the session is in use. If
+    a connection is idle for longer, its token expires. The connection must then be reopened,
+    because drivers do not log in again. With 0, a session lasts as long as the user's token.
     """
     shutdown_delay_seconds: float = 0.0
-    """How long a gateway keeps accepting connections after SIGTERM, while it reports that it is not
-    ready. Set this to the time that the load balancer needs to notice a failed readiness check.
+    """How long a gateway keeps accepting connections after SIGTERM. During this time, it reports
+    that it is not ready. Set this to the time that the load balancer needs to notice a failed
+    readiness check.
     """
     drain_seconds: float = 10.0
     """Maximum time that running queries get to finish at shutdown, after `shutdown_delay_seconds`.
     """
     frozen_serving_seconds: float = 3600.0
-    """Maximum time for which the gateway keeps using its last routing table while the metastore is
-    unreachable. The gateway stops earlier if hosts report that the table is out of date.
+    """How long the gateway keeps using its last routing table if the metastore is unreachable. The
+    gateway stops earlier if hosts report that the table is out of date.
     """
     tls_cert_file: str = ""
     """TLS certificate that the gateway presents to clients. If set, all protocols require TLS."""
     tls_key_file: str = ""
     """Private key for `tls_cert_file`."""
     tls_ca_file: str = ""
-    """CA certificate with which commands such as `accel-dask query` verify a gateway. If empty, the
-    system's trust store is used.
+    """CA certificate for verifying a gateway. It is used by commands such as `accel-dask query`. If
+    empty, the system's trust store is used.
     """
 
     def __post_init__(self) -> None:
@@ -390,7 +394,7 @@ class LogSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TracingSettings:
-    """OpenTelemetry traces of queries, which gateways export. Requires the `otel` extra."""
+    """OpenTelemetry tracing of queries. Gateways export the traces. Requires the `otel` extra."""
 
     endpoint: str = ""
     """URL of an OTLP/HTTP collector, such as `http://collector:4318`. If not set, tracing is
@@ -401,9 +405,9 @@ class TracingSettings:
     client's sampling decision applies instead.
     """
     tenant_traces_per_second: int = 100
-    """Maximum number of one tenant's queries that a gateway traces per second."""
+    """Maximum number of queries that a gateway traces per second for one tenant."""
     service_name: str = "accel-dask"
-    """Prefix of the service names, to which `-gateway` or `-executor` is appended."""
+    """Prefix of the service names. The full names end in `-gateway` or `-executor`."""
 
     def __post_init__(self) -> None:
         if self.endpoint and not self.endpoint.startswith(("http://", "https://")):
@@ -424,18 +428,21 @@ class QueryLogSettings:
     shared file system. If not set, nothing is logged. A local cluster sets this automatically.
     """
     redact_literals: bool = False
-    """Whether to log statements without their literals and comments, and to omit error messages."""
+    """If true, statements are logged without their literals and comments, and error messages are
+    not logged.
+    """
     audit_key_file: str = ""
-    """File that contains the key for the audit log's hash chains, with at least 32 characters. If
-    not set, anyone who can write the log's files can recompute the chains.
+    """File that contains the key for the audit log's hash chains. The key must have at least 32
+    characters. If not set, anyone who can write the log's files can recompute the chains.
     """
     flush_seconds: float = 5.0
-    """Interval at which a gateway writes its rows. A gateway that is killed loses the rows that it
-    has not written.
+    """How often a gateway writes its buffered log rows. If the gateway is killed, the buffered rows
+    are lost.
     """
     buffer_bytes_per_tenant: int = 16 * 1024 * 1024
-    """Maximum estimated size of one tenant's unwritten rows in a gateway, for each of the two logs.
-    Further rows are discarded and counted.
+    """Maximum estimated size of the rows that a gateway buffers for one tenant before writing them.
+    The limit applies separately to the query log and the audit log. Further rows are discarded and
+    counted.
     """
     retention_days: int = 30
     """Number of days for which the rows of `system.queries` are retained."""
@@ -445,7 +452,7 @@ class QueryLogSettings:
     """Number of days for which the rows of `system.usage` are retained."""
     max_bytes_per_tenant: int = 1024 * 1024 * 1024
     """Maximum size of one tenant's files for `system.queries`. Once an hour, the oldest files are
-    deleted until the others fit.
+    deleted to meet this limit.
     """
 
     def __post_init__(self) -> None:
@@ -475,20 +482,22 @@ class Settings:
     tracing: TracingSettings = field(default_factory=TracingSettings)
     query_log: QueryLogSettings = field(default_factory=QueryLogSettings)
     dask: TlsFiles = field(default_factory=TlsFiles)
-    """Certificates for Dask's connections. They are used by the processes that `accel-dask serve`
-    starts, and by commands. If not set, Dask's own configuration applies.
+    """Certificates for Dask's connections. They are used by `accel-dask serve` and the other
+    commands. If not set, Dask's own configuration applies.
     """
     executor_tls: TlsFiles = field(default_factory=TlsFiles)
-    """Certificates for mutual TLS on connections to executors, from gateways and from other
-    executors. The certificate must be valid for the name `accel-dask-executor`, and must come from
-    a CA that Dask and etcd do not trust. If not set, the connections are not encrypted.
+    """Mutual TLS certificates for the connections that gateways and executors open to executors.
+    The certificate must be valid for the name `accel-dask-executor`. Its CA must not be trusted by
+    Dask or etcd. If not set, the connections are not encrypted.
     """
 
 
 def load_settings(
     file: str | Path | None = None, environ: Mapping[str, str] | None = None
 ) -> Settings:
-    """Load settings from `file`, or from the file named by `ACCEL_CONFIG`, and apply `environ`.
+    """Load the settings file, then apply the overrides in `environ`.
+
+    `file` defaults to the value of `ACCEL_CONFIG`.
 
     Raises:
         ConfigError: If the file cannot be read, or a setting is unknown or has the wrong type.
@@ -527,9 +536,9 @@ def _check_ports(settings: Settings) -> None:
 
 
 def port_range(text: str, name: str) -> range:
-    """Parse the setting `name`, which is one port or a range such as `31400-31655`.
+    """Parse `text` as one port or a range of ports, such as `31400-31655`.
 
-    The result is empty if `text` is empty.
+    The result is empty if `text` is empty. `name` identifies the setting in error messages.
 
     Raises:
         ConfigError: If `text` is not a valid range of ports.
@@ -571,12 +580,12 @@ def read_file_text(file: str, description: str) -> str:
 
 
 def settings_to_toml(settings: Settings) -> str:
-    """Return `settings` as TOML that `load_settings` can read. It may contain a password."""
+    """Return `settings` as TOML for `load_settings`. The result can contain a password."""
     return sections_to_toml(msgspec.to_builtins(settings))
 
 
 def sections_to_toml(sections: Mapping[str, Mapping[str, Any]]) -> str:
-    """Return the values of some settings, grouped by section, as TOML."""
+    """Format `sections` as TOML. It maps each section name to that section's settings."""
     lines = []
     for section, values in sections.items():
         lines.append(f"[{section}]")
@@ -588,7 +597,7 @@ def sections_to_toml(sections: Mapping[str, Mapping[str, Any]]) -> str:
 
 
 def _resolve_paths(values: Mapping[str, dict[str, Any]], directory: Path) -> None:
-    """Make the relative paths in `values` relative to `directory`."""
+    """Prefix each relative path in `values` with `directory`."""
     for section in values.values():
         for name, value in section.items():
             is_path = name.endswith(("_file", "_dir")) and isinstance(value, str)

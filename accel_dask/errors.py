@@ -57,7 +57,7 @@ class AccelError(Exception):
     retryable: ClassVar[bool] = False
     falls_back: ClassVar[bool] = False
     quotes_query: ClassVar[bool] = False
-    """Whether the message may quote the query, and so contain values supplied by users."""
+    """Whether the message might quote the query. A query can contain values supplied by users."""
     advice: ClassVar[str] = "Follow the instructions in the error message."
     """The remedy for errors of this class, as shown in the error reference."""
     code: ClassVar[str] = "ACCEL_ERROR"
@@ -119,7 +119,7 @@ class AccessRefused(ConfigError):
 
 
 class VersionMismatch(ConfigError):
-    """Two processes of one cluster run versions of accel-dask that do not work together."""
+    """Two processes in the cluster run incompatible versions of accel-dask."""
 
     advice = (
         "Run `accel-dask status` to see each process's version. Upgrade the whole cluster one "
@@ -134,7 +134,7 @@ class InvalidFiles(ConfigError):
 
 
 class ConcurrentChange(ConfigError):
-    """Another command changed a tenant after the differences from its files were computed."""
+    """`accel-dask apply` stopped because another command had changed the same tenant."""
 
     advice = "Review the differences with `accel-dask diff`, and apply the files again."
 
@@ -212,7 +212,7 @@ class WaitTimedOut(StoreError):
 
 
 class IllegalTransition(AccelError):
-    """A record was moved to a state that cannot follow its current state."""
+    """An attempt was made to move a record to a state that cannot follow its current state."""
 
     advice = "This is a bug. Report it and include the log."
 
@@ -249,7 +249,7 @@ class SnapshotGone(LoadError):
 
 
 class NotAcceleratable(LoadError):
-    """The snapshot was rejected because it uses a feature that accel-dask cannot read correctly."""
+    """The snapshot uses a feature that accel-dask cannot read correctly, so it was rejected."""
 
     advice = "Rewrite the table as described in the message, or exclude the column with `columns`."
 
@@ -261,7 +261,7 @@ class SchemaUnsupported(LoadError):
 
 
 class SchemaIncompatible(LoadError):
-    """A snapshot's columns would make a view, a row policy, a mask or a grant invalid."""
+    """The snapshot's columns would invalidate a view, row policy, mask or grant."""
 
     advice = (
         "Change the views and grants named in the message, or restore the columns at the source. "
@@ -341,7 +341,8 @@ class Unauthenticated(AuthError):
 class PermissionDenied(AuthError):
     """The user's roles do not allow the request.
 
-    A table or column without a grant does not cause this error. It is reported as unknown.
+    Reading a table or column without a grant does not cause this error. The table or column is
+    reported as unknown instead.
     """
 
     advice = "Ask an operator for a role that allows the request."
@@ -401,7 +402,7 @@ class LimitExceeded(QueryError):
 
 
 class TextLimit(LimitExceeded):
-    """The SQL text is too long, is nested too deeply, or contains too long a list."""
+    """The SQL text is too long or too deeply nested, or a list in it is too long."""
 
     advice = "Send a shorter query. For example, join with a dataset instead of using a long list."
     falls_back = False
@@ -432,8 +433,9 @@ class ScanLimit(LimitExceeded):
         "Filter on the dataset's sort column. An operator can raise the limit named in the message."
     )
     reads: tuple[Any, ...] = ()
-    """The shards that the query would have read, as `ShardReads`. This is set only if the query was
-    rejected because too many of these shards are not in memory.
+    """The shards that the query would have read, as `ShardReads`.
+
+    This is set only if the query was rejected for reading too many cold shards.
     """
 
 
@@ -546,8 +548,10 @@ class EngineFailed(FallbackError):
 
 
 class EngineDisagrees(FallbackError):
-    """The fallback engine's result is inconsistent with the query. It has the wrong types, exceeds
-    a LIMIT or is incomplete. Such a result is never returned to the client.
+    """The fallback engine's result is inconsistent with the query.
+
+    The result has the wrong types, exceeds a LIMIT or is incomplete. Such a result is never
+    returned to the client.
     """
 
     advice = "Change the columns of the fallback engine's table to the types named in the message."
@@ -624,7 +628,7 @@ class FallbackForbidden(ClientError):
 
 
 def integer_too_wide(column: str) -> UnsupportedQuery:
-    """Return the error for an integer result, such as a sum, that does not fit in 64 bits."""
+    """Return the error for an integer result that exceeds 64 bits, such as a large sum."""
     return UnsupportedQuery(
         f"Column {column} contains an integer of more than 64 bits. Cast it to DECIMAL(38, 0) "
         "to get all of its digits."

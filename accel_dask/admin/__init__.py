@@ -1,4 +1,4 @@
-"""Administrative operations on tenants, users, roles, views, datasets, publishes and hosts.
+"""Administrative operations, such as creating a tenant, publishing a dataset or draining a host.
 
 Each operation only writes records to the metastore, and the master then acts on those records. The
 command line and `LocalAccelCluster` are built on this package.

@@ -1,8 +1,8 @@
 """Manage roles, their grants, and views.
 
 Every operation computes its changes, validates the state that would result (`access_errors`), and
-writes the changes in one transaction. The transaction fails and is repeated if another command has
-changed the tenant's tables, roles or users in the meantime.
+writes the changes in one transaction. The operation starts over if another command has changed the
+tenant's tables, roles or users in the meantime.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.tenant import User, tenant_path
 
 AccessError = tuple[Role | SqlView | User | IdentityProvider, FieldError]
-"""A record that would be invalid after a change, with the field and the error."""
+"""A record that a change would make invalid, paired with the invalid field and its error."""
 
 
 def create_role(store: StateStore, tenant: str, name: str, grants: Iterable[Grant] = ()) -> None:
@@ -70,7 +70,7 @@ def drop_role(store: StateStore, tenant: str, name: str) -> None:
     """Delete a role with its grants.
 
     Raises:
-        ConfigError: If the role does not exist, or a user or an identity provider has it.
+        ConfigError: If the role does not exist, or a user or identity provider still uses it.
     """
 
     def decide(view: ClusterView) -> Sequence[Change]:
@@ -80,7 +80,9 @@ def drop_role(store: StateStore, tenant: str, name: str) -> None:
 
 
 def grant(store: StateStore, tenant: str, role: str, granted: Grant) -> Grant | None:
-    """Give a role a grant, and return the role's previous grant on that table, which it replaces.
+    """Add a grant to a role, replacing any previous grant on the same table.
+
+    Return the previous grant, or None if there was none.
 
     Raises:
         ConfigError: If the role or the table does not exist, or the grant is invalid.
@@ -124,8 +126,8 @@ def create_view(
     """Create or replace a view, and return whether it is new. A replaced view keeps its grants.
 
     Raises:
-        ConfigError: If the view is invalid, would make another view or a grant invalid, or exists
-            and `may_replace` is False.
+        ConfigError: If the view is invalid or would break another view or a grant. Also raised if
+            the view exists and `may_replace` is False.
     """
     record = SqlView(tenant=TenantId(tenant), name=name, sql=trimmed_sql(sql))
     is_new: list[bool] = []
@@ -155,7 +157,7 @@ def drop_view(store: StateStore, tenant: str, name: str) -> None:
 
 
 def table_deletion(view: ClusterView, table: Dataset | SqlView) -> Sequence[Change]:
-    """Return the changes that delete a dataset or view, and all grants on it."""
+    """Return the changes that delete `table` and all grants on it."""
     roles = roles_with_grant(view, table.tenant, table.name)
     return [Delete(table.path), *(Put(_without(role, table.name)) for role in roles)]
 
@@ -191,7 +193,7 @@ def find_view(view: ClusterView, tenant: str, name: str) -> SqlView:
 
 
 def sorted_grants(grants: Iterable[Grant]) -> tuple[Grant, ...]:
-    """Return `grants` and their masks in the order in which they are stored."""
+    """Sort `grants` and their masks into the order that the metastore uses."""
     ordered = (
         replace(one, masks=tuple(sorted(one.masks, key=lambda mask: mask.column))) for one in grants
     )
@@ -199,12 +201,12 @@ def sorted_grants(grants: Iterable[Grant]) -> tuple[Grant, ...]:
 
 
 def trimmed_sql(sql: str) -> str:
-    """Return a view's statement without surrounding white space and a final semicolon."""
+    """Strip the surrounding white space and any final semicolon from a view's statement."""
     return sql.lstrip().rstrip("; \t\r\n")
 
 
 def _find_table(view: ClusterView, tenant: str, name: str) -> str:
-    """Return the name of a dataset or view as it was declared."""
+    """Look up a dataset or view case-insensitively, and return its declared name."""
     tables = _table_names(view, tenant)
     found = next((table for table in tables if folded(table) == folded(name)), None)
     if found is None:
@@ -232,7 +234,7 @@ def change_access(
     because: str,
     decide: Callable[[ClusterView], Sequence[Change]],
 ) -> None:
-    """Validate and write the changes that `decide` computes, and repeat after a concurrent change.
+    """Validate and write the changes that `decide` computes. Retry after a conflict.
 
     `because` describes the change in the imperative, such as `drop role acme.eu`.
 
@@ -263,11 +265,13 @@ def change_access(
 
 
 def deletion_markers(view: ClusterView, changes: Sequence[Change]) -> list[Put]:
-    """Return a rewrite of each tenant from which `changes` delete a dataset, view or role.
+    """Return writes that let concurrent commands detect the deletions in `changes`.
 
-    etcd can compare a range of keys for writes, but not for deletions. A command that adds a
-    reference to a table or role therefore requires that the tenant's record is unchanged, and
-    a deletion rewrites that record. The caller must require the same.
+    etcd can detect a write within a range of keys, but not a deletion. So when a tenant loses a
+    dataset, view or role, the tenant's record is rewritten unchanged as a marker.
+
+    A command that adds a reference to a table or role must require an unmodified tenant record. The
+    caller's commit must require the same.
     """
     kinds = {Dataset.KIND, SqlView.KIND, Role.KIND}
     deleted = (change.path for change in changes if isinstance(change, Delete))
@@ -279,7 +283,7 @@ def deletion_markers(view: ClusterView, changes: Sequence[Change]) -> list[Put]:
 def access_errors(
     before: ClusterView, after: ClusterView, tenant: TenantId
 ) -> Iterator[AccessError]:
-    """Yield the errors that a change adds to the tenant's roles and views, and to their users."""
+    """Yield the errors that a change would add to the tenant's roles, views and users."""
     old, new = definitions_of(before, tenant), definitions_of(after, tenant)
     malformed = list(_malformed(before, after, tenant))
     yield from malformed
@@ -315,7 +319,7 @@ def access_errors(
 
 
 def _malformed(before: ClusterView, after: ClusterView, tenant: TenantId) -> Iterator[AccessError]:
-    """Yield the errors in new and changed definitions that are found without parsing SQL."""
+    """Yield the errors in new and changed roles and views. Their SQL is not parsed."""
     for view in after.records(SqlView, tenant):
         if before.get(view.path) is None:
             for error in failures([((), partial(_check_view_name, after, view))]):
@@ -339,7 +343,7 @@ def _check_view_name(view: ClusterView, record: SqlView) -> None:
 
 
 def check_table_name(view: ClusterView, table: Dataset | SqlView) -> None:
-    """Raise `ConfigError` if another dataset or view of the tenant has the name of `table`."""
+    """Raise `ConfigError` if the tenant already uses `table`'s name for another dataset or view."""
     for kind in (Dataset, SqlView):
         for name in view.names(kind, table.tenant):
             if folded(name) == folded(table.name) and (kind.KIND, name) != (table.KIND, table.name):
@@ -356,9 +360,13 @@ def _check_grant(role: Role, checked: Grant) -> None:
         raise ConfigError(f"{subject} is declared twice. A role has one grant for each table.")
     # An empty value is probably an unset variable, and must not be taken to mean everything.
     if checked.where is not None and not checked.where.strip():
-        raise ConfigError(f"{subject} has an empty condition. To grant all rows, omit it.")
+        raise ConfigError(
+            f"{subject} has an empty condition. To grant all rows, omit the condition."
+        )
     if checked.columns == ():
-        raise ConfigError(f"{subject} has an empty column list. To grant all columns, omit it.")
+        raise ConfigError(
+            f"{subject} has an empty column list. To grant all columns, omit the list."
+        )
     masks = Counter(folded(mask.column) for mask in checked.masks)
     for mask in checked.masks:
         if masks[folded(mask.column)] > 1 or not mask.expression.strip():

@@ -1,8 +1,8 @@
 """Adds an audit event to each transaction of an administrative operation.
 
-The event is written in the same transaction as the change, so neither exists without the other. Its
-key is outside the prefix of the records, so it is in no process's view and older versions ignore
-it. A gateway moves the event to the audit log.
+The event is written in the same transaction as the change, so neither exists without the other.
+Events have their own key prefix, so they are not part of any `ClusterView`, and older versions
+ignore them. A gateway later moves each event to the audit log.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from accel_dask.model.cluster import Record
 from accel_dask.model.codec import decode, encode
 
 MAX_EVENTS: Final = 1000
-"""The number of events that the metastore retains while no gateway moves them to the log."""
+"""The maximum number of events that the metastore holds until a gateway collects them."""
 _MAX_DELETIONS: Final = 16
 _MAX_EVENT_BYTES: Final = 128 * 1024
-"""A larger event lists the changed records without their fields."""
+"""The size limit of an event. A larger event omits the fields of the changed records."""
 
 
 def audited(store: StateStore, description: str) -> StateStore:
@@ -55,7 +55,8 @@ class _AuditedStore:
         if not changes:
             return
         waiting, lost = self._store.read(AUDIT_EVENTS, keys_only=True).items, 0
-        # Concurrent commands delete the same event, so a later one must delete more than one.
+        # Concurrent commands may all delete the same oldest event, which leaves too many events. A
+        # later command must therefore be able to delete several.
         excess = min(max(len(waiting) + 1 - MAX_EVENTS, 0), _MAX_DELETIONS)
         for oldest in filter(None, (self._store.get(item.key) for item in waiting[:excess])):
             lost += 1

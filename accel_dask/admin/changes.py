@@ -25,9 +25,9 @@ COMMIT_SECONDS: Final = 30.0
 Decided = tuple[Record, tuple[Requirement, ...]]
 """A record to write, and the preconditions of the write."""
 FieldError = tuple[tuple[str, ...], AccelError]
-"""The path of an invalid field within a record, and the error. An empty path means the record."""
+"""The path of an invalid field, and its error. An empty path means the whole record."""
 Check = tuple[tuple[str, ...], Callable[[], object]]
-"""The path of a field within a record, and a function that raises an error if it is invalid."""
+"""A field's path within a record, and a function that raises an error if the field is invalid."""
 
 
 def commit_records(store: StateStore, commit: Commit, *, idempotent: bool = False) -> Revision:
@@ -68,7 +68,7 @@ def retry_on_conflict(store: StateStore, attempt: Callable[[ClusterView], T]) ->
     Retries stop after `COMMIT_SECONDS`, and the last conflict is raised.
 
     Raises:
-        VersionMismatch: If the cluster runs a version that this one must not modify.
+        VersionMismatch: If this version of accel-dask is not allowed to modify the cluster.
     """
     deadline = time.monotonic() + COMMIT_SECONDS
     while True:
@@ -82,7 +82,7 @@ def retry_on_conflict(store: StateStore, attempt: Callable[[ClusterView], T]) ->
 
 
 def failures(checks: Iterable[Check]) -> Iterator[FieldError]:
-    """Run all `checks`, and yield the field and the error of each one that fails."""
+    """Run all `checks`, and yield the field and the error for each failed check."""
     for field, check in checks:
         try:
             check()

@@ -1,7 +1,7 @@
-"""Make a cluster's tenants, users, roles, views and datasets equal to a declared configuration.
+"""Applies a declared configuration of tenants, users, roles, views and datasets to a cluster.
 
-`plan_changes` compares the configuration with a view, `plan_errors` validates the state that would
-result, and `apply_plan` writes the changes. Only `apply_plan` performs I/O.
+`plan_changes` compares the configuration with the cluster. `plan_errors` validates the resulting
+state. `apply_plan` writes the changes. Only `apply_plan` performs I/O.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ from accel_dask.model.tenant import Quota, Tenant, User, tenant_path
 Declared = Tenant | User | Dataset | SqlView | Role | IdentityProvider
 
 DATASET_STATE: Final = ("hold", "automatic_rollups")
-"""The fields of `Dataset` that change during operation. A configuration does not contain them."""
+"""The fields of `Dataset` that change at run time and are not part of a configuration."""
 MAX_BATCH: Final = 240
 """The maximum number of changes in one transaction. Each change needs up to two comparisons."""
 _KINDS: Final[tuple[type[Declared], ...]] = (Tenant, Dataset, SqlView, Role, IdentityProvider, User)
-"""The kinds of records, in an order in which each refers only to earlier ones."""
+"""The kinds of records in dependency order. A record refers only to earlier kinds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,13 +62,11 @@ class DeclaredUser:
     record: User
     """The record to store if the user does not exist yet."""
     token: str = field(default="", repr=False)
-    """The token of `record`, or an empty string if only its hashes are known."""
+    """The user's token, or an empty string if only the token's hashes are known."""
     is_token_managed: bool = False
     """Whether `token` also replaces the token of an existing user."""
     roles: tuple[str, ...] | None = None
-    """The user's roles. With None, an existing user keeps the current roles, so that an omission
-    never gives a restricted user full access.
-    """
+    """The user's roles. If None, an existing user keeps the current roles."""
     claims: Claims | None = None
     """The user's claims. With None, an existing user keeps the current claims."""
 
@@ -84,17 +82,17 @@ class Configuration:
     roles: tuple[Role, ...] = ()
     providers: tuple[IdentityProvider, ...] = ()
     without_quota: frozenset[str] = frozenset()
-    """The tenants whose quota is not declared. Only pruning resets their existing quota."""
+    """The tenants that declare no quota. Their current quota is kept unless `prune` is set."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Policy:
-    """The options that determine which changes a configuration causes."""
+    """Options that control how a configuration is applied."""
 
     prune: bool = False
     """Whether to delete the records that are not declared."""
     tenants: frozenset[str] = frozenset()
-    """If not empty, all other tenants are ignored, in the cluster and in the configuration."""
+    """The tenants to include, or empty for all. Other tenants are neither compared nor changed."""
     now_ms: int = 0
     keep_old_ms: int = 0
     """How long a replaced token remains valid after `now_ms`."""
@@ -105,7 +103,7 @@ class Policy:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """One record before and after a change. None means that the record does not exist."""
+    """A record before and after a change. A side is None if the record does not exist."""
 
     before: Declared | None
     after: Declared | None
@@ -118,7 +116,7 @@ class Difference:
 
     @property
     def changes_token(self) -> bool:
-        """Whether a user is created, deleted or given another token."""
+        """Whether this change creates a user, deletes a user or replaces a user's token."""
         before, after = self.before, self.after
         if isinstance(before, User) and isinstance(after, User):
             return before.token_hash != after.token_hash
@@ -136,13 +134,13 @@ class Plan:
     configuration: Configuration
     policy: Policy
     differences: tuple[Difference, ...]
-    """The changes, in an order in which every user and dataset always has a tenant."""
+    """The changes, ordered so that no user or dataset ever exists without its tenant."""
     undeclared: tuple[Declared, ...]
-    """The records that remain although they are not declared. Pruning would delete them."""
+    """The undeclared records that are kept. Pruning would delete them."""
     undeclared_quotas: tuple[str, ...]
-    """The tenants that keep a quota although it is not declared. Pruning would reset it."""
+    """The tenants that keep an undeclared quota. Pruning would reset those quotas."""
     version: str
-    """A hash of the current state of the affected tenants. It reveals concurrent changes."""
+    """A hash of the affected tenants' current state, used to detect concurrent changes."""
 
 
 def declared_records(view: ClusterView, policy: Policy) -> list[Declared]:
@@ -218,8 +216,8 @@ def _user_after(view: ClusterView, user: DeclaredUser, policy: Policy) -> User:
 def plan_errors(view: ClusterView, plan: Plan) -> Iterator[tuple[Declared, FieldError]]:
     """Validate each changed record, and yield every error with its record and field.
 
-    A record is validated against the cluster as it will be after all other changes. For example,
-    one plan can move memory from one tenant to another.
+    Each record is validated as if all other changes had been applied. One plan can therefore move
+    memory from one tenant to another.
     """
     final = apply_commit(view, _commit(plan.differences, ()))
     yield from _shared_tokens(final, plan)
@@ -234,9 +232,9 @@ def plan_errors(view: ClusterView, plan: Plan) -> Iterator[tuple[Declared, Field
 
 
 def _shared_tokens(final: ClusterView, plan: Plan) -> Iterator[tuple[Declared, FieldError]]:
-    """Yield an error for each changed user who would have a valid token of another user.
+    """Yield an error for each changed user whose token would also be valid for another user.
 
-    A client can log in with a token alone, and could then be given the other user's data.
+    A client can log in with a token alone, so a shared token could expose the other user's data.
     """
     now_ms = plan.policy.now_ms
     owners = Counter(one for user in final.records(User) for one in set(user.token_hashes(now_ms)))
@@ -266,10 +264,10 @@ def _errors(view: ClusterView, record: Declared) -> Iterator[FieldError]:
 
 
 def apply_plan(store: StateStore, plan: Plan) -> None:
-    """Validate and write the changes of `plan`, in one transaction if they fit.
+    """Validate `plan` and write its changes, in one transaction if possible.
 
-    A larger plan is written in several transactions. If it is interrupted, the cluster is left in
-    an intermediate state, and applying the configuration again completes the change.
+    A larger plan is written in several transactions. An interruption can then leave the plan partly
+    applied. To finish, apply the configuration again.
 
     Raises:
         ConcurrentChange: If an affected tenant was changed after `plan` was made.
@@ -281,7 +279,7 @@ def apply_plan(store: StateStore, plan: Plan) -> None:
 
 
 def _apply_batch(store: StateStore, expected: Plan, total: int, view: ClusterView) -> Plan:
-    """Write as many changes as fit into a transaction, and return the plan for the others."""
+    """Write as many changes as fit into a transaction, and return a plan for the remaining ones."""
     # Plan again, because the master may have changed holds, automatic rollups or reservations.
     plan = plan_changes(view, expected.configuration, expected.policy)
     if plan.version != expected.version:

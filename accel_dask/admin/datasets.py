@@ -56,10 +56,10 @@ def create_dataset(store: StateStore, dataset: Dataset) -> None:
 def declare_dataset(
     store: StateStore, name: DatasetId, decide: Callable[[Dataset | None], Dataset]
 ) -> Dataset:
-    """Validate, store and return the declaration that `decide` computes.
+    """Call `decide` to compute a declaration, and then validate, store and return it.
 
-    `decide` receives the current declaration, or None if the dataset does not exist. It is called
-    again after a concurrent change. The dataset keeps its automatic rollups.
+    `decide` receives the current declaration, or None if the dataset does not exist. `decide` is
+    called again after a concurrent change. The dataset keeps its automatic rollups.
 
     Raises:
         ConfigError: If the tenant does not exist or a field is invalid.
@@ -79,7 +79,7 @@ def declare_dataset(
 
 
 def with_automatic_rollups(dataset: Dataset, previous: Dataset | None) -> Dataset:
-    """Copy the automatic rollups from the previous declaration into a copy of `dataset`.
+    """Return a copy of `dataset` that has the automatic rollups of `previous`.
 
     An automatic rollup is dropped if a declared rollup has the same name, or if the dataset would
     exceed its maximum number of rollups.
@@ -232,7 +232,7 @@ def _check_residency(view: ClusterView, dataset: Dataset, previous: Dataset | No
 
 
 def _check_guarantees(view: ClusterView, dataset: Dataset) -> None:
-    """Check that the memory guarantees of the tenant's datasets add up to at most its quota."""
+    """Check that the total memory guaranteed to the tenant's datasets fits the tenant's quota."""
     hosts, quota = max(1, len(view.workers)), require_tenant(view, dataset.tenant).quota
     own = [dataset, *(d for d in view.records(Dataset, dataset.tenant) if d.name != dataset.name)]
     on_one = sum(d.guaranteed_bytes for d in own if d.spread is not Spread.SPREAD)
@@ -273,7 +273,9 @@ def _check_fallback(dataset: Dataset) -> None:
 
 
 def change_fallback(store: StateStore, dataset: DatasetId, spec: FallbackSpec | None) -> Dataset:
-    """Set the dataset's fallback engine, or remove it if `spec` is None. Takes effect immediately.
+    """Set the dataset's fallback engine, or remove it if `spec` is None.
+
+    The change takes effect immediately.
 
     Raises:
         ConfigError: If the dataset does not exist or `spec` is invalid.
@@ -289,7 +291,7 @@ def change_rollups(
     An added rollup replaces an existing rollup of the same name.
 
     Raises:
-        ConfigError: If the dataset or a dropped rollup does not exist, or a rollup is invalid.
+        ConfigError: If the dataset or a rollup in `drop` is missing, or a rollup is invalid.
     """
     return change_dataset(store, dataset, lambda previous: with_rollups(previous, add, drop))
 
@@ -298,7 +300,7 @@ def with_rollups(dataset: Dataset, add: Sequence[Rollup], drop: Sequence[str]) -
     """Return a copy of `dataset` with rollups added and dropped.
 
     Raises:
-        ConfigError: If a dropped rollup does not exist.
+        ConfigError: If a rollup in `drop` does not exist.
     """
     known = {folded(rollup.name): rollup for rollup in dataset.rollups}
     for name in drop:
@@ -367,7 +369,7 @@ def delete_dataset(store: StateStore, dataset: DatasetId) -> None:
     The data at the source is not affected.
 
     Raises:
-        ConfigError: If the dataset does not exist, or a view or a row policy reads it.
+        ConfigError: If the dataset does not exist, or is used by a view or row policy.
     """
     change_access(
         store,

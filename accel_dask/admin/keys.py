@@ -4,7 +4,7 @@ A rotation has three steps, and each step waits until every process has applied 
 
 1. All processes accept the new key in addition to the old key.
 2. Gateways sign with the new key.
-3. The old key gets an expiry time, after which no process accepts it.
+3. The old key is set to expire.
 
 The cluster works in each of these states, so an interrupted rotation can simply be started again.
 """
@@ -36,13 +36,13 @@ def rotate_key(
     timeout_seconds: float = 60.0,
     report: Callable[[str], None] = lambda _: None,
 ) -> int:
-    """Replace the cluster's key, and return when the old keys expire, in Unix milliseconds.
+    """Replace the cluster's key, and return the old keys' expiry time in Unix milliseconds.
 
     Args:
         store: The cluster's metastore.
-        keep_old_seconds: How long earlier keys are still accepted, at most.
-        timeout_seconds: The time limit for the processes to apply each step.
-        report: Receives a sentence at the start of each step.
+        keep_old_seconds: The maximum time for which the old keys stay valid.
+        timeout_seconds: How long to wait for all processes to apply a step.
+        report: Called with a progress message at the start of each step.
 
     Raises:
         WaitTimedOut: If a gateway or an executor does not apply a step in time.
@@ -61,7 +61,11 @@ def rotate_key(
 
 
 def lagging(view: ClusterView, key: str, revision: Revision) -> list[str]:
-    """Name the gateways that have not applied `revision`, and the hosts that lack `key`."""
+    """Return the gateways and hosts that are behind in a key rotation.
+
+    A gateway is behind until it has applied `revision`. A host is behind until its executors have
+    `key`.
+    """
     gateways = [one.gateway for one in view.records(Gateway) if one.latest_revision < revision]
     hosts = {
         f"the executors of host {one.worker}"

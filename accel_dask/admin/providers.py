@@ -28,7 +28,7 @@ from accel_dask.model.tenant import tenant_path
 def create_provider(
     store: StateStore, provider: IdentityProvider, *, may_replace: bool = True
 ) -> None:
-    """Store `provider`. Open connections of its users follow the change at once.
+    """Store `provider`. The change applies immediately, even to open connections.
 
     Raises:
         ConfigError: If the provider is invalid, or exists and `may_replace` is False.
@@ -72,7 +72,7 @@ def drop_provider(store: StateStore, tenant: str, name: str) -> None:
 
 
 def provider_errors(view: ClusterView, provider: IdentityProvider) -> Iterator[FieldError]:
-    """Yield an error for each field of `provider` that is invalid in the cluster `view`."""
+    """Validate `provider` against the cluster, and yield an error for each invalid field."""
     from accel_dask.wire.public_keys import parse_pem
 
     mapped = sorted({role for _, role in provider.group_roles})

@@ -59,7 +59,7 @@ def publish(
 def publish_result(view: ClusterView, requested: Requested) -> Published | None:
     """Return the outcome of a request, or None if `view` does not show an outcome yet.
 
-    If a later request superseded this request, return the outcome of the later request.
+    If a later request superseded this one, return that later request's outcome.
 
     Raises:
         LoadError: If the dataset was deleted, so that the request can never complete.
@@ -85,7 +85,7 @@ def publish_result(view: ClusterView, requested: Requested) -> Published | None:
 
 
 def _set_outcome(view: ClusterView, requested: Requested, serving: Epoch) -> Published | None:
-    """Return the outcome of a publish request that created no new epoch for its own dataset.
+    """Return the outcome of a publish request when the requested dataset got no new epoch.
 
     If the dataset belongs to an epoch set, the outcome depends on the other members of the set.
     Return None while the set is still being published. If a member failed to load, the outcome
@@ -103,8 +103,8 @@ def _set_outcome(view: ClusterView, requested: Requested, serving: Epoch) -> Pub
 def _is_waiting(view: ClusterView, requested: Requested) -> bool:
     """Return whether this particular publish request is still pending.
 
-    The request is identified by its sequence number (`turn`). It is not enough to check whether the
-    dataset has any pending request, because new requests may keep arriving.
+    The request is identified by its sequence number (`turn`). Later requests for the same dataset
+    are ignored, because they could keep arriving indefinitely.
     """
     request = view.publish_request(requested.dataset)
     if request is None or request.turn > requested.turn:

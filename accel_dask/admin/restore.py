@@ -1,4 +1,4 @@
-"""Prepares a metastore that was restored from a backup for use."""
+"""Makes a metastore usable after it has been restored from a backup."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from accel_dask.model.member import LEADER_PATH, META_PATH
 
 
 def mark_restored(store: StateStore) -> int:
-    """Record that the metastore was restored, and return the lowest number of any new epoch.
+    """Record that the metastore was restored, and return the first number for new epochs.
 
-    A backup does not know which epoch numbers were used after it was taken. New epochs are
-    therefore numbered from the current Unix time in seconds. That is above all earlier numbers,
-    unless a dataset has averaged more than one epoch per second since an earlier restore.
+    Some epoch numbers might have been used since the backup. To avoid reusing them, new epochs are
+    numbered from the current Unix time in seconds. This is safe as long as each dataset averages at
+    most one epoch per second.
 
     Raises:
         ConfigError: If the metastore contains no cluster.
@@ -28,8 +28,8 @@ def mark_restored(store: StateStore) -> int:
         meta = view.meta
         if meta is None:
             raise ConfigError(
-                "The metastore contains no cluster. Check that the backup was restored, and check "
-                "[store] endpoints and prefix."
+                "The metastore contains no cluster. Check that the backup was restored, and "
+                "that the settings store.endpoints and store.prefix are correct."
             )
         first = max(int(time.time()), meta.first_epoch + 1)
         restored = replace(meta, incarnation=meta.incarnation + 1, first_epoch=first)

@@ -102,7 +102,7 @@ def rollback_commit(
 
 
 def _is_newer(view: ClusterView, route: DatasetRoute) -> bool:
-    """Return whether the epoch in `route` has a newer snapshot than the dataset's serving epoch."""
+    """Return whether `route` has a newer snapshot than the one that its dataset is serving."""
     epoch, serving = view.epoch(route.dataset_id, route.epoch), view.serving_epoch(route.dataset_id)
     return epoch is not None and serving is not None and serving.is_older_than(epoch)
 
@@ -110,7 +110,7 @@ def _is_newer(view: ClusterView, route: DatasetRoute) -> bool:
 def _rollback_changes(epoch: Epoch, target: int, now_ns: int) -> tuple[Change, ...]:
     """Return the metastore changes that a rollback makes to the given `epoch`.
 
-    `target` is the epoch number that the dataset is rolled back to.
+    `target` is the number of the epoch to restore.
     """
 
     def put(state: EpochState) -> Put:

@@ -1,4 +1,4 @@
-"""Manage tenants and their quotas, and users with their tokens, roles and claims."""
+"""Manages tenants, quotas and users, including each user's token, roles and claims."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from accel_dask.model.tenant import (
 )
 
 ClaimValues = Mapping[str, str | Iterable[str]]
-"""The value of each claim, or its list of values, by name."""
+"""Maps each claim's name to a value or a list of values."""
 
 _MAX_TOKEN_DAYS = 36_500
 _MAY_BE_ZERO = frozenset({"cpu_guarantee_percent", "cpu_limit_percent", "result_cache_bytes"})
@@ -59,7 +59,7 @@ def create_tenant(
     Raises:
         ConfigError: If the name or quota is invalid, or the tenant exists and `may_replace` is
             False.
-        QuotaExceeded: If the quota does not fit on one of the tenant's hosts, or on any host.
+        QuotaExceeded: If the quota is too large for a host of the tenant, or for all hosts.
     """
     check_tenant_name(tenant)
     changed: dict[str, tuple[int, int]] = {}
@@ -79,7 +79,7 @@ def create_tenant(
 
 
 def check_tenant_name(tenant: str) -> None:
-    """Raise `ConfigError` if a tenant cannot have the name `tenant`."""
+    """Raise `ConfigError` if `tenant` is an invalid or reserved name."""
     check_name("tenant", tenant)
     if tenant.lower() in {"information_schema", "pg_catalog"}:
         raise ConfigError(
@@ -121,7 +121,7 @@ def change_quota(store: StateStore, tenant: str, **changes: int) -> Quota:
 
     Raises:
         ConfigError: If the tenant or a field does not exist, or the quota is invalid.
-        QuotaExceeded: If the quota does not fit on one of the tenant's hosts, or on any host.
+        QuotaExceeded: If the quota is too large for a host of the tenant, or for all hosts.
     """
     fields = [field.name for field in dataclass_fields(Quota)]
     unknown = sorted(changes.keys() - set(fields))
@@ -160,7 +160,7 @@ def _commit_quota(
 
 
 def quota_errors(view: ClusterView, tenant: Tenant) -> Iterator[FieldError]:
-    """Yield an error for each limit of the tenant that is invalid or exceeds every host."""
+    """Yield an error for each limit in the tenant's quota that is invalid or fits no host."""
     checks: list[Check] = [
         (("quota", name), partial(_check_limit, tenant.tenant, name, value))
         for name, value in asdict(tenant.quota).items()
@@ -208,7 +208,7 @@ def _until_ms(expires_in_seconds: float | None) -> int:
 
 
 def check_user(view: ClusterView, user: User) -> None:
-    """Raise `ConfigError` if the user's tenant is missing, or the name is not available."""
+    """Raise `ConfigError` if the user's tenant is missing or the user name is reserved or taken."""
     require_tenant(view, user.tenant)
     existing = view.find(User, user.path)
     if existing is None and (user.name == JWT_USER or SEPARATOR in user.name):
@@ -221,7 +221,7 @@ def check_user(view: ClusterView, user: User) -> None:
 
 
 def check_roles(view: ClusterView, user: User) -> None:
-    """Raise `ConfigError` if the user is given a role that the tenant does not have."""
+    """Raise `ConfigError` if one of the user's roles does not exist in the tenant."""
     existing = view.find(User, user.path)
     known = (*BUILT_IN_ROLES, *view.names(Role, user.tenant))
     for role in user.roles:
@@ -237,7 +237,7 @@ def sorted_roles(roles: Iterable[str]) -> tuple[str, ...]:
 
 
 def sorted_claims(claims: ClaimValues) -> Claims:
-    """Return `claims` in the form in which they are stored."""
+    """Convert `claims` to the sorted form that the metastore holds."""
     return tuple(
         (name, (values,) if isinstance(values, str) else tuple(values))
         for name, values in sorted(claims.items())
@@ -256,8 +256,9 @@ def create_user(
 ) -> str:
     """Create a user with access to `tenant`'s data, and return the user's token.
 
-    If `roles` is None, a new user gets the built-in role `admin`. A replaced user keeps the roles
-    and the claims unless they are given. Without `expires_in_seconds`, the token does not expire.
+    If `roles` is None, a new user gets the built-in role `admin`. An existing user's roles and
+    claims change only if new ones are passed. Without `expires_in_seconds`, the token does not
+    expire.
 
     Raises:
         ConfigError: If the tenant or a role does not exist, the name belongs to a user of another
@@ -294,11 +295,10 @@ def change_user(
 ) -> User:
     """Change a user's roles and claims, and return the user. The token stays valid.
 
-    Unless it is None, `roles` replaces all of the user's roles. `claims` replaces only the claims
-    that it names.
+    If given, `roles` replaces all of the user's roles. `claims` replaces only the listed claims.
 
     Raises:
-        ConfigError: If the user, a role or a removed claim does not exist.
+        ConfigError: If the user, a role or a claim in `removed_claims` does not exist.
     """
     new_roles = None if roles is None else sorted_roles(roles)
     added, removed = dict(sorted_claims(claims or {})), set(removed_claims)
@@ -324,7 +324,7 @@ def change_user(
 
 
 def with_access(user: User, roles: tuple[str, ...] | None, claims: Claims | None) -> User:
-    """Return `user` with other roles and claims. None leaves them unchanged."""
+    """Return a copy of `user` with new roles and claims. Pass None to keep the current ones."""
     return replace(
         user,
         roles=user.roles if roles is None else roles,
@@ -347,8 +347,9 @@ def rotate_token(
 ) -> str:
     """Issue and return a new token for the user `name`.
 
-    The old token and its sessions stay valid for `keep_old_seconds`. With 0, they are rejected as
-    soon as the gateways see the change. Without `expires_in_seconds`, the new token never expires.
+    The old token and its sessions stay valid for `keep_old_seconds`. If that time is 0, they are
+    rejected as soon as the gateways see the change. Without `expires_in_seconds`, the new token
+    never expires.
 
     Raises:
         ConfigError: If the user does not exist.
@@ -424,8 +425,8 @@ def _holdings(view: ClusterView, tenant: str) -> Holdings:
 def delete_tenant(store: StateStore, tenant: str) -> Holdings:
     """Delete `tenant` with its users, roles, views and datasets, and return what was deleted.
 
-    The deletion is not atomic. Users are deleted first, so access ends first. After a failure, call
-    this function again to finish.
+    The deletion is not atomic. Users are deleted first, to end their access immediately. After a
+    failure, call this function again to finish.
 
     Raises:
         ConfigError: If the tenant does not exist.

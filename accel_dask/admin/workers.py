@@ -1,4 +1,4 @@
-"""Drains worker hosts, and lets them receive replicas again."""
+"""Drains worker hosts, and returns drained hosts to service."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from accel_dask.model.serving.move import Drain, DrainCause
 
 
 def drain_workers(store: StateStore, *names: str) -> Revision:
-    """Mark hosts as draining until `resume_workers` is called, and return the last revision.
+    """Mark hosts as draining, and return the revision of the last write.
 
-    The master then moves their replicas to other hosts. See `model.moves.drain_progress`.
+    The master then moves their replicas to other hosts. The mark stays until `resume_workers` is
+    called. See `model.moves.drain_progress`.
 
     Raises:
         ConfigError: If one of the hosts is neither running nor draining. Nothing is changed.

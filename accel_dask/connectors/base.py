@@ -1,4 +1,4 @@
-"""The `SnapshotSource` interface, which every connector implements for its kind of source."""
+"""The `SnapshotSource` interface, which every connector implements."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from accel_dask.model.datasets.snapshot import SourceSnapshot
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotInfo:
-    """A snapshot in a source's history that can be published."""
+    """A publishable snapshot from a source's history."""
 
     snapshot: str
     """The snapshot's ID at the source."""
@@ -26,17 +26,17 @@ class SnapshotInfo:
 
 @dataclass(frozen=True, slots=True)
 class PlanMonitor:
-    """Callbacks with which a source reports progress and detects cancellation during `plan`."""
+    """Callbacks that a source uses during `plan` to report progress and detect cancellation."""
 
     is_wanted: Callable[[], bool] = lambda: True
-    """Returns whether the plan is still needed. If it returns False, `plan` may raise any error."""
+    """Returns whether the plan is still needed. If not, `plan` can stop by raising any error."""
     report_rows: Callable[[int], None] = lambda _: None
     """Called periodically with the number of rows read so far."""
 
 
 @contextmanager
 def errors_prefixed(dataset: Dataset) -> Iterator[None]:
-    """Add the dataset's name to the start of error messages, such as those from object stores."""
+    """Prefix the message of an error raised in the block with the dataset's name."""
     try:
         yield
     except AccelError as error:
@@ -46,7 +46,7 @@ def errors_prefixed(dataset: Dataset) -> Iterator[None]:
 
 
 class SnapshotSource(Protocol):
-    """An open source of snapshots for one dataset. It is used by one thread and then closed.
+    """Provides the snapshots of one dataset. Each instance is used by one thread, then closed.
 
     Only `current_version` and `plan` are required. The defaults of the other methods suit a source
     that has no history.
@@ -62,7 +62,7 @@ class SnapshotSource(Protocol):
         """
 
     def plan(self, snapshot: str | None) -> SourceSnapshot:
-        """Return the files, columns and statistics of `snapshot`, or of the latest one if None.
+        """Return the files, columns and statistics of `snapshot`. None means the latest snapshot.
 
         Raises:
             SnapshotGone: If the snapshot does not exist.
@@ -77,15 +77,15 @@ class SnapshotSource(Protocol):
     def distrust_statistics(self) -> None:
         """Make `plan` apply every delete file, regardless of statistics.
 
-        Normally, `plan` may skip a delete file if the statistics show that it matches no rows. This
-        method is called after the source's statistics have been found to be wrong.
+        Normally, `plan` can skip a delete file that matches no rows according to the statistics.
+        This method is called after the source's statistics have been found to be wrong.
         """
         return
 
     def preview(self, snapshot: str | None) -> SourceSnapshot:
         """Describe a snapshot for display. This is like `plan`, but may do less work.
 
-        The list of files may be left empty if building the list would require reading all the data.
+        A source can omit the files if it would have to read all the data to list them.
 
         Raises:
             SnapshotGone, NotAcceleratable, SchemaUnsupported: See `plan`.
@@ -111,7 +111,7 @@ class SnapshotSource(Protocol):
         return
 
     def pinned_labels(self, prefix: str) -> tuple[str, ...]:  # noqa: ARG002
-        """Return the pin labels that begin with `prefix`, including those of other clusters."""
+        """Return the pin labels that begin with `prefix`, whichever cluster set them."""
         return ()
 
     def renew_pins(self, labels: Collection[str]) -> None:  # noqa: ARG002

@@ -38,8 +38,8 @@ class ConnectivityResult:
 def check_connectivity(dataset: Dataset, file: ObjectRef | None = None) -> ConnectivityResult:
     """Run the connector's connectivity checks, then read the footer of one data file.
 
-    If `file` is given, skip the connector's checks and read only that file's footer. Hosts are
-    checked in this way, because a host needs access only to the data files.
+    If `file` is given, skip the connector's checks and read only that file's footer. This is
+    sufficient for hosts, which access only data files.
     """
     probe = Probe(dataset)
     with suppress(ProbeStopped):

@@ -20,8 +20,9 @@ from accel_dask.model.names import did_you_mean
 from accel_dask.object_stores.options import STORAGE_OPTIONS, scheme_of
 
 EXTRACT_DIR: Final = "extract_dir"
-"""The name of the option that sets the location for extracted files. A connector writes these files
-when it copies rows from a database.
+"""The name of the option that says where to store extracted files.
+
+Extracted files contain the rows that a connector has copied from a database.
 """
 
 CredentialProvider = Callable[[], Mapping[str, str]]
@@ -36,7 +37,9 @@ class Option:
     help: str
     is_required: bool = False
     is_path: bool = False
-    """Whether the CLI makes a relative path absolute. URLs are left unchanged."""
+    """Whether the value is a path. The CLI makes relative paths absolute, but does not change
+    URLs.
+    """
     is_secret: bool = False
     """Whether the value is a secret. Users must supply a secret through an environment variable
     (`NAME_env`) or a file (`NAME_file`).
@@ -81,20 +84,23 @@ class SourceTable:
 class Connector:
     """A kind of source, registered as an entry point in the group `accel_dask.connectors`.
 
-    A subclass must implement `open`; everything else has a default. Its docstring is shown to users
-    as help. The CLI and the gateway also import its module, so import drivers inside the methods.
+    A subclass must implement `open`; everything else has a default. The subclass's docstring is
+    shown to users as help. Import drivers inside the methods, because the CLI and the gateway load
+    the module but may not have the drivers.
     """
 
     options: ClassVar[tuple[Option, ...]] = ()
     """The connector's options. The object store options are always accepted as well."""
     option_prefixes: ClassVar[tuple[str, ...]] = ()
-    """Prefixes of additional options that are accepted without being listed."""
+    """An option that starts with one of these prefixes is accepted even if it is not in
+    `options`.
+    """
     location_option: ClassVar[str] = "path"
     """The name of the connector option that receives the value of `--location`."""
     schemes: ClassVar[tuple[str, ...]] = ()
     """URI schemes that select this connector when `--connector` is omitted."""
     requirement: ClassVar[str] = ""
-    """The pip requirement to suggest when a driver cannot be imported."""
+    """The package that users are told to install with pip if a driver cannot be imported."""
     capabilities: ClassVar[Capabilities] = Capabilities()
 
     def __init__(self, name: str) -> None:
@@ -152,12 +158,12 @@ class Connector:
     ) -> Iterable[SourceTable]:
         """Return the tables at the location of `dataset`, sorted by label.
 
-        `dataset` contains references to secrets instead of their values, because the returned
-        sources are saved in the metastore. To connect, first call `with_secrets` to get a copy with
-        the values.
+        The secrets in `dataset` are not resolved. Before connecting, call `with_secrets` to get a
+        resolved copy. The returned sources are saved in the metastore, so they must not contain the
+        values of secrets.
 
         Args:
-            on_skip: Called with the reason for each table that cannot be declared.
+            on_skip: Called for each table that cannot be declared. Its argument is the reason.
         """
         raise ConfigError(
             f"The {self.name} connector cannot list tables. Declare each table with `accel-dask "
@@ -207,7 +213,7 @@ class Connector:
                 )
 
     def check_files(self, probe: Probe, location: str) -> SourceFile | None:
-        """Connect to the object store of `location`, list the files and return the first one."""
+        """Connect to the object store, list the files at `location` and return the first file."""
         credentials = probe.connect_store(location)
         files = probe.step(
             "files",

@@ -44,7 +44,7 @@ def detect_connector(location: str, options: Mapping[str, str]) -> Connector:
 
 
 def check_required(connector: Connector, options: Mapping[str, str]) -> None:
-    """Raise `ConfigError` if a required option is set neither directly nor by reference."""
+    """Raise `ConfigError` if a required option is missing. A secret reference counts as set."""
     missing = connector.missing_options({**options, **{base_name(k): options[k] for k in options}})
     if missing:
         raise ConfigError(
@@ -54,10 +54,9 @@ def check_required(connector: Connector, options: Mapping[str, str]) -> None:
 
 
 def source_spec(connector: str, options: Mapping[str, str]) -> SourceSpec:
-    """Return the `SourceSpec` for a connector and its options, with paths made absolute.
+    """Return the `SourceSpec` for a connector and its options.
 
-    The master opens the source later from a different working directory, where a relative path
-    would refer to the wrong location.
+    Relative paths are made absolute, because the master has a different working directory.
     """
     paths = {option.name for option in connector_or_default(connector).options if option.is_path}
     absolute = {
@@ -72,8 +71,8 @@ def check_source(dataset: Dataset) -> None:
     """Check that the source of `dataset` is safe to store.
 
     Raises:
-        ConfigError: If the connector is unknown or rejects the options, or if an option contains a
-            secret or names an environment variable that is not allowed.
+        ConfigError: If the connector is unknown or an option is rejected. Options must not contain
+            secrets or name a disallowed environment variable.
     """
     connector = connector_of(dataset)
     for name, value in dataset.source.options:

@@ -13,16 +13,19 @@ from accel_dask.model.datasets.snapshot import Column, SnapshotId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceDescription:
-    """A summary of a snapshot as it would be loaded."""
+    """A summary of what loading a snapshot would produce."""
 
     snapshot: SnapshotId
     columns: tuple[Column, ...]
     """The columns that the dataset would load, with their DuckDB types."""
     rows: int
-    """The total rows of all files, before deletes and the dataset's row filter are applied."""
+    """The total number of rows in all files. Deletes and the dataset's row filter are not
+    applied.
+    """
     deleted_rows: int | None
-    """An upper bound on the number of deleted rows. None if the table has Iceberg equality deletes,
-    because their row count is unknown.
+    """An upper bound on the number of deleted rows.
+
+    The value is None if the table has Iceberg equality deletes, which can match any number of rows.
     """
     files: int
     size_bytes: int
@@ -32,7 +35,7 @@ class SourceDescription:
 
 
 def describe_source(dataset: Dataset, snapshot: str | None = None) -> SourceDescription:
-    """Describe `snapshot`, or the latest snapshot, of the source of `dataset`.
+    """Describe a snapshot of the dataset's source. The default is the latest snapshot.
 
     Raises:
         SnapshotGone: If the snapshot does not exist.

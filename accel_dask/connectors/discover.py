@@ -1,4 +1,4 @@
-"""Discovers the tables in a catalog, database or directory, and proposes dataset names for them."""
+"""Finds the tables in a catalog, database or directory, and proposes a dataset name for each."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def discover(
     The dataset's name is used only in error messages.
 
     Args:
-        skipped: Called with the reason for each table that cannot be declared.
+        skipped: Called for each table that cannot be declared. Its argument is the reason.
 
     Raises:
         ConfigError, SourceUnavailable: If the location cannot be listed.
@@ -77,7 +77,7 @@ def _identifier(text: str) -> str:
 
 
 def pick(found: Sequence[DiscoveredTable], wanted: Iterable[str]) -> tuple[DiscoveredTable, ...]:
-    """Return the tables in `found` whose name or label is in `wanted`.
+    """Return the tables in `found` that `wanted` lists by name or by label.
 
     Raises:
         ConfigError: If a requested table was not found.

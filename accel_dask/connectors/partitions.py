@@ -1,4 +1,4 @@
-"""Parses partition values from directory names such as `month=7`, and formats them for sorting."""
+"""Parses and formats the partition values in directory names such as `month=7`."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ KeyValues = tuple[tuple[str, str | None], ...]
 
 
 def ordered_text(value: Any) -> str:
-    """Format a partition value so that the strings sort in the same order as the values.
+    """Convert a partition value to a string that serves as its sort key.
 
-    NULL sorts first.
+    The strings sort in the same order as the values. NULL sorts first.
     """
     if value is None:
         return ""
@@ -63,7 +63,7 @@ class PartitionKeys:
     def split(
         self, stored: Mapping[str, str], refused: Iterable[str]
     ) -> tuple[PartitionKeys, PartitionKeys]:
-        """Split the partition keys into two groups, depending on whether the files store them too.
+        """Split the partition keys into two groups.
 
         The first group has the keys that appear only in directory names. The second group has the
         keys that the files also store as columns of a supported type. Each key in the second group
@@ -81,7 +81,7 @@ class PartitionKeys:
 
 
 def partition_text(values: KeyValues) -> str:
-    """Format a file's partition values as one string, by which files can be sorted by partition."""
+    """Combine a file's partition values into one string, for sorting files by partition."""
     return "/".join(
         f"{key}{ordered_text(int(text) if text and _INTEGER.fullmatch(text) else text)}"
         for key, text in values
@@ -140,9 +140,8 @@ def _type_of(
         invalid = sorted(text for text in strings if value_text(wanted, text) is None)
         if invalid:
             raise SchemaUnsupported(
-                f"{where}: The partition value {key}={invalid[0]} is not a {wanted}, which is "
-                "the type declared in the 'schema' option. Declare the column as VARCHAR "
-                "instead."
+                f"{where}: The partition value {key}={invalid[0]} is not a {wanted}. The "
+                "'schema' option declares that type. Declare the column as VARCHAR instead."
             )
         return wanted
     in_files = next((kind for name, kind in stored.items() if folded(name) == folded(key)), "")
@@ -156,6 +155,6 @@ def _type_of(
 
 
 def has_common_keys(found: Sequence[KeyValues]) -> bool:
-    """Return whether all files have the same, non-empty list of partition keys."""
+    """Return whether all files are partitioned, and by the same keys."""
     keys = {tuple(key for key, _ in values) for values in found}
     return len(keys) == 1 and keys != {()}

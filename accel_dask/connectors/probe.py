@@ -51,7 +51,7 @@ class Step:
 
 
 class ProbeStopped(Exception):
-    """Raised to end a connectivity check early, when a step fails or nothing is left to check."""
+    """Raised to end a connectivity check if a step fails or nothing is left to check."""
 
 
 class Probe:
@@ -62,7 +62,7 @@ class Probe:
         """The dataset being checked. Its secrets are not resolved."""
         self.steps: list[Step] = []
         self.vended_options: Mapping[str, str] = {}
-        """Object store options that the catalog returned with its table."""
+        """The object store options that the catalog returned for the table."""
         self._is_connected = False
 
     def step(
@@ -74,8 +74,8 @@ class Probe:
 
         Args:
             describe: Formats the result for the user.
-            credentials: A description of where the credentials come from. Pass it only for the
-                first step that uses them.
+            credentials: A description of where the credentials come from. Pass this argument only
+                for the first step that uses the credentials.
         """
         try:
             result = run()
@@ -94,7 +94,7 @@ class Probe:
     def select_first_table(
         self, list_tables: Callable[[Dataset], Sequence[str]], credentials: str = ""
     ) -> None:
-        """List the tables, and set the `table` option to the first one for the remaining steps."""
+        """List the tables, and make the remaining steps use the first table."""
         names = self.step(
             "tables", lambda: list_tables(with_secrets(self.dataset)), _describe_tables, credentials
         )

@@ -12,7 +12,7 @@ from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.names import did_you_mean, folded
 
 NAMELESS: Final = "has no name, so SQL cannot refer to it; give it a name"
-"""The reason why a column with an empty name is not supported."""
+"""The reason for rejecting a column that has an empty name."""
 
 
 def select_columns(
@@ -20,8 +20,7 @@ def select_columns(
 ) -> tuple[str, ...]:
     """Return the names of the columns to load.
 
-    These are the columns that the dataset lists. If it lists none, all supported columns are
-    loaded.
+    If the dataset lists columns, those are loaded. Otherwise all supported columns are loaded.
 
     Args:
         refused: The source's unsupported columns, each with the reason.
@@ -51,13 +50,13 @@ def select_columns(
     if duplicates:
         raise SchemaUnsupported(
             f"{dataset.dataset_id}: {source} has several columns named {duplicates[0]!r} "
-            "that differ only in case, which SQL cannot distinguish. Select one with --columns."
+            "that differ only in case. SQL cannot distinguish them. Select one with --columns."
         )
     return selected
 
 
 def left_out_notices(dataset: Dataset, refused: Mapping[str, str]) -> tuple[str, ...]:
-    """Return a notice for each column that is omitted because it is not supported.
+    """Return a notice for each unsupported column that is omitted.
 
     There are no notices if the dataset lists its columns explicitly.
     """

@@ -74,8 +74,8 @@ def working_connectors() -> Iterator[Connector]:
 def connector_or_default(name: str) -> Connector:
     """Return the connector called `name`, or a default `Connector` if it cannot be loaded.
 
-    This is for callers that must not fail, such as the master's loop. The load error is reported
-    when the source is opened.
+    Use this where an error must not be raised, such as in the master's loop. The load error is
+    reported later, when the source is opened.
     """
     try:
         return load_connector(name)

@@ -1,7 +1,7 @@
 """Resolves secrets in a source's options. The metastore stores references instead of the secrets.
 
-For an option `NAME`, the option `NAME_env` can name an environment variable that contains the
-value. Likewise, `NAME_file` can name a file. The process that opens the source reads the value.
+For example, `password_env` names an environment variable that contains the password, and
+`password_file` names a file. The process that opens the source reads the value.
 """
 
 from __future__ import annotations
@@ -17,8 +17,9 @@ from accel_dask.errors import AccessRefused
 from accel_dask.model.datasets.dataset import Dataset
 
 VARIABLE_PREFIX: Final = "ACCEL_SOURCE_"
-"""A secret can be read only from an environment variable whose name has this prefix. This prevents
-a dataset's options from reading unrelated variables.
+"""The required name prefix for an environment variable that holds a secret.
+
+The prefix prevents a dataset's options from reading unrelated variables.
 """
 
 _SECRET: Final = re.compile(
@@ -26,13 +27,13 @@ _SECRET: Final = re.compile(
     r"(access|account|api|private|shared|secret)[-_]?key)$|sas[-_]token",
     re.IGNORECASE,
 )
-"""Matches the names of options in which Iceberg catalogs and file systems expect secrets."""
+"""Matches the names of the secret options of Iceberg catalogs and file systems."""
 _LOGIN_IN_URI: Final = re.compile(r"://[^/@\s]*:[^/@\s]+@")
 ENV_SUFFIX: Final = "_env"
 FILE_SUFFIX: Final = "_file"
 _CA_FILE: Final = "tls_ca_file"
-"""The one option that ends in `_file` but does not refer to a secret. Its path is passed to the
-driver unchanged.
+"""The one option that ends in `_file` but does not refer to a secret. The driver receives the path,
+not the file's content.
 """
 
 

@@ -16,7 +16,7 @@ def objects_of(dataset: Dataset, on_progress: ProgressCallback | None = None) ->
     `on_progress` is passed to `Objects`.
 
     Raises:
-        ConfigError: If the connector is unknown, or a secret that an option refers to is missing.
+        ConfigError: If the connector is unknown, or a referenced secret is missing.
     """
     # Resolve only the storage options: a host may not have the catalog's secrets.
     options = resolve_secrets(str(dataset.dataset_id), storage_options(dataset.source.options))

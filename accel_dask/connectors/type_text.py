@@ -11,7 +11,7 @@ from accel_dask.model.type_names import parts_of
 
 @lru_cache(maxsize=4096)
 def printed_type(kind: str) -> str:
-    """Return `kind` as DuckDB prints it, which quotes field names only where necessary."""
+    """Return the type `kind` as DuckDB prints it. Field names are quoted only where necessary."""
     if not parts_of(kind):
         return kind
     with duckdb.connect(config={"threads": 1}) as engine:

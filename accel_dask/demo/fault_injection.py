@@ -1,9 +1,8 @@
 """Fault injection for tests and benchmarks: make an executor exhaust memory, hang or crash.
 
-The safeguards around executors are tested with these faults rather than with statements that
-happen to harm DuckDB. A query requests a fault with a string: `SELECT 'accel-fault memory 300'`.
-Executors load this module only if their host was started with `ACCEL_EXECUTOR_HOOK` set to
-`FAULT_HOOK`.
+These faults test the safeguards around executors, without relying on bugs in DuckDB. A query
+requests a fault with a string: `SELECT 'accel-fault memory 300'`. Executors load this module only
+if their host was started with `ACCEL_EXECUTOR_HOOK` set to `FAULT_HOOK`.
 """
 
 from __future__ import annotations

@@ -70,8 +70,7 @@ class Lakehouse:
     def commit(self, name: str, change: Callable[[Any], None]) -> None:
         """Apply `change` to a table, and retry after a commit conflict.
 
-        Conflicts can occur because the master also commits to the table, to tag the served
-        snapshots.
+        The master's commits can cause a conflict. It commits whenever it tags a served snapshot.
         """
         from pyiceberg.exceptions import CommitFailedException
 
@@ -98,8 +97,8 @@ class Lakehouse:
 def write_lakehouse(directory: Path, store: SeaweedServer | None = None) -> Lakehouse:
     """Start `store`, if given, and write all tables in Iceberg format.
 
-    Flights are partitioned by day (365 files). In an object store, where each file costs several
-    requests, they are partitioned by month.
+    On disk, flights are partitioned by day (365 files). In an object store, they are partitioned by
+    month, because each file costs several requests.
 
     Raises:
         MissingPart: If the `demo` extra is not installed.

@@ -1,4 +1,4 @@
-"""The demo's step in which the result cache and an automatic rollup speed up a dashboard."""
+"""The demo step that speeds up a dashboard with the result cache and an automatic rollup."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _VIEWS: Final = 5
 
 
 class TileResult(NamedTuple):
-    """The latency of one query at the client, and its receipt."""
+    """One query's receipt, and its latency as measured by the client."""
 
     client_ms: float
     receipt: dict[str, Any]
@@ -50,8 +50,8 @@ _View = Sequence[TileResult]
 def show_reuse(run_query: RunQuery, console: Console, wait_seconds: float) -> None:
     """Load a dashboard for new and repeated periods, and print how its results were produced.
 
-    Before the last round, keep loading the dashboard for new periods until all of its queries read
-    a rollup, but for at most `wait_seconds`.
+    Before the last round, wait up to `wait_seconds` until all of the dashboard's queries use a
+    rollup. While waiting, keep loading the dashboard for new periods.
     """
 
     def load(period: str) -> _View:
@@ -77,7 +77,7 @@ def show_reuse(run_query: RunQuery, console: Console, wait_seconds: float) -> No
 
 
 def _new_periods() -> Iterator[str]:
-    """Yield conditions on `day` that each select a different period of six months or more."""
+    """Yield conditions on `day`. Each selects a different period of at least six months."""
     margins = [(before, after) for before in range(90) for after in range(90)]
     random.Random(0).shuffle(margins)  # noqa: S311
     for before, after in margins:

@@ -1,7 +1,7 @@
 """The steps of `accel-dask demo`, which runs a real cluster on real data.
 
-Query results are compared with those of DuckDB reading the same snapshot directly. If a check
-fails, the demo exits with code 1.
+To check each result, the demo runs the same query in DuckDB, directly on the same snapshot. If a
+check fails, the demo exits with code 1.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class StepFailed(AccelError):
 
 @dataclass(slots=True)
 class _Watcher:
-    """The query results that one demo client received while a new snapshot was published."""
+    """The query results that one demo client received during a publish."""
 
     results: Counter[tuple[Any, ...]] = field(default_factory=Counter)
     errors: list[str] = field(default_factory=list)
@@ -116,7 +116,7 @@ class Demo:
     def __init__(
         self, cluster: LocalAccelCluster, console: Console, store: SeaweedServer | None = None
     ) -> None:
-        """Prepare the demo. Tables go to `store`, or to a local directory if it is None."""
+        """Prepare the demo. Tables are written to `store` if given, and otherwise to local disk."""
         self._cluster = cluster
         self._store = store
         self._console = console
@@ -475,7 +475,7 @@ def _oracle(
 ) -> Iterator[Callable[[str], list[tuple[Any, ...]]]]:
     """Yield a function that computes the expected result of a query without accel-dask.
 
-    The function runs the SQL in DuckDB, on the current snapshots as pyiceberg reads them.
+    The function reads the current snapshots with PyIceberg, and runs the SQL in DuckDB.
     """
     import duckdb
 

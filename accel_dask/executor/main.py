@@ -140,8 +140,7 @@ class ExecutorProcess:
     def _next_command(self) -> Message:
         """Wait for the next command from the host and return it.
 
-        If the executor is being replaced and its last query finishes during the wait, the process
-        exits.
+        An executor that is being replaced exits here when its last query finishes.
         """
         while not self._inbox:
             if self._drain_deadline is not None:
@@ -197,8 +196,8 @@ class ExecutorProcess:
     def _check_address_space(self) -> None:
         """Exit if the address space stays nearly exhausted while the executor is idle.
 
-        In that state, the executor cannot start threads and so cannot run queries. It still
-        responds to pings, however, so the host would not replace it.
+        In that state, the executor cannot start threads to run queries. The host would not notice
+        the problem, because the executor still responds to pings.
         """
         assert self._handler is not None
         left = self._address_space_bytes - virtual_bytes()

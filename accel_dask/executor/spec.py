@@ -1,4 +1,4 @@
-"""The startup configuration of an executor, which its host sends to it."""
+"""The startup configuration that a host sends to an executor."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from accel_dask.system.pem import Pem
 
 HOOK_VARIABLE = "ACCEL_EXECUTOR_HOOK"
 """The name of the environment variable that sets `ExecutorSpec.statement_hook` on a host. The hook
-is meant for fault injection. For security, only this variable can enable a hook.
+is meant for fault injection. For security, there is no other way to enable a hook.
 """
 
 
@@ -22,9 +22,11 @@ class ColdShard:
 
     task: LoadTask
     is_needed: bool
-    """Whether the executor must fail to start if this shard cannot be read."""
+    """Whether the shard is required. If a required shard is unreadable, the executor fails to
+    start.
+    """
     links: tuple[tuple[str, str], ...] = ()
-    """Pairs of a file's location in an object store and its signed URL."""
+    """A pair (location, signed URL) for each file in an object store."""
     distrusted: tuple[str, ...] = ()
     """The columns that have incorrect Parquet statistics. These statistics must not be used."""
 
@@ -36,8 +38,10 @@ class Inspection:
     dataset: str
     epoch: EpochNumber
     shards: tuple[tuple[ShardId, str | None], ...]
-    """The shards that are not in memory, as pairs of a shard and its maximum value in the
-    `watermark` column. The maximum comes from the source's statistics, and is None if unknown.
+    """A pair (shard, maximum) for each shard that is not in memory.
+
+    The maximum is that of the `watermark` column, according to the source's statistics. It is None
+    if unknown.
     """
     watermark: str = ""
     """The column whose maximum is to be measured, if any."""
@@ -49,7 +53,7 @@ class Inspection:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExecutorSecrets:
-    """The keys of an executor. Its host sends them again whenever they change."""
+    """An executor's keys. The host sends new values whenever the keys change."""
 
     ticket_keys: tuple[str, ...] = field(repr=False)
     """The tenant's keys for verifying ticket signatures, in hexadecimal."""
@@ -77,9 +81,9 @@ class ExecutorSpec:
     shard files in memory.
     """
     unread: tuple[tuple[str, str], ...] = ()
-    """Read failures inherited from the tenant's earlier executors on this host. Each is a failure
-    to read source files. The new executor keeps reporting a failure until it is resolved. See
-    `Executor.unread`.
+    """Failures to read source files, inherited from the tenant's earlier executors on this host.
+
+    The new executor keeps reporting each failure until it is resolved. See `Executor.unread`.
     """
     inspections: tuple[Inspection, ...] = ()
     quota: Quota
@@ -92,8 +96,7 @@ class ExecutorSpec:
     grace_seconds: float = 300.0
     """How long the executor keeps serving after the host's lease has expired.
 
-    Until the host reports the lease's expiry time, this period is counted from the start of the
-    executor.
+    If the host has not yet reported an expiry time, the period starts when the executor starts.
     """
     stuck_seconds: float = 1.0
     """The executor exits if a query uses this much CPU time after being interrupted."""
@@ -101,7 +104,7 @@ class ExecutorSpec:
     """The `cgroup.procs` files of the control groups that the executor joins at startup."""
     address_space_slack_bytes: int = 512 * MIB
     """Extra address space for results, threads and allocations that DuckDB does not track. The
-    total limit is the sum of this value, the size at startup and DuckDB's memory limit.
+    total limit is the address space at startup, plus DuckDB's memory limit, plus this value.
     """
     statement_hook: str = ""
-    """A function, as `module:name`, that is called with the SQL of each query before it runs."""
+    """A function to call before each query, given as `module:name`. It receives the query's SQL."""

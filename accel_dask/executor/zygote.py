@@ -1,4 +1,4 @@
-"""The zygote: a single-threaded process that imports DuckDB and Arrow once and forks executors.
+"""The zygote, a single-threaded process that forks executors. It preloads DuckDB and Arrow.
 
 `worker_plugin.executors` starts it as `python -m ... <socket> <life line>`. Each request on the
 SEQPACKET socket is `{"fork": <incarnation>}`, with the executor's control socket attached. The
@@ -105,7 +105,7 @@ class Zygote:
             self._end()
 
     def _end(self) -> NoReturn:
-        """Kill all executors and exit, because the host has exited."""
+        """Kill all executors and exit. This is called when the host has exited."""
         for pid in self._children:
             os.kill(pid, signal.SIGKILL)
         os._exit(0)

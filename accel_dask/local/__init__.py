@@ -17,7 +17,7 @@ __all__ = ["LocalAccelCluster", "LocalOptions"]
 def __getattr__(name: str) -> Any:
     """Import the `cluster` module on first use.
 
-    That module imports Dask, which commands that only connect to a running cluster do not need.
+    That module imports Dask. Commands do not need Dask if they only connect to a running cluster.
     """
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,7 +1,7 @@
-"""TLS certificates with which the processes of a local cluster authenticate each other.
+"""TLS certificates for mutual authentication between the processes of a local cluster.
 
-All processes share one certificate and key, stored in a directory that only its owner can read. The
-CA's private key is discarded, so no further certificates can be issued.
+All processes share one certificate and key. Both are stored in a private directory. The CA's
+private key is discarded, so no further certificates can be issued.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ _CA, _CERTIFICATE, _KEY = "ca.pem", "cluster.pem", "cluster.key"
 
 
 def cluster_certificates(directory: Path) -> TlsFiles:
-    """Return the certificate files in `directory`, creating them if missing or about to expire.
+    """Return the certificate files in `directory`. Missing or expiring files are created first.
 
-    The certificate is valid for 127.0.0.1 and localhost, as both server and client.
+    The certificate is valid for 127.0.0.1 and localhost. Both servers and clients can use it.
 
     Raises:
         ConfigError: If other users can access the directory.
@@ -58,7 +58,7 @@ def _check_private(directory: Path) -> None:
 def _create(directory: Path) -> None:
     """Create `directory` with new certificates in it.
 
-    The directory appears atomically, so clusters that start at the same time use the same files.
+    The directory is created atomically. If two clusters start at once, both use the same files.
     """
     staging = Path(
         tempfile.mkdtemp(prefix=f"{directory.name}.", dir=directory.parent)

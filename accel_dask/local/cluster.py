@@ -74,8 +74,8 @@ class LocalOptions:
     """Number of masters: 1, or 3 to tolerate a failure. Each has a scheduler and an etcd member."""
     gateways: int = 1
     gateway_port: int | None = None
-    """Flight SQL port of the first gateway. None reuses the previous port. With 0, the default port
-    is used if it is free, and otherwise any free port.
+    """Flight SQL port of the first gateway. With None, the port from the previous start is reused.
+    With 0, the default port is tried first, and then any free port.
     """
     dashboard_port: int | None = None
     """Port of the Dask dashboard. See `gateway_port` for the meaning of None and 0."""
@@ -96,10 +96,10 @@ class LocalOptions:
 
 
 class LocalAccelCluster:
-    """Runs and supervises etcd, Dask schedulers with their masters, worker hosts and gateways.
+    """Runs and supervises a cluster's processes: etcd, masters, worker hosts and gateways.
 
-    All processes listen only on 127.0.0.1. etcd and Dask require the certificate in the cluster's
-    directory, which only its owner can read.
+    All processes listen only on 127.0.0.1. To connect to etcd or Dask, a client needs the
+    certificate from the cluster's private directory.
 
     Use the cluster as a context manager, or call `start` and `close`:
 
@@ -132,7 +132,7 @@ class LocalAccelCluster:
         """The first gateway's `postgres` and `mysql` URLs, if those protocols are enabled."""
         self.dashboard_url = ""
         self._schedulers: dict[str, str] = {}
-        """The process name of each master, by the address of its scheduler."""
+        """Maps each scheduler's address to the process name of its master."""
 
     # Lifecycle
 
@@ -280,7 +280,7 @@ class LocalAccelCluster:
 
     @property
     def scheduler_address(self) -> str:
-        """The address of the leader's Dask scheduler, or of the first one if there is no leader."""
+        """The address of the leader's Dask scheduler, or the first master's if none is leading."""
         leader = self._mirror.view.leader if self._mirror else None
         return leader.address if leader else next(iter(self._schedulers), "")
 
@@ -298,7 +298,7 @@ class LocalAccelCluster:
     ) -> str:
         """Create a user and return the token. If `roles` is None, a new user has full access.
 
-        Like the methods for roles and views, this waits until all gateways have the change.
+        This method waits until all gateways have applied the change.
         """
         token = admin.create_user(self.store, user, tenant, roles=roles, claims=claims)
         self.wait_routed()
@@ -309,7 +309,7 @@ class LocalAccelCluster:
         self.wait_routed()
 
     def grant(self, tenant: str, role: str, grant: Grant) -> None:
-        """Give a role a grant, which replaces the role's previous grant on the same table."""
+        """Add a grant to a role. It replaces the role's previous grant on the same table."""
         admin.grant(self.store, tenant, role, grant)
         self.wait_routed()
 
@@ -369,7 +369,7 @@ class LocalAccelCluster:
         self.wait_routed(timeout_seconds)
 
     def wait_served(self, timeout_seconds: float = 30.0) -> bool:
-        """Wait until the datasets that were served before a restart can be queried again.
+        """Wait after a restart until all previously served datasets can be queried.
 
         Return False on timeout.
         """
@@ -385,10 +385,10 @@ class LocalAccelCluster:
     # Control of individual processes, for drills and tests
 
     def pids(self) -> dict[str, int]:
-        """Return the process ID of each of the cluster's processes, by name.
+        """Return a map from process name to process ID for the whole cluster.
 
         The names are `scheduler`, `worker-<i>` and `gateway-<i>`. Further masters are named
-        `scheduler-1` and `scheduler-2`. A worker's ID is that of its Dask nanny.
+        `scheduler-1` and `scheduler-2`. For a worker, the map has the ID of its Dask nanny process.
         """
         return self._running().pids()
 
@@ -431,7 +431,11 @@ class LocalAccelCluster:
         )
 
     def _start_standbys(self) -> None:
-        """Start the other masters. They start late, so that the dashboard shows the leader."""
+        """Start all masters except the first.
+
+        They start later so that the first master becomes the leader. Users are shown that master's
+        dashboard.
+        """
         if self.options.masters == 1:
             return
         for index in range(1, self.options.masters):
@@ -493,7 +497,7 @@ class LocalAccelCluster:
             return
 
     def _web_token_file(self) -> Path:
-        """Return the file with the dashboard's access token, creating the file if necessary.
+        """Return the file that contains the dashboard's access token. Create it if necessary.
 
         The token is reused after a restart, so that saved dashboard links remain valid.
         """
@@ -523,9 +527,9 @@ def _is_fully_served(view: ClusterView) -> bool:
 
 
 def forget_members(store: StateStore) -> None:
-    """Delete the etcd records that the processes of the previous run registered under leases.
+    """Delete the previous run's leased records from etcd.
 
-    If the cluster was killed, the leases remain valid for several seconds. Until they expired, a
+    If the cluster was killed, its leases remain valid for several seconds. Without this cleanup, a
     dead master would stay leader and dead gateways would keep the tenants' slots.
     """
     leased = [item.key for item in store.read(keys_only=True).items if item.lease_id]
@@ -535,7 +539,7 @@ def forget_members(store: StateStore) -> None:
 
 
 def _release_pins(view: ClusterView) -> None:
-    """Remove the pins, such as Iceberg tags, that a temporary cluster created at its sources."""
+    """Remove a temporary cluster's pins, such as Iceberg tags, from its sources."""
     if any(view.records(Epoch)):
         # Imported lazily because the connectors take a second to load.
         from accel_dask.connectors.registry import open_source

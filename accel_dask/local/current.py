@@ -54,7 +54,7 @@ def write_current(current: Current) -> None:
 
 
 def forget_current(pid: int) -> None:
-    """Remove the record of the running local cluster if process `pid` runs that cluster."""
+    """Remove the record of the running local cluster, but only if process `pid` runs it."""
     current = find_current()
     if current is not None and current.pid == pid:
         connection_path().unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Connects a Dask client to a cluster with the cluster's certificate."""
+"""Opens Dask connections that are authenticated with the cluster's certificate."""
 
 from __future__ import annotations
 

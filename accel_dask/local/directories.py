@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 _SHM = Path("/dev/shm")  # noqa: S108 - a memory file system is required
 _PREFIX: Final = "accel-dask-"
 CLUSTER_NAME: Final = "cluster-name"
-"""The name of the marker file that the first start creates in a cluster's directory."""
+"""The name of a marker file in the cluster's directory. The file is created on the first start."""
 _ORIGINAL: Final = "original"
 
 
@@ -32,8 +32,8 @@ def make_cluster_directory(directory: Path) -> None:
     """Create the cluster's directory, accessible only to the current user.
 
     Raises:
-        ConfigError: If the directory belongs to another user. Also raised if it contains unrelated
-            files and other users can read them.
+        ConfigError: If the directory belongs to another user, or if other users can read unrelated
+            files in it.
     """
     is_open = directory.is_dir() and directory.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO)
     if is_open and not (directory / CLUSTER_NAME).exists() and any(directory.iterdir()):
@@ -46,10 +46,10 @@ def make_cluster_directory(directory: Path) -> None:
 
 
 def is_copy(directory: Path) -> bool:
-    """Return whether the cluster's directory is a copy, such as a backup, that has not yet run.
+    """Return whether the cluster's directory is a fresh copy, such as a restored backup.
 
-    A marker file contains the inode number and change time of a file that is never modified. Both
-    differ in a copy.
+    A copy is fresh until a cluster runs in it. Copying a file changes its inode number and change
+    time. To detect a copy, a marker records these two values for a file that is never modified.
     """
     marker = directory / _ORIGINAL
     return marker.exists() and marker.read_text(encoding="ascii") != _identity(directory)
@@ -67,9 +67,9 @@ def _identity(directory: Path) -> str:
 
 
 def make_shard_root(cluster_name: str, directory: Path, *, is_temporary: bool) -> Path:
-    """Create and return the in-memory directory for the shards of all of the cluster's hosts.
+    """Create and return the in-memory directory in which all hosts store their shards.
 
-    Shards left behind by killed temporary clusters are removed first.
+    First remove any shards that remain from killed temporary clusters.
 
     Raises:
         ConfigError: If the directory belongs to another user.

@@ -1,7 +1,7 @@
 """Choose, reserve and save the ports of a local cluster.
 
-Ports are saved in the cluster's directory, so that its addresses stay the same after a restart.
-They are reserved for as long as the cluster runs.
+Ports are saved in the cluster's directory, so that the addresses stay the same after a restart. The
+ports are reserved for as long as the cluster runs.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Ports:
 
 
 def load_ports(directory: Path) -> Ports:
-    """Return the ports of the previous start of the cluster in `directory`."""
+    """Return the ports that the cluster in `directory` used on its previous start."""
     try:
         return decode((directory / _FILE).read_bytes(), Ports)
     except (OSError, InvariantViolated):
@@ -61,10 +61,9 @@ def save_ports(directory: Path, ports: Ports) -> None:
 def port_notices(
     requested: RequestedPorts, last: Ports, gateway: str, dashboard: str
 ) -> Iterator[str]:
-    """Yield notices about the ports that were chosen automatically for the gateway and dashboard.
+    """Yield notices about the automatically chosen gateway and dashboard ports.
 
-    There is a notice if the chosen port is not the default port, or if it has changed since the
-    previous start.
+    A port gets a notice if it differs from the default or from the previous start.
     """
     last_gateway = last.gateways[0] if last.gateways else 0
     for part, url, default, requested_port, before in (
@@ -109,7 +108,7 @@ class ReservedPorts:
         previous start (`last`), its default port, or any free port, in that order of preference.
 
         Raises:
-            ConfigError: If a port that was requested, now or previously, is in use.
+            ConfigError: If a requested port is in use. Requests from earlier starts also count.
         """
         gateway = last.asked.gateway if requested.gateway is None else requested.gateway
         dashboard = last.asked.dashboard if requested.dashboard is None else requested.dashboard
@@ -139,7 +138,7 @@ class ReservedPorts:
     def reserve_protocol(
         self, protocol: str, requested: int | None, last: Ports, default: int
     ) -> int:
-        """Reserve the port for the PostgreSQL or MySQL protocol. It is chosen as in `reserve_all`.
+        """Reserve the PostgreSQL or MySQL port. See `reserve_all` for how the port is chosen.
 
         Raises:
             ConfigError: If the requested port is in use.

@@ -1,7 +1,7 @@
 """The options of `accel-dask up`, which are saved in the cluster's directory.
 
-If the user omits an option, it keeps its value from the last successful start. The module `ports`
-does the same for the first gateway's port and the dashboard's port.
+An omitted option keeps its value from the last successful start. The module `ports` does the same
+for the first gateway's port and the dashboard's port.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class StartOptions:
     """
 
     def updated(self, given: Mapping[str, Any], environ: Mapping[str, str]) -> StartOptions:
-        """Return a copy of these options, overridden by the values in `given` that are not None.
+        """Return a copy of these options, updated from `given`. Values of None are ignored.
 
         Raises:
             ConfigError: If a port is given for a protocol that is explicitly disabled.
@@ -63,7 +63,7 @@ class StartOptions:
 
 
 def load_options(directory: Path) -> StartOptions:
-    """Return the options of the last start of the cluster in `directory`, or the defaults."""
+    """Return the options last used for the cluster in `directory`, or the defaults."""
     try:
         return decode((directory / _FILE).read_bytes(), StartOptions)
     except (OSError, InvariantViolated):
@@ -90,7 +90,7 @@ def save_options(directory: Path, options: StartOptions) -> None:
 
 
 def variable_notices(last: StartOptions, now: StartOptions) -> Iterator[str]:
-    """Yield a notice for each environment variable that has been unset since the last start."""
+    """Yield a notice for each environment variable that is set in `last` but not in `now`."""
     for name in last.variables:
         if name not in now.variables:
             yield (

@@ -1,8 +1,7 @@
 """The metastore interface, implemented by etcd and by an in-memory store for tests.
 
-One test suite covers both. The interface deals in bytes, and in string keys relative to the
-cluster's prefix. `records.py` adds typed records and commits, and `mirror.py` adds a view that a
-watch keeps up to date.
+One test suite covers both. Values are bytes. Keys are strings, relative to the cluster's prefix.
+`records.py` adds typed records and commits, and `mirror.py` adds a continuously updated view.
 """
 
 from __future__ import annotations
@@ -12,12 +11,12 @@ from dataclasses import dataclass
 from typing import Final, Protocol, Self
 
 MAX_TRANSACTION_OPS: Final = 512
-"""The maximum number of comparisons, and of operations, in one transaction. Embedded etcd members
-are started with this limit. An external cluster needs `--max-txn-ops=512`, since the default is
-128.
+"""The maximum number of operations in one transaction. Comparisons have the same limit. Embedded
+etcd members are started with this limit. An external cluster needs `--max-txn-ops=512`, since the
+default is 128.
 """
 MAX_REQUEST_BYTES: Final = 1_500_000
-"""The maximum size of the keys and values in one transaction. etcd's own limit is 1.5 MiB."""
+"""The maximum total size of one transaction's keys and values. etcd's own limit is 1.5 MiB."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +87,10 @@ class CreateRevisionIs:
 
 @dataclass(frozen=True, slots=True)
 class NoneNewerUnder:
-    """Requires that no key under `prefix` was written after `revision`. Deletions are ignored."""
+    """A condition that no key under `prefix` was written after `revision`.
+
+    Deletions are ignored.
+    """
 
     prefix: str
     revision: int
@@ -96,7 +98,7 @@ class NoneNewerUnder:
 
 @dataclass(frozen=True, slots=True)
 class NotNewer:
-    """Requires that the key is absent or was not written after `revision`."""
+    """A condition that the key is absent or has not been written after `revision`."""
 
     key: str
     revision: int
@@ -114,7 +116,7 @@ class PutOp:
 
 @dataclass(frozen=True, slots=True)
 class DeleteOp:
-    """Deletes one key or, if `prefix` is set, all keys that begin with `key`."""
+    """An operation that deletes `key`. With `prefix`, it deletes all keys that begin with `key`."""
 
     key: str
     prefix: bool = False
@@ -141,7 +143,7 @@ class MemberHealth:
 
     address: str
     revision: int
-    """The revision of the member's own copy of the data, or 0 if the member did not respond."""
+    """The revision of the member's local data, or 0 if the member did not respond."""
     failure: str = ""
     """Why a linearizable read on the member failed, or empty if it succeeded."""
 
@@ -153,16 +155,16 @@ class Lease(Protocol):
     def lease_id(self) -> int: ...
 
     def valid_until(self) -> float:
-        """Return the monotonic time until which the lease is certainly valid.
+        """Return the earliest monotonic time at which the lease could expire.
 
         This is the send time of the last successful renewal, plus the time to live, minus a margin.
         """
 
     def is_lost(self) -> bool:
-        """Return whether the metastore has reported that the lease has expired or was revoked."""
+        """Return whether the metastore has reported the lease as expired or revoked."""
 
     def is_unanswered(self) -> bool:
-        """Return whether the last two renewal requests both went without a response.
+        """Return whether the last two renewal requests got no response.
 
         A single missed response does not indicate an outage, because this process may have been
         suspended while it was waiting.
@@ -176,7 +178,7 @@ class Lease(Protocol):
 
 
 class Watch(Protocol):
-    """A stream of event batches without gaps or duplicates, across reconnects and failovers."""
+    """A stream of event batches. Reconnects and failovers cause no gaps or duplicates."""
 
     def next(self, timeout: float) -> WatchBatch | None:
         """Return the next batch, or None if none arrives within `timeout` seconds.
@@ -210,17 +212,18 @@ class StateStore(Protocol):
 
         Raises:
             CommitConflict: If a comparison failed. Nothing was changed.
-            OutcomeUnknown: If the response was lost. The caller must read to learn the outcome.
+            OutcomeUnknown: If the response was lost. The caller must read the affected keys to
+                learn the outcome.
             LeaseLost: If an operation refers to a lease that is gone. Nothing was changed.
             StoreError: If the transaction writes a key twice or exceeds a limit. Nothing was
                 changed.
         """
 
     def watch(self, prefix: str, from_revision: int) -> Watch:
-        """Watch the keys under `prefix`, starting with `from_revision`, which must be at least 1.
+        """Watch the keys under `prefix`, starting at `from_revision` (1 or higher).
 
-        The watch ends with `WatchCompacted` if it falls behind. This happens when a compaction of
-        the metastore's history reaches a revision before the watch has delivered that revision.
+        If the metastore compacts a revision before the watch has delivered it, the watch ends with
+        `WatchCompacted`.
         """
 
     def lease(
@@ -240,13 +243,13 @@ class StateStore(Protocol):
         """Probe each member of the metastore. This takes several seconds if one of them is down."""
 
     def read_member(self, address: str, prefix: str) -> Listing:
-        """Read all keys under `prefix` from one member's own copy, which needs no quorum.
+        """Read all keys under `prefix` from one member's local data. This needs no quorum.
 
         The result may be out of date. Use it only for reports, and never for decisions.
         """
 
     def has_revision(self, revision: int) -> bool:
-        """Return whether a past revision is still available, that is, not yet compacted."""
+        """Return whether a past revision is still available. Compaction removes old revisions."""
 
     def compact(self, revision: int) -> None:
         """Discard the history before `revision`."""

@@ -33,7 +33,7 @@ class BlobHeader:
 
 
 def put_blob(store: StateStore, data: bytes, token: FencingToken | None = None) -> str:
-    """Store `data` and return its SHA-256 in hex, which identifies it.
+    """Store `data` and return its ID, which is the hexadecimal SHA-256 digest.
 
     Raises:
         CommitConflict: If the master that holds `token` has lost the leadership.

@@ -1,4 +1,7 @@
-"""Reports a process's expiring certificates and failed reloads to the metastore, for `status`."""
+"""Writes a process's certificate warnings to the metastore, so that `status` can show them.
+
+The warnings cover expiring certificates and failed reloads.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ _LEASE_SECONDS: Final = 15.0
 
 
 class CertificateReporter:
-    """Maintains the `CertificateWarnings` of this process. It writes nothing while all is well."""
+    """Maintains this process's `CertificateWarnings` record.
+
+    The record exists only while there is a problem.
+    """
 
     def __init__(self, store: StateStore, process: str) -> None:
         """Create the reporter. `process` is the name that `status` shows."""
@@ -37,7 +43,7 @@ class CertificateReporter:
         threading.Thread(target=self._run, name="certificates", daemon=True).start()
 
     def close(self) -> None:
-        """Stop reporting. Closing the store ends the lease, which removes the record."""
+        """Stop reporting. The record is removed later, when the store is closed."""
         self._closing.set()
 
     def report(self) -> None:

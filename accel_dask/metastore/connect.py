@@ -17,7 +17,7 @@ def open_store(
 ) -> StateStore:
     """Return a metastore client, which connects on first use.
 
-    The client does not survive a fork, so a child process must call this function itself.
+    The client cannot be used after a fork. A child process must create its own client.
 
     With `renew_in_subprocess`, a helper process renews the leases, so that they do not expire while
     this process is busy. The helper inherits this process's priority, so call this function before

@@ -1,10 +1,8 @@
 """Stores query statistics. Gateways write reports, and the master combines them into ledgers.
 
-Reports and ledgers exist for two subjects: the shards that queries read (heat), and the rollups
-that queries need.
-
-Their keys are outside the prefix of the cluster's records, so a `Mirror` does not receive them.
-Each subject has at most one key per live gateway and one per dataset.
+There are two kinds of statistics: which shards queries read (heat), and which rollups queries need.
+Each kind uses at most one key per live gateway and one per dataset. These keys are outside the
+prefix of the cluster's records, so a `Mirror` does not receive them.
 """
 
 from __future__ import annotations
@@ -56,7 +54,7 @@ _UNSORTED: Final = msgspec.json.Encoder()
 def send_reports(
     store: StateStore, gateway: GatewayId, reports: Sequence[HeatReport], lease_id: int
 ) -> None:
-    """Store a gateway's shard read statistics until the master collects them.
+    """Store a gateway's statistics on shard reads, for the master to collect.
 
     Raises:
         CommitConflict: If the master has not yet collected the gateway's previous reports.
@@ -96,7 +94,7 @@ def delete_ledger(store: StateStore, token: FencingToken, dataset: DatasetId) ->
 def send_needs(
     store: StateStore, gateway: GatewayId, reports: Sequence[NeedsReport], lease_id: int
 ) -> None:
-    """Store a gateway's reports on the rollups that queries need. See `send_reports` for errors."""
+    """Store a gateway's reports of needed rollups. The errors are as in `send_reports`."""
     _send(store, needs_key(gateway), reports, lease_id)
 
 
@@ -111,7 +109,7 @@ def read_rollup_ledgers(store: StateStore) -> list[RollupLedger]:
 
 
 def write_rollup_ledger(store: StateStore, token: FencingToken, ledger: RollupLedger) -> None:
-    """Store the ledger of a dataset's automatic rollups, for operators and the next leader."""
+    """Store a dataset's ledger of automatic rollups. Operators and the next leader read it."""
     put = PutOp(rollup_ledger_key(ledger.dataset_id), zlib.compress(_UNSORTED.encode(ledger)))
     _as_leader(store, token, [put])
 

@@ -56,7 +56,7 @@ def blob_prefix(digest: str) -> str:
 
 
 def blob_of(key: str) -> str:
-    """Return the digest of the blob that the chunk at `key` belongs to."""
+    """Return the digest of a blob, given the key of one of its chunks."""
     return key.removeprefix(BLOBS).partition("/")[0]
 
 

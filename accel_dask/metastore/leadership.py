@@ -145,8 +145,9 @@ class Campaign:
     def _try_to_lead(self, lease: Lease, meta_revision: int) -> int:
         """Try to become the leader by creating the leader record.
 
-        Return the revision of the new record, or 0 if another master created it first. Also return
-        0 if the cluster's meta record, which is part of the fencing token, has just changed.
+        Return the revision of the new record, or 0 if the attempt failed. It fails if another
+        master created the record first, or if the cluster's meta record has changed since
+        `meta_revision`.
         """
         record = encode(self._make_leader())
         transaction = Transaction(

@@ -1,4 +1,4 @@
-"""A local view of all cluster records, which a watch keeps up to date."""
+"""A local view of all cluster records. A watch keeps the view up to date."""
 
 from __future__ import annotations
 
@@ -23,16 +23,17 @@ logger = logging.getLogger(__name__)
 
 _POLL_SECONDS: Final = 0.5
 _BURST_EVENTS: Final = 5000
-"""The maximum number of queued watch events that are combined into one update of the view."""
+"""One update of the view applies at most this many queued watch events."""
 _BACKOFF: Final = Backoff(0.1, 5.0)
 
 _Changes = dict[Path, Versioned[Record] | None]
 
 
 class Mirror:
-    """A copy of all records, maintained by a thread that lists them and then watches for changes.
+    """A local copy of all records.
 
-    During a metastore outage, the last view remains available.
+    A thread lists the records once and then watches for changes. During a metastore outage, the
+    last view remains available.
     """
 
     def __init__(

@@ -1,7 +1,8 @@
-"""Turns notifications of new data at a source into publish requests.
+"""Creates a publish request when a source announces new data.
 
 A notification carries no data, because the master reads the source itself. A dataset has at most
-one active request and one queued request, so a burst of notifications causes almost no writes.
+one active request and one queued request. Further notifications are merged into those requests, so
+a burst causes almost no writes.
 """
 
 from __future__ import annotations
@@ -33,9 +34,8 @@ def notify(
 ) -> Requested:
     """Request a publish of `snapshot`, or of the newest snapshot if `snapshot` is None.
 
-    The new request may be combined with a request that is already queued. Even then, the master
-    reads the source after this call began. The publish therefore sees all data that was written
-    before the call.
+    The publish sees all data that was written before this call. That holds even if the new request
+    is merged with a queued one.
 
     Raises:
         StoreError: If the request could not be written.

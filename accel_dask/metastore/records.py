@@ -55,10 +55,10 @@ FORMAT_VERSION: Final = 1
 
 _TICKET_KEY_BYTES: Final = 32
 _EXTENDED_KINDS: Final[set[str]] = set()
-"""The kinds of records in which this process has seen fields that a newer version added.
+"""The kinds of records in which this process has seen fields from a newer accel-dask version.
 
-A process must read a record before it can modify it. Preserving such fields therefore needs an
-additional read only for these kinds, and none in a cluster that runs a single version.
+Writing a record of such a kind costs an additional read, which preserves those fields. The set is
+empty if the whole cluster runs one version.
 """
 
 
@@ -85,7 +85,7 @@ def read_view(store: StateStore, *only: type[Record]) -> ClusterView:
 
 
 def view_of(*listings: Listing) -> ClusterView:
-    """Decode the records in `listings`, and return a view with the first listing's revision."""
+    """Decode the records in `listings` into a view. The view has the first listing's revision."""
     entries: dict[Path, Versioned[Record]] = {}
     for item in (item for listing in listings for item in listing.items):
         path = path_of(item.key)
@@ -96,9 +96,9 @@ def view_of(*listings: Listing) -> ClusterView:
 
 
 def versioned_of(item: KeyValue) -> Versioned[Record] | None:
-    """Decode the record in `item`, or return None if its kind is unknown or it is malformed.
+    """Decode the record in `item`. Return None if the record is malformed or of an unknown kind.
 
-    A malformed record is logged and skipped, so that it cannot block readers of other records.
+    A malformed record is logged and skipped, so that the other records can still be read.
     """
     path = path_of(item.key)
     record_type = RECORD_TYPES.get(path[0]) if path else None
@@ -123,11 +123,13 @@ def versioned_of(item: KeyValue) -> Versioned[Record] | None:
 def commit_records(store: StateStore, commit: Commit, *, idempotent: bool = False) -> Revision:
     """Apply `commit` and return the revision at which it was applied.
 
-    If a newer version has added fields to a record that the commit replaces, they are preserved.
+    A newer version of accel-dask might have added fields to a record. Replacing the record
+    preserves those fields.
 
     Raises:
         CommitConflict: If a requirement did not hold. Nothing was changed.
-        OutcomeUnknown: If the response was lost. The caller must read to learn the outcome.
+        OutcomeUnknown: If the response was lost. The caller must read the records to learn whether
+            the commit was applied.
         StoreError: If the commit is too large for one transaction. Nothing was changed.
     """
     compares = tuple(c for r in commit.requirements for c in _compares_of(r))
@@ -194,9 +196,9 @@ def new_cluster_key() -> str:
 
 
 def ensure_meta(store: StateStore, cluster_id: str = "") -> ClusterMeta:
-    """Return the record with the cluster's ID and format version, creating it if necessary.
+    """Return the cluster's meta record, and create the record if it is missing.
 
-    A new record also gets a random key for signing tickets.
+    The record contains the cluster's ID, the format version and a random key for signing tickets.
 
     Raises:
         StoreMismatch: If the cluster's ID is not `cluster_id`, or its record format is not

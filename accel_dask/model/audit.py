@@ -15,10 +15,10 @@ HIDDEN: Final = "***"
 _SECRET_FIELD: Final = re.compile(
     r"token|verifier|secret|password|credential|sha256|(^|_)keys?($|_)|pem|options"
 )
-"""Matches the names of fields whose values are never recorded.
+"""Matches the names of fields that can contain secrets. Their values are never recorded.
 
-All options of sources and fallback engines are included, because a driver may accept a secret under
-any name.
+The pattern matches every option of a source or a fallback engine, because a driver can accept a
+secret under any name.
 """
 _LOGIN_IN_URL: Final = re.compile(r"(?<=://)\S*@")
 _URL_PARAMETERS: Final = re.compile(r"(://[^\s?;]*[?;])\S+")
@@ -41,14 +41,17 @@ class RecordChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdminEvent:
-    """One transaction of an administrative operation. The operation reports its own identity."""
+    """One transaction of an administrative operation.
+
+    The process that ran the operation reports its own identity. The identity is not verified.
+    """
 
     event_id: str
     at_ms: int
     os_user: str
     host: str
     certificate: str = ""
-    """The subject of the client certificate for the metastore, or empty."""
+    """The subject of the certificate used to connect to the metastore. Empty if there is none."""
     description: str
     changes: tuple[RecordChange, ...]
     lost: int = 0

@@ -1,4 +1,4 @@
-"""The record with which a process reports problems with its certificates and tokens."""
+"""A record that reports problems with a process's certificates and tokens."""
 
 from __future__ import annotations
 
@@ -10,18 +10,21 @@ from accel_dask.model.ids import Path
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertificateWarnings:
-    """The problems of one process. The record has its own lease, and exists only while they do."""
+    """The certificate and token problems of one process.
+
+    The record has its own lease. It exists only while the process has a problem.
+    """
 
     KIND: ClassVar[str] = "certificate_warnings"
 
     report_id: str
     """A random ID of the reporting process."""
     process: str
-    """The name of the process for operators, such as `host h1`."""
+    """The process name that operators see, such as `host h1`."""
     expiring: tuple[tuple[str, str, int], ...] = ()
-    """The purpose, the setting and the Unix expiry time of each certificate that expires soon."""
+    """A (purpose, setting, Unix expiry time) tuple for each certificate that expires soon."""
     not_reloaded: tuple[tuple[str, str], ...] = ()
-    """The purpose of each group of changed files that is not in use, and the reason."""
+    """A (purpose, reason) pair for each group of files that changed but could not be reloaded."""
 
     @property
     def path(self) -> Path:

@@ -1,4 +1,4 @@
-"""A view of all the cluster's records at one metastore revision. Decisions are based on it."""
+"""A view of all the cluster's records at one metastore revision. Decisions use this view."""
 
 from __future__ import annotations
 
@@ -154,7 +154,7 @@ class ClusterView(View):
         return {poll.dataset_id: poll for poll in polls.polls} if polls else {}
 
     def rows_read(self, dataset: DatasetId) -> int:
-        """Return the number of rows extracted so far for the dataset's publish in progress."""
+        """Return how many rows the dataset's current publish has extracted so far."""
         polls = self.find(Polls, POLLS_PATH)
         readings = polls.readings if polls else ()
         return next((r.rows for r in readings if (r.tenant, r.dataset) == dataset), 0)
@@ -177,8 +177,8 @@ class ClusterView(View):
     def last_failure(self, dataset: DatasetId) -> Epoch | None:
         """Return the dataset's latest epoch if that epoch failed. Otherwise return None.
 
-        Also return None if the failure no longer matters. That is the case if a later publish had
-        nothing to load, because its snapshot was already being served.
+        A later publish might have found its snapshot already being served, and so created no epoch.
+        The failure is then obsolete, and the result is also None.
         """
         epochs = self.epochs_of(dataset)
         if not epochs or epochs[-1].state is not EpochState.FAILED or epochs[-1].is_made_good:
@@ -189,13 +189,13 @@ class ClusterView(View):
     def workers(self) -> Mapping[WorkerId, Versioned[Worker]]:
         """The live hosts.
 
-        The metastore revision at which a host's record was created is called the host's
-        incarnation. It changes whenever the host registers again.
+        Each host has an incarnation, which is the metastore revision that created the host's
+        record. The incarnation changes whenever the host registers again.
         """
         return Lookup(lambda worker: self.read(worker_path(worker)), lambda: self.names(Worker))
 
     def replicas_of(self, shard_id: ShardId) -> tuple[Replica, ...]:
-        """Return the shard's replicas in any state, ordered by host."""
+        """Return all replicas of the shard, whatever their state, ordered by host."""
         bucket = self.indexed(REPLICAS_BY_SHARD, *bucket_of(shard_id))
         return tuple(replica for replica in bucket if replica.shard_id == shard_id)
 

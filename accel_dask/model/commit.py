@@ -77,7 +77,7 @@ def path_of(change: Change) -> Path:
 
 
 def unchanged(view: ClusterView, path: Path) -> Unchanged:
-    """Return a precondition that the record at `path` is still as it is in `view`.
+    """Return a precondition that the record at `path` has not changed since `view` was read.
 
     If `view` has no such record, the record must still not exist.
     """
@@ -86,10 +86,9 @@ def unchanged(view: ClusterView, path: Path) -> Unchanged:
 
 
 def fence_by(view: ClusterView, token: FencingToken) -> tuple[Requirement, ...]:
-    """Return preconditions that make a commit fail if its master is no longer the leader.
+    """Return preconditions that hold only while the master with `token` is the leader.
 
-    `token` identifies that master. The commit also fails if a backup has been restored since `view`
-    was read.
+    The preconditions also fail if a backup has been restored since `view` was read.
     """
     return (Incarnation(LEADER_PATH, token.create_revision), unchanged(view, META_PATH))
 
@@ -107,7 +106,7 @@ def holds(view: ClusterView, requirement: Requirement) -> bool:
 
 
 def apply_commit(view: ClusterView, commit: Commit) -> ClusterView:
-    """Return the view that results from applying `commit`, one revision later.
+    """Apply `commit` to `view`, and return a new view with the next revision.
 
     Raises:
         CommitConflict: If a requirement does not hold in `view`.

@@ -1,4 +1,4 @@
-"""Checks that the versions of a cluster's running processes work together."""
+"""Checks that a cluster's running processes have compatible versions."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def process_versions(view: ClusterView) -> Iterator[ProcessVersion]:
 
 
 def check_compatible(view: ClusterView) -> None:
-    """Check that this process may join or change the cluster.
+    """Check that this process is compatible with every running process in the cluster.
 
     Raises:
         VersionMismatch: If a running process has an incompatible protocol version.

@@ -8,7 +8,7 @@ from accel_dask.model.datasets.measurements import Contradiction, one_per_column
 
 
 def loaded_contradictions(view: ClusterView, epoch: Epoch) -> tuple[Contradiction, ...]:
-    """Return the errors in the source's statistics that were found while loading the epoch."""
+    """Return the wrong source statistics that were discovered while the epoch was loading."""
     return one_per_column(
         contradiction
         for shard in epoch.shards

@@ -1,4 +1,4 @@
-"""Measures how far a dataset is behind its source, relative to its `max_staleness`.
+"""Measures how far a dataset lags behind its source, and compares the lag with `max_staleness`.
 
 A dataset is stale from the moment new data is noticed until that data is served. Old data is not
 stale if the source has nothing newer. Staleness is computed from the wall clocks of several
@@ -34,9 +34,9 @@ def urgency(
 ) -> float | None:
     """Return the urgency of loading a shard, from 0 to 1.
 
-    Urgency reaches 1 when half of `max_staleness` has passed, which leaves the other half to finish
-    the load. It is also 1 if the serving epoch is missing the shard. The result is None for a cold
-    shard that is being moved into memory, because queries can already read that shard's data.
+    Urgency reaches 1 when half of `max_staleness` has passed. The other half is left for finishing
+    the load. Urgency is also 1 if the serving epoch is missing the shard. The result is None for a
+    cold shard that is being moved into memory, because queries can already read that shard's data.
 
     Args:
         loading_seconds: How long the load has been running. The dataset is assumed to be at least

@@ -1,4 +1,4 @@
-"""The records with which `accel-dask status` finds and checks gateways whose leases expired."""
+"""Records that let `accel-dask status` find and check a gateway after its lease has expired."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from accel_dask.model.ids import GatewayId, Path
 from accel_dask.model.member import Gateway
 
 REPORT_PATH: Final = "/report"
-"""The path on a gateway's metrics port that returns a `GatewayReport`."""
+"""The URL path at which a gateway serves its `GatewayReport`, on the metrics port."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,8 +29,10 @@ class KnownGateway:
     http_port: int
     """The gateway's metrics port, or 0 if it has none."""
     report_token: str = field(repr=False)
-    """The token for `REPORT_PATH`. It is valid only for this process, so that a probe reveals no
-    other secret to a process that has since taken over the address.
+    """The token that authorizes requests for `REPORT_PATH`.
+
+    The token is valid only for this gateway process. It is useless to another process that later
+    takes over the address.
     """
     life_sign_in: str = ""
     """See `Gateway.life_sign_in`."""
@@ -50,4 +52,7 @@ class GatewayReport:
 
     why_not_ready: str = ""
     record: Gateway | None = None
-    """The record that the gateway would write to the metastore now, if it is available."""
+    """The gateway's current `Gateway` record, or None if it is not available.
+
+    The metastore might not have received this record.
+    """

@@ -1,4 +1,4 @@
-"""Computes the resources that hosts have reserved for tenants, and prevents overcommitting them.
+"""Computes what each host has reserved for tenants, and prevents reservations beyond capacity.
 
 If a tenant has data on a host, the host reserves executor memory, space for shard files and a share
 of its CPU for that tenant. Reservations grow when the master places shards or an operator raises a
@@ -47,8 +47,7 @@ class HostPromises:
     files: Mapping[ShardId, int]
     """The size of each shard file on the host.
 
-    A file that is no longer placed on the host is still included while an outgoing executor uses
-    it.
+    A file that is no longer placed on the host still counts until the last executor stops using it.
     """
     executors: Mapping[tuple[TenantId, ExecutorKind], int]
     """The memory reserved on the host for each tenant's executors.
@@ -83,7 +82,7 @@ def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
     """Return the commit that creates `tenant` or changes its quota.
 
     Raises:
-        QuotaExceeded: If a host of the tenant cannot reserve the new quota.
+        QuotaExceeded: If one of the tenant's hosts has no room for the new quota.
     """
     commit = Commit(
         requirements=promises_unchanged(view),
@@ -99,9 +98,9 @@ def quota_commit(view: ClusterView, tenant: Tenant) -> Commit:
 
 
 def check_possible(view: ClusterView, tenant: Tenant) -> None:
-    """Check that each increased limit in the tenant's quota fits on the largest host.
+    """Check that the largest host is large enough for each limit that the new quota raises.
 
-    A limit that has its default value is always accepted, even if no host is large enough for it.
+    Default values are always accepted, even if no host is large enough.
 
     Raises:
         QuotaExceeded: If an increased limit exceeds the capacity of every host.
@@ -219,7 +218,7 @@ def expected_bytes(view: ClusterView, shard: ShardSummary) -> int:
 
 
 def shard_sizes(view: ClusterView, shards: Iterable[ShardSummary] = ()) -> dict[ShardId, int]:
-    """Return the expected size of every shard of every epoch, and of the additional `shards`.
+    """Return the expected size of each shard in the cluster, and of each shard in `shards`.
 
     Sizes are determined in the same way as in `expected_bytes`.
     """

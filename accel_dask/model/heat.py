@@ -14,9 +14,9 @@ from accel_dask.model.ids import DatasetId, ShardId
 Heat = tuple[float, ...]
 """How often a shard has been read recently.
 
-The tuple has several exponentially decaying read counts, each with a different decay rate. The last
-element measures how bursty the reads are. It is the sum of the squared counts from the gateways'
-reports.
+The tuple contains several read counts, which decay exponentially at different rates. The last
+element is not a count: it measures how bursty the reads are, as the sum of the squares of the
+reported counts.
 """
 
 
@@ -36,10 +36,7 @@ class ShardReads:
 
 @dataclass(frozen=True, slots=True)
 class Scanned:
-    """A timing sample for reading or loading shards.
-
-    It has the elapsed time and the total size of the shards' source files.
-    """
+    """How long it took to read or load some shards, and how large their source files are."""
 
     ms: float = 0.0
     source_bytes: float = 0.0
@@ -80,16 +77,15 @@ class LedgerEntry:
     is_pinned: bool = False
     since_ns: int = 0
     because: str = ""
-    """Why the shard was last loaded into memory or evicted.
+    """The reason why the shard was last loaded into memory or evicted, at the time `since_ns`.
 
-    The time of that change is in `since_ns`. The string is empty if there has been no such change
-    since the shard was published.
+    Empty if neither has happened since the shard was published.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetLedger:
-    """The statistics that the master uses to choose which shards of a dataset stay in memory.
+    """Statistics on a dataset's shards. The master uses them to choose which ones stay in memory.
 
     For each shard, the ledger records how often the shard is read and why it was last loaded or
     evicted. It also records how much query time is saved by having the shard in memory.
@@ -97,17 +93,19 @@ class DatasetLedger:
 
     dataset_id: DatasetId
     created: int = 0
-    """The metastore revision at which the dataset was created. If the dataset is dropped and
-    created again, this number differs, so the old read counts are not reused.
+    """The metastore revision at which the dataset was created.
+
+    A dataset that is dropped and created again has a new revision. The master then ignores the old
+    read counts.
     """
     at_ns: int = 0
     """The time at which the decaying read counts in `heat` were last updated."""
     observed_seconds: float = 0.0
     """The length of the period over which reads have been counted."""
     key_column: str = ""
-    """The column that best distinguishes the shards, judging by each shard's minimum and maximum.
+    """The column whose value ranges differ most clearly between shards.
 
-    Empty if no column has such statistics.
+    Empty if no column has a minimum and a maximum in its statistics.
     """
     entries: tuple[LedgerEntry, ...] = ()
     heat: tuple[Heat, ...] = ()
@@ -118,7 +116,7 @@ class DatasetLedger:
     loaded: Scanned = Scanned()
     """The timings of recent loads of the dataset's shard files."""
     growth: float = 1.0
-    """The ratio of shard file size to source size in the previous epoch."""
+    """The size of the previous epoch's shard files, divided by the size of their source files."""
     failed_at_ns: int = 0
     """The time of the most recent failure to load a cold shard into memory (`FailedAdmission`).
     Failures up to this time are already reflected in `entries`.
@@ -126,4 +124,4 @@ class DatasetLedger:
     replicas: int = 1
     guaranteed_bytes: int = 0
     held_up: str = ""
-    """Why shards currently cannot be loaded into memory or evicted. Empty if they can."""
+    """The reason why the master cannot load or evict shards now. Empty if nothing prevents it."""

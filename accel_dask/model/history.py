@@ -1,4 +1,4 @@
-"""The record with which the master reports that the metastore is not being compacted."""
+"""The master's warning that the metastore is not being compacted."""
 
 from __future__ import annotations
 
@@ -12,13 +12,14 @@ from accel_dask.model.ids import Path
 class LongHistory:
     """A warning that the metastore's history is not being compacted.
 
-    The warning is removed once compaction passes the revision at which the warning was written.
+    The master removes the warning after the history up to the warning's own revision has been
+    compacted.
     """
 
     KIND: ClassVar[str] = "long_history"
 
     hours: int
-    """The age, in hours, that the oldest uncompacted revision had when this warning was written."""
+    """How many hours of history the metastore had when this warning was written."""
 
     @property
     def path(self) -> Path:

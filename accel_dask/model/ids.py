@@ -1,4 +1,4 @@
-"""The identifier types with which records refer to each other."""
+"""The types of the IDs that identify records."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ EpochNumber = NewType("EpochNumber", int)
 ShardId = NewType("ShardId", str)
 """A hash of everything that determines a shard's content, as 32 hexadecimal digits."""
 WorkerId = NewType("WorkerId", str)
-"""A host's ID, which is the name of its Dask worker and is unique in the cluster."""
+"""A host's ID. It is unique in the cluster, and is also the name of the host's Dask worker."""
 GatewayId = NewType("GatewayId", str)
 Revision = NewType("Revision", int)
 """A metastore revision. Revisions increase monotonically."""
@@ -38,5 +38,5 @@ class DatasetId(NamedTuple):
 
 
 def epoch_segment(number: int) -> str:
-    """Format `number` as a path segment of 20 digits, so that it sorts numerically."""
+    """Pad `number` to 20 digits for use in a path, so that paths sort in numerical order."""
     return f"{number:020d}"

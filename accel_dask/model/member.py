@@ -30,7 +30,7 @@ _IDLE: Final = Activity()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AcceptedKey:
-    """A cluster key that is accepted in signatures, although it is not the key that signs."""
+    """An additional cluster key. It can verify signatures, but is not used to create them."""
 
     key: str
     """The secret key, in hexadecimal."""
@@ -39,7 +39,7 @@ class AcceptedKey:
 
 
 def unexpired(keys: tuple[AcceptedKey, ...], now_ms: float) -> tuple[bytes, ...]:
-    """Return those of `keys` that have not expired at the Unix time `now_ms`."""
+    """Return the keys that are still valid at the Unix time `now_ms`."""
     return tuple(bytes.fromhex(one.key) for one in keys if not 0 < one.until_ms <= now_ms)
 
 
@@ -52,8 +52,10 @@ class ClusterMeta:
     cluster_id: str
     format_version: int
     incarnation: int
-    """A counter that increases each time a backup is restored. Revisions can repeat after a
-    restore, so this counter is used to invalidate older fencing tokens.
+    """A counter that increases each time a backup is restored.
+
+    Revision numbers can repeat after a restore. Fencing tokens include this counter, so tokens from
+    before the restore stay invalid.
     """
     ticket_key: str
     """The cluster's secret key, in hexadecimal. The keys that sign tickets and bearer tokens are
@@ -62,7 +64,7 @@ class ClusterMeta:
     first_epoch: int = 1
     """The lowest number that a new epoch may have. It is raised when a backup is restored."""
     accepted_keys: tuple[AcceptedKey, ...] = ()
-    """The keys that precede or follow `ticket_key` in a rotation. See `admin.keys`."""
+    """The old or upcoming keys that are also accepted during a key rotation. See `admin.keys`."""
 
     @property
     def path(self) -> Path:
@@ -127,7 +129,7 @@ class Worker:
     zone: str = ""
     """The host's failure domain, or empty if it is unknown."""
     isolation: str = ""
-    """A description of how executors are isolated from other tenants' files on this host."""
+    """Describes how this host keeps each executor from reading other tenants' files."""
     version: str
     protocol: int = FIRST_PROTOCOL
     dask_version: str = ""
@@ -147,13 +149,12 @@ class TenantLoad:
     in_use: int
     queued: int
     shed: int
-    """The number of queries that were rejected at the concurrency limit since the gateway started.
-    """
+    """How many queries the concurrency limit has rejected since the gateway started."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EngineLoad:
-    """Statistics of a tenant's queries on one fallback engine since the gateway started."""
+    """The counts of a tenant's queries on one fallback engine, since the gateway started."""
 
     tenant: TenantId
     engine: str
@@ -174,7 +175,7 @@ class EngineLoad:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mismatch:
-    """A cached result or rollup that was disabled because it disagreed with the dataset's rows."""
+    """A cached result or a rollup that differed from the dataset's rows and has been disabled."""
 
     tenant: TenantId
     dataset: str = ""
@@ -182,7 +183,7 @@ class Mismatch:
     rollup: str = ""
     """The name of the rollup. Empty for a cached result."""
     difference: str
-    """How the results differed. The description contains no values."""
+    """Describes how the results differed, without quoting any of their values."""
 
 
 class WireProtocol(StrEnum):
@@ -209,7 +210,7 @@ class Gateway:
     later one.
     """
     latest_revision: Revision = _NEVER
-    """The metastore revision that the gateway uses for all tenants except those in `deferred`."""
+    """The gateway's newest routing revision. Tenants in `deferred` still use an earlier one."""
     deferred: tuple[tuple[TenantId, Revision], ...] = ()
     """The tenants that are still routed with an earlier revision, each paired with that revision.
 
@@ -220,17 +221,20 @@ class Gateway:
     unreachable: tuple[WorkerId, ...] = ()
     """The hosts that this gateway's probes cannot reach."""
     unreached: tuple[ExecutorId, ...] = ()
-    """The executors on other hosts that the gateway cannot reach, or has not probed yet."""
+    """The executors on other hosts that are unreachable or have not been probed yet."""
     probed_revision: Revision = _NEVER
-    """The revision up to which `unreachable` and `unreached` cover all READY executors. It is 0
-    until the gateway's first probes have finished.
+    """The metastore revision that the gateway's probe results cover.
+
+    If an executor was READY at this revision, `unreachable` and `unreached` show its status. The
+    value is 0 until the gateway's first probes have finished.
     """
     unservable: tuple[DatasetId, ...] | None = None
-    """The datasets that have a shard for which this gateway knows no reachable executor. None if
-    the gateway does not report this. See `model/servable.py`.
+    """The datasets that this gateway cannot serve, because a shard has no reachable executor.
+
+    The value is None if the gateway does not report this. See `model/servable.py`.
     """
     held_epochs: tuple[tuple[DatasetId, EpochNumber], ...] = ()
-    """The replaced epochs that are still in use by open transactions on this gateway."""
+    """The replaced epochs that this gateway's open transactions still use."""
     life_sign_in: str = ""
     """Identifies the gateway's machine and network namespace. Processes in the same namespace can
     check directly whether the gateway is alive. Empty if no such check is possible. See
@@ -248,14 +252,17 @@ class Gateway:
     latencies: tuple[TenantLatency, ...] = ()
     """The latencies of the busiest tenants."""
     reuse: tuple[TenantReuse, ...] = ()
-    """The number of cache hits and the number of rollup reads for each of the busiest tenants."""
+    """The busiest tenants, each with its counts of cache hits and rollup reads."""
     activity: Activity = _IDLE
     admission: tuple[TenantLoad, ...] = ()
     engines: tuple[EngineLoad, ...] = ()
     writes_log: bool = False
     """Whether the gateway writes the query log and the audit log."""
     log_problem: str = ""
-    """What is wrong with the log, as the predicate of a sentence about the gateway, or empty."""
+    """A problem with writing the query log or the audit log, or empty if there is none.
+
+    The text continues a sentence that begins with the gateway's name.
+    """
     version: str = ""
     protocol: int = FIRST_PROTOCOL
 
@@ -268,7 +275,7 @@ class Gateway:
         return executor.worker not in self.unreachable and executor not in self.unreached
 
     def revision_for(self, tenant: TenantId) -> Revision:
-        """Return the earliest revision with which new queries of `tenant` may be routed."""
+        """Return the oldest routing revision that a new query of `tenant` can still use."""
         return dict(self.deferred).get(tenant, max(self.applied_revision, self.latest_revision))
 
 
@@ -286,11 +293,9 @@ class Share:
     gateway: GatewayId
     slots: int
     wanted: int = 0
-    """The gateway's demand: how many of the tenant's queries it would run at once if there were no
-    limit.
-    """
+    """How many of the tenant's queries the gateway would run at once if there were no limit."""
     served_at: Revision = _NEVER
-    """The metastore revision at which this gateway's share last increased from zero slots."""
+    """The metastore revision at which this gateway last went from having no slot to having some."""
 
     @property
     def path(self) -> Path:

@@ -1,4 +1,4 @@
-"""Computes the memory limit that the kernel enforces on each of a tenant's processes."""
+"""Computes a memory limit for each of a tenant's processes. The kernel enforces the limits."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ LOADER_SLACK_BYTES: Final = 2 * PROCESS_BYTES
 
 
 def executor_limit_bytes(quota: Quota, shard_bytes: int) -> int:
-    """Return an executor's memory limit: the tenant's per-host quota minus the shard files' size.
+    """Return an executor's memory limit, which is the tenant's per-host quota minus `shard_bytes`.
 
-    Shard files count toward the quota. However, the kernel charges a file's memory to the loader
-    that wrote the file, not to the executor. The files' size must therefore be subtracted here.
+    Shard files count toward the quota, but the kernel does not count them as the executor's memory.
+    Their size is therefore subtracted here.
     """
     left = quota.memory_bytes_per_host - shard_bytes
     return max(left, quota.executor_memory_bytes, MIN_EXECUTOR_BYTES)
@@ -34,9 +34,9 @@ def cold_limit_bytes(quota: Quota) -> int:
 def engine_quota(quota: Quota, limit_bytes: int) -> Quota:
     """Return `quota` with DuckDB's memory limit lowered to fit in a process of `limit_bytes`.
 
-    The process also needs memory for its own overhead, and for rows fetched from other executors.
-    The allowance for those rows is half of DuckDB's limit. Because of this margin, an oversized
-    query fails with an error before the kernel kills the executor.
+    The process also needs memory outside DuckDB: a fixed overhead, plus half of DuckDB's limit for
+    rows from other executors. With this margin, an oversized query fails with an error before the
+    kernel kills the executor.
     """
     room = (limit_bytes - PROCESS_BYTES) * 2 // 3
     return replace(quota, executor_memory_bytes=min(quota.executor_memory_bytes, room))
@@ -45,7 +45,7 @@ def engine_quota(quota: Quota, limit_bytes: int) -> Quota:
 def loader_limit_bytes(order: LoadOrder) -> int:
     """Return a loader's memory limit.
 
-    The limit includes the shard file, because files on an in-memory file system count toward the
-    memory of the process that writes them.
+    The limit includes the size of the shard file. On an in-memory file system, the kernel charges a
+    file to the process that writes it.
     """
     return order.memory_bytes + max(order.max_file_bytes, 0) + LOADER_SLACK_BYTES

@@ -29,7 +29,7 @@ def why_missing(view: ClusterView, epoch: Epoch, attached: Iterable[ShardId]) ->
 
 
 def _reason(view: ClusterView, placement: Placement, missing: Iterable[ShardId]) -> str:
-    """Return the most serious reason that applies to any of the missing shards."""
+    """Return why the shards are missing. If there are several reasons, return the most serious."""
     hosts: set[WorkerId] = set()
     is_loading = False
     for shard_id in missing:

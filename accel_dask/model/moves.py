@@ -1,4 +1,4 @@
-"""Rules about draining hosts, zones and moving replicas, used by the master, hosts and commands."""
+"""Rules for draining hosts and moving replicas. The master, hosts and commands share them."""
 
 from __future__ import annotations
 
@@ -27,12 +27,15 @@ def draining_hosts(view: ClusterView) -> frozenset[WorkerId]:
 
 @derived()
 def zones(view: ClusterView) -> Mapping[WorkerId, str]:
-    """Return the zone of each live host that has one."""
+    """Return the zone of each live host. Hosts without a zone are omitted."""
     return {host.worker: host.zone for host in view.records(Worker) if host.zone}
 
 
 def zone_sharers(view: ClusterView, worker: WorkerId, others: Iterable[WorkerId]) -> int:
-    """Return how many of `others` are in the zone of `worker`, or 0 if `worker` has no zone."""
+    """Count the hosts in `others` that are in the same zone as `worker`.
+
+    Return 0 if `worker` has no zone.
+    """
     known = zones(view)
     zone = known.get(worker)
     return sum(other != worker and known.get(other) == zone for other in others) if zone else 0
@@ -44,7 +47,7 @@ def active_move(view: ClusterView, tenant: TenantId) -> Move | None:
 
 
 def spread_of(view: ClusterView, placement: Placement) -> Spread | None:
-    """Return how the placement's shards are distributed, or None if its epoch is being deleted."""
+    """Return the placement's `Spread` mode, or None if its epoch is being deleted."""
     dataset = view.dataset(placement.dataset_id)
     epoch = view.epoch(placement.dataset_id, placement.epoch)
     if dataset is None or epoch is None or epoch.state is EpochState.RETIRING:
@@ -58,8 +61,8 @@ def spread_of(view: ClusterView, placement: Placement) -> Spread | None:
 def open_hosts(view: ClusterView, tenant: TenantId) -> tuple[WorkerId, ...]:
     """Return the live hosts on which the tenant's new replicas may be placed.
 
-    A draining host stays open until the tenant's replicas have left it, so that a drain that cannot
-    finish does not make publishes fail. After that, the host receives nothing.
+    A draining host is included until the tenant's last replica has left it. Publishes can then
+    still succeed if the drain cannot finish.
     """
     draining = draining_hosts(view)
     if not draining:
@@ -75,7 +78,7 @@ def _still_stores(view: ClusterView, worker: WorkerId, tenant: TenantId) -> bool
 
 
 def targets_in(view: ClusterView, move: Move, placement: Placement) -> dict[ShardId, WorkerId]:
-    """Return the new host of each shard of `placement` that `move` takes from its source."""
+    """Map each shard in `placement` to its new host. Shards that do not move are omitted."""
     spread, shards = spread_of(view, placement), placement.shards_on(move.source)
     if spread is Spread.TOGETHER and move.group_target is not None:
         return dict.fromkeys(shards, move.group_target)
@@ -86,7 +89,10 @@ def targets_in(view: ClusterView, move: Move, placement: Placement) -> dict[Shar
 
 
 def without_replicas(placement: Placement, gone: Mapping[ShardId, WorkerId]) -> Placement:
-    """Return `placement` with each shard in `gone` removed from the given host."""
+    """Return a copy of `placement` without the replicas in `gone`.
+
+    `gone` maps each shard to the host that loses its replica.
+    """
     hosts = tuple((s, tuple(w for w in named if w != gone.get(s))) for s, named in placement.hosts)
     return placement if hosts == placement.hosts else replace(placement, hosts=hosts)
 
@@ -106,7 +112,7 @@ def tenants_on(view: ClusterView, worker: WorkerId) -> tuple[TenantId, ...]:
 
 
 def drain_revision(view: ClusterView, worker: WorkerId) -> int:
-    """Return the revision at which a drain of the host was last requested, or 0."""
+    """Return the revision of the latest request to drain the host, or 0 if there is none."""
     return max((entry.mod_revision for entry in view.of(Drain, worker)), default=0)
 
 
@@ -117,9 +123,9 @@ class DrainProgress:
     tenants: tuple[TenantId, ...]
     """The tenants that still have shards, rollup files or executors assigned to the host."""
     files: int
-    """The number of shard and rollup files. A file stays until its last query has finished."""
+    """The number of shard and rollup files on the host. Files in use by a query still count."""
     moves: tuple[Move, ...]
-    """The active moves that leave the host."""
+    """The active moves that take replicas off the host."""
     obstacles: tuple[Move, ...]
     """The moves that are blocked or have failed since the drain was last requested."""
 
@@ -129,7 +135,7 @@ class DrainProgress:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether everything that can move has moved, and something remains."""
+        """Whether the host still has tenants, and none of them can be moved."""
         return bool(self.tenants) and {move.tenant for move in self.obstacles} >= set(self.tenants)
 
     @property
@@ -145,7 +151,7 @@ class DrainProgress:
 
 
 def drain_progress(view: ClusterView, worker: WorkerId) -> DrainProgress:
-    """Return what remains on a draining host, and what prevents it from moving."""
+    """Return what remains on a draining host, and which moves are blocked or have failed."""
     tenants, since = tenants_on(view, worker), drain_revision(view, worker)
     found = (view.get(move_path(tenant, worker)) for tenant in tenants)
     moves = [(e.record, e.mod_revision) for e in found if e and isinstance(e.record, Move)]

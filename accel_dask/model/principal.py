@@ -8,7 +8,7 @@ from accel_dask.model.access.roles import ADMIN, READER
 from accel_dask.model.ids import TenantId
 
 Claims = tuple[tuple[str, tuple[str, ...]], ...]
-"""The attributes of a user that row policies can refer to, as (name, values), sorted by name.
+"""The user attributes that row policies can use, as (name, values) pairs sorted by name.
 
 All values are strings. A claim that is not a list has one value.
 """
@@ -16,7 +16,7 @@ All values are strings. A claim that is not a list has one value.
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """An authenticated user, with the tenant and the roles that the user had at that moment."""
+    """An authenticated user, with the user's tenant and roles at the time of authentication."""
 
     user: str
     tenant: TenantId
@@ -24,19 +24,19 @@ class Principal:
     """The names of the user's roles, sorted. A user without roles can read no table."""
     claims: Claims = ()
     impersonator: str = ""
-    """The administrator who runs the statement as `user`, or empty."""
+    """The administrator who is impersonating `user`. Empty if there is none."""
 
     @property
     def owner(self) -> tuple[TenantId, str]:
-        """The key of the user's sessions and queries, which a change of roles does not affect."""
+        """The key that identifies the owner of a session or query. It does not include roles."""
         return self.tenant, self.user
 
     @property
     def is_admin(self) -> bool:
-        """Whether the user may see the queries of the tenant's other users."""
+        """Whether the user is allowed to see other users' queries in the same tenant."""
         return ADMIN in self.roles
 
     @property
     def is_restricted(self) -> bool:
-        """Whether the user can read only what the grants of the user's roles include."""
+        """Whether the user's access is limited by grants."""
         return ADMIN not in self.roles and READER not in self.roles

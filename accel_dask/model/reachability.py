@@ -1,7 +1,7 @@
 """What gateways learn by probing executors, and how they report it to the master.
 
-A probe has two purposes. It shows whether the network path to an executor works. Its reply also
-tells a gateway that has lost the metastore whether its routing table is still current.
+A probe has two purposes. It tests the network path to an executor. It also lets a gateway check
+whether its routing table is still current, even while the metastore is unreachable.
 """
 
 from __future__ import annotations
@@ -22,14 +22,21 @@ from accel_dask.model.tenant import Tenant, User
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProbeReply:
-    """An executor's reply to a probe. Probes are not signed, so it must not contain any names."""
+    """An executor's reply to a probe.
+
+    Probes are not signed, so anyone can send one. The reply must therefore not reveal any names.
+    """
 
     last_change: int = 0
-    """The latest metastore revision at which the executor's host saw a change that gateways must
-    not miss. See `LastChange`.
+    """The metastore revision of the latest change that makes older routing tables unsafe.
+
+    The executor's host determines this value. See `LastChange`.
     """
     has_expired: bool = False
-    """Whether the executor rejects all queries, because `executor_grace_seconds` have passed."""
+    """Whether the executor now rejects all queries because its grace period has ended.
+
+    See `executor_grace_seconds`.
+    """
 
 
 class LastChange:
@@ -52,7 +59,7 @@ class LastChange:
 
 
 def _changes(old: ClusterView, view: ClusterView) -> Iterator[bool]:
-    """Yield, for each changed record, whether gateways must not miss its change."""
+    """Yield one flag per changed record. True means that older routing tables are now unsafe."""
     for kind in (ClusterMeta, Tenant, User, IdentityProvider, Role, SqlView, Dataset, Serving):
         for _, before, after in view.changes_since(old, kind):
             yield not (before and after and before.record == after.record)

@@ -1,7 +1,8 @@
-"""Rules for the memory and build priority of rollup files, used by the master and the hosts.
+"""Decides how much memory rollup files get and when they are built.
 
-Rollup files reserve no memory. They use what shards and executors leave free, and the master drops
-them when that memory is needed. A rollup can therefore never cause a publish to be refused.
+The master and the hosts share these rules. Rollup files reserve no memory. They use only the memory
+that shards and executors leave free, and the master drops them when that memory is needed. A
+publish is therefore never refused because of a rollup.
 """
 
 from __future__ import annotations
@@ -69,10 +70,10 @@ def rollup_room(view: ClusterView, tenant: TenantId, /) -> Mapping[WorkerId, int
 
 @derived(Worker)
 def _free_bytes(view: ClusterView, worker: WorkerId, /) -> int:
-    """Return the unused memory of a live host, counting files that await deletion as gone.
+    """Return the unused memory of a live host. Files that are about to be deleted count as free.
 
-    If those files counted as used memory, dropping one rollup would seem to free nothing. The
-    master would then go on to drop all rollups.
+    Otherwise, dropping one rollup would seem to free nothing, and the master would drop all
+    rollups.
     """
     promised, wanted = promises_of(view, worker), view.wanted_shards.get(worker, frozenset())
     leaving = sum(size for shard_id, size in promised.files.items() if shard_id not in wanted)
@@ -81,10 +82,10 @@ def _free_bytes(view: ClusterView, worker: WorkerId, /) -> int:
 
 
 def awaited_shards(view: ClusterView, epoch: Epoch, placement: Placement) -> frozenset[ShardId]:
-    """Return the shards whose rollup files must be built before `epoch` is served.
+    """Return the shards that need their rollup files before `epoch` can be served.
 
-    These are the shards that the epoch newly loads into memory. All other rollup files are built in
-    the background.
+    These are the shards that the epoch adds to memory. All other rollup files are built in the
+    background.
     """
     if epoch.state is not EpochState.LOADING:
         return frozenset()

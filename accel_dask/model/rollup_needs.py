@@ -1,4 +1,4 @@
-"""What queries need from rollups, and the master's record of its decisions about them.
+"""Records of the rollups that queries need, and of the rollups that the master has chosen.
 
 Gateways report the needs, and the master accumulates them in a ledger for each dataset. Like the
 records in `heat`, these are not part of `ClusterView`.
@@ -28,14 +28,16 @@ MIN_ROWS: Final = 100_000
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """The dimensions and measures that a rollup must have for one SELECT to read it."""
+    """The dimensions and measures that one SELECT needs from a rollup."""
 
     dimensions: frozenset[Dimension]
     measures: frozenset[str]
-    """The measures in the form in which a rollup stores them: an average is a sum and a count."""
+    """The measures that the rollup must store. For example, an average needs a sum and a count."""
     periods: frozenset[str] = frozenset()
-    """The time columns that the SELECT compares with the start or the end of a period. The buckets
-    that contain these limits are read from the dataset's rows, so smaller buckets can be faster.
+    """The time columns that the SELECT restricts to a period.
+
+    If the period starts or ends inside a time bucket, the rollup cannot be used for that bucket.
+    The query reads the dataset's rows there, so smaller buckets can make it faster.
     """
 
 
@@ -53,13 +55,13 @@ def content_of(dataset: DatasetId, rollup: Rollup, columns: Sequence[Column]) ->
 
 
 def serves(own: Dimension, other: Dimension) -> bool:
-    """Return whether dimension `other` can be derived from `own`, like a month from a day."""
+    """Return whether `other` can be derived from `own`. For example, a day determines a month."""
     return own.column == other.column and time_grains.serves(own.grain, other.grain)
 
 
 @lru_cache(maxsize=16_384)
 def serves_all(own: frozenset[Dimension], others: frozenset[Dimension]) -> bool:
-    """Return whether each dimension in `others` can be computed from one in `own`."""
+    """Return whether every dimension in `others` can be derived from some dimension in `own`."""
     return all(any(serves(one, other) for one in own) for other in others - own)
 
 
@@ -68,8 +70,7 @@ def merged(
 ) -> frozenset[Dimension]:
     """Return the coarsest dimensions from which both `first` and `second` can be computed.
 
-    `dates` contains the names of the DATE columns, which already have one value per day and need no
-    truncation.
+    `dates` names the DATE columns. Such a column does not have to be truncated to days.
     """
     by_column = {dimension.column: dimension for dimension in first}
     for other in second - first:
@@ -82,7 +83,7 @@ def merged(
 
 @dataclass(frozen=True, slots=True)
 class NeedCount:
-    """Statistics on the queries that had the same `Need`, since a gateway's previous report."""
+    """Statistics on the queries with one `Need`. They cover the time since the last report."""
 
     need: Need
     queries: float
@@ -91,14 +92,14 @@ class NeedCount:
     scan_cpu_ms: float
     """The total CPU time of the scans."""
     assumed: float = 0.0
-    """The estimated number of further queries with this need, which were not analyzed."""
+    """The estimated number of additional queries that had this need but were not analyzed."""
     firsts: float = 0.0
-    """How many of the counted and assumed queries were the first of their statement form."""
+    """How many of the counted and assumed queries were the first with their statement form."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NeedsReport:
-    """The aggregate queries on one dataset that a gateway has executed since its last report."""
+    """A gateway's report of the aggregate queries that it has recently run on one dataset."""
 
     dataset_id: DatasetId
     counts: tuple[NeedCount, ...] = ()
@@ -114,7 +115,7 @@ class Demand:
     queries: float
     """The number of queries. In a ledger, this count decays exponentially."""
     scan_ms: float
-    """The average cost of one query that reads the rows, or 0 if no such query was seen."""
+    """The average cost of one such query without a rollup, or 0 if it was never measured."""
     assumed: float = 0.0
     """See `NeedCount.assumed`. This count decays like `queries`."""
     firsts: float = 0.0
@@ -138,26 +139,26 @@ class Chosen:
     is_read: bool = False
     """Whether any query has read the rollup."""
     missed: float = 0.0
-    """The number of queries that scanned the rows although this rollup appeared to match them."""
+    """The number of queries that seemed to match this rollup but read the dataset's rows anyway."""
     saved_ms: float = 0.0
     """The CPU time that this rollup has saved for recent queries."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rejection:
-    """An automatic rollup that was unsuccessful, and that the master will not retry for a while."""
+    """An unsuccessful automatic rollup. The master waits before trying it again."""
 
     rollup: Rollup
     until_ns: int
     fraction: float | None = None
-    """If the rollup was too large, its rows divided by the dataset's rows."""
+    """The rollup's row count divided by the dataset's. Set only if the rollup was too large."""
     suspects: frozenset[str] = frozenset()
-    """If the build failed, the measures that may have caused the failure."""
+    """The measures that might have made the build fail. Empty if the build did not fail."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Decision:
-    """The creation or removal of an automatic rollup, explained for operators."""
+    """A decision to create or remove an automatic rollup, with an explanation for operators."""
 
     at_ns: int
     rollup: str
@@ -166,7 +167,7 @@ class Decision:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RollupLedger:
-    """The state from which the master decides which automatic rollups a dataset has."""
+    """The data that the master uses to choose a dataset's automatic rollups."""
 
     dataset_id: DatasetId
     created: int = 0

@@ -60,7 +60,10 @@ class ExecutorRoute:
     attachments: frozenset[Attachment]
     kind: ExecutorKind = ExecutorKind.HOT
     is_unreachable: bool = False
-    """Whether this gateway's probes of the executor fail. Queries use it only as a last resort."""
+    """Whether this gateway's probes fail to reach the executor.
+
+    Queries use an unreachable executor only as a last resort.
+    """
 
     @property
     def executor_id(self) -> ExecutorId:
@@ -87,7 +90,7 @@ class DatasetRoute:
     rollups: tuple[Rollup, ...] = ()
     """The rollups that have a file for at least one shard."""
     rollup_rows: tuple[tuple[int | None, ...], ...] = ()
-    """The row counts of the rollup files, by shard and then by rollup.
+    """The row count of each rollup file, indexed as `rollup_rows[shard][rollup]`.
 
     A count is None if the shard has no file for that rollup.
     """
@@ -121,7 +124,7 @@ class DatasetRoute:
     disabled_rollups: frozenset[str] = frozenset()
     """The names of the rollups that must not be read, because they gave a wrong result."""
     is_view: bool = False
-    """Whether this entry lists a view in a catalog. Such a route has columns, but no data."""
+    """Whether this route stands for a view in a catalog listing. If so, it has no data."""
 
     def has_rows_of(self, epoch: int) -> bool:
         """Return whether this route's epoch and the given `epoch` contain identical rows."""
@@ -157,7 +160,7 @@ _UNREACHABLE: Final = "unreachable executors"
 _DISABLED: Final = "disabled rollups"
 
 DisabledRollups = frozenset[tuple[DatasetId, str]]
-"""Pairs of a dataset and the name of one of its rollups."""
+"""The disabled rollups, as (dataset, rollup name) pairs."""
 
 
 class _ExecutorShards(NamedTuple):
@@ -215,11 +218,11 @@ class RoutingTable:
         self.declared = ByDataset[bool]().changed(dict.fromkeys(declared, True))
         """All declared datasets, including those without a READY epoch."""
         self.failures = ByDataset[str]().changed(failures or {})
-        """For each dataset without a serving epoch, the error of its latest publish."""
+        """The latest publish error of each dataset that is not being served."""
         self.fallbacks = ByDataset[FallbackRoute]().changed(fallbacks or {})
         """The fallback route of each dataset that has a fallback engine."""
         self.always_fallback_tenants: frozenset[TenantId] = frozenset()
-        """The tenants that have a dataset with the fallback policy `always`."""
+        """The tenants in which at least one dataset has the fallback policy `always`."""
         self.alike: Mapping[tuple[TenantId, str], tuple[str, ...]] = {}
         """Groups of dataset names that differ only in case. The key is the tenant and the
         lower-case name.
@@ -245,7 +248,7 @@ class RoutingTable:
         return table
 
     def with_routes_of(self, other: RoutingTable, tenant: TenantId) -> RoutingTable:
-        """Return a copy of this table in which the routes of `tenant` come from `other`.
+        """Return a copy of this table that takes one tenant's routes from the table `other`.
 
         This table and `other` must agree on the tenant's datasets and fallback policies.
         """
@@ -268,7 +271,7 @@ class RoutingTable:
 
     @property
     def retiring(self) -> Mapping[tuple[DatasetId, EpochNumber], DatasetRoute]:
-        """The route of each replaced epoch that can still be queried, by dataset and epoch."""
+        """The routes of replaced epochs that can still be queried. The key is (dataset, epoch)."""
         return Lookup(
             lambda pin: self.replaced.get(pin[0], {}).get(pin[1]),
             lambda: [(key, epoch) for key, routes in self.replaced.items() for epoch in routes],
@@ -294,9 +297,9 @@ class RoutingTable:
         return tuple(r for r in self.replaced.get(dataset, {}).values() if r.served_until)
 
     def served_before(self, dataset: DatasetId, switch: int) -> DatasetRoute | None:
-        """Return the route of the epoch that `dataset` served just before revision `switch`.
+        """Return the route that `dataset` had just before the revision `switch`.
 
-        `switch` is a metastore revision. Return None if that epoch is no longer available.
+        Return None if that route's epoch is no longer available.
         """
         routes = (*self.retained(dataset), self.datasets[dataset])
         return next(
@@ -304,7 +307,7 @@ class RoutingTable:
         )
 
     def set_of(self, dataset: DatasetId) -> tuple[DatasetId, ...]:
-        """Return the served datasets in the epoch set of `dataset`.
+        """Return the served datasets that are in the same epoch set as `dataset`.
 
         The result is empty if `dataset` belongs to no set.
         """
@@ -334,7 +337,7 @@ class RoutingTable:
         )
 
     def access_of(self, tenant: TenantId) -> TenantAccess:
-        """Return the tenant's roles and views. The object is replaced only when they change."""
+        """Return the tenant's roles and views. The same object is returned until they change."""
         return self.access.get(tenant, NO_DEFINITIONS)
 
     def datasets_of(self, tenant: TenantId) -> tuple[DatasetRoute, ...]:
@@ -373,8 +376,8 @@ class Router:
     ) -> RoutingTable:
         """Return the routing table for `view`.
 
-        If a host has several generations of an executor for an epoch, queries go only to the newest
-        reachable one. Older generations finish their running queries and exit.
+        A host can run several generations of an executor for the same epoch. Queries go only to the
+        newest reachable generation. Older generations finish their running queries and exit.
 
         Args:
             lost: Executors that may still be running although their records have been deleted. They
@@ -569,7 +572,8 @@ def _newest(
 ) -> tuple[_ExecutorShards, ...]:
     """Return the newest hot executor and the newest cold executor of each host in `holders`.
 
-    An older executor is chosen instead if only that one is reachable, and it has the same shards.
+    An older executor replaces an unreachable newest one, provided that the older executor is
+    reachable and has all of the same shards.
     """
     newest: dict[tuple[WorkerId, ExecutorKind], _ExecutorShards] = {}
     for executor, shards in sorted(holders, key=lambda holder: -holder.executor.generation):

@@ -14,14 +14,17 @@ MAX_UNSERVABLE: Final = 200
 
 
 def unservable(table: RoutingTable) -> tuple[DatasetId, ...]:
-    """Return the datasets in `table` that have a shard without a reachable executor."""
+    """Return the datasets in which at least one shard has no reachable executor."""
     routes = table.datasets.items()
     found = (key for key, route in routes if route.missing_because or unreachable_shards(route))
     return tuple(islice(found, MAX_UNSERVABLE))
 
 
 def unreachable_shards(route: DatasetRoute) -> set[Attachment]:
-    """Return the shards that no reachable executor has, if any of the executors is unreachable."""
+    """Return the shards of `route` that are not on any reachable executor.
+
+    If all of the route's executors are reachable, return an empty set without checking the shards.
+    """
     reachable = [executor for executor in route.executors if not executor.is_unreachable]
     if len(reachable) == len(route.executors):
         return set()

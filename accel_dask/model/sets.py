@@ -1,4 +1,4 @@
-"""Lookups for epoch sets, whose datasets switch to new epochs together."""
+"""Lookups for epoch sets. The datasets in a set switch to new epochs together."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from accel_dask.model.ids import DatasetId
 
 
 def members_of(view: ClusterView, dataset: DatasetId) -> tuple[Dataset, ...]:
-    """Return the datasets in the epoch set of `dataset`, ordered by name.
+    """Return the datasets that are in the same epoch set as `dataset`, ordered by name.
 
     If `dataset` belongs to no set, the result contains only that dataset.
     """
@@ -21,6 +21,6 @@ def members_of(view: ClusterView, dataset: DatasetId) -> tuple[Dataset, ...]:
 
 
 def switch_of(view: ClusterView, dataset: DatasetId) -> SetSwitch | None:
-    """Return the publish in progress for the epoch set of `dataset`, or None if there is none."""
+    """Return the ongoing publish of the dataset's epoch set, or None if there is none."""
     switches = view.records(SetSwitch, dataset.tenant)
     return next((switch for switch in switches if dataset.name in switch.members), None)

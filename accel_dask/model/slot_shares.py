@@ -1,7 +1,7 @@
 """Divides a tenant's `concurrency` among the live gateways.
 
-A share is the number of a tenant's queries that one gateway may run concurrently. It is stored in a
-record that is attached to the gateway's lease, and only that gateway writes it. Two rules apply:
+A share is the number of a tenant's queries that one gateway may run concurrently. The share's
+record is attached to the gateway's lease. Only that gateway writes the record. Two rules apply:
 
 - A share grows only if the new total of all shares does not exceed `concurrency`. The commit fails
   if the tenant or any of its shares changed concurrently. The gateway uses the additional slots
@@ -69,7 +69,7 @@ def divide(concurrency: int, claims: tuple[Claim, ...]) -> dict[GatewayId, int]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holding:
-    """One gateway's query slots for a tenant: how many it has, uses and wants."""
+    """How many of a tenant's query slots one gateway has, uses and wants."""
 
     tenant: TenantId
     gateway: GatewayId
@@ -77,14 +77,12 @@ class Holding:
     """The number of slots that the gateway currently has, as confirmed by the metastore."""
     running: int
     wanted: int
-    """The gateway's demand: how many of the tenant's queries it would run at once if there were no
-    limit.
-    """
+    """How many of the tenant's queries the gateway would run at once if there were no limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """The next change that a gateway must make to its share of a tenant's query slots."""
+    """The next change to one gateway's share of a tenant's query slots."""
 
     target: int
     """The maximum number of concurrent queries from now on."""
@@ -100,11 +98,10 @@ def aim(view: ClusterView, holding: Holding, shares: Iterable[Share]) -> int:
 
 
 def next_move(view: ClusterView, holding: Holding, shares: tuple[Share, ...]) -> Move:
-    """Return the next change that a gateway must make to its share of a tenant's query slots.
+    """Return the next change to a gateway's share of a tenant's query slots.
 
-    `shares` must be all of the tenant's shares in `view`. Before the call, the gateway must do two
-    things in this order: enforce its current target as the limit, then count its running queries
-    for `holding.running`.
+    `shares` must be all of the tenant's shares in `view`. The gateway must start enforcing its
+    current target before it counts the queries for `holding.running`.
     """
     concurrency = concurrency_of(view, holding.tenant)
     stored = _own(shares, holding)
@@ -170,10 +167,9 @@ def _claims(
 
 
 def _turn_of(share: Share) -> int:
-    """Return a gateway's priority for receiving a slot. Lower values come first.
+    """Return a gateway's priority for receiving a slot.
 
-    Gateways without a slot come first. Among them, the one that received a slot longest ago is
-    first. Gateways with a slot come next. Among them, the one that received a slot most recently is
-    first.
+    Gateways without a slot come first, starting with the one that received a slot longest ago.
+    Gateways with a slot follow, starting with the one that received a slot most recently.
     """
     return _SERVED - share.served_at if share.slots else share.served_at

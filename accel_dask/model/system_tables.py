@@ -13,12 +13,15 @@ from accel_dask.model.datasets.snapshot import Column
 
 SCHEMA: Final = "system"
 DAY: Final = "day"
-"""The column that is stored in the names of the log's directories instead of its files."""
+"""The name of the day column. Its value is stored in directory names, not in the log's files."""
 INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 MARGIN_MS: Final = 60_000
-"""A selected period is extended by this much, because `now()` advances before a statement runs."""
+"""The margin by which a statement's period is widened when log rows are selected.
+
+The rows are selected before the statement runs, and `now()` advances in between.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,20 +38,20 @@ class SystemTable:
 
     @property
     def time_column(self) -> str | None:
-        """The name of the column with each row's time, or None if a row covers a whole day."""
+        """The name of the table's time column, or None if each row covers a whole day."""
         return self.stored[0].name if self.stored[0].type == INSTANT else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """A part of a system table, such as the part that a statement can depend on."""
+    """A subset of a system table's columns and rows."""
 
     table: str
     columns: tuple[str, ...] | None = None
     """The names of the columns, or None for all columns."""
     first_ms: int = 0
     last_ms: int = 2**53
-    """The period in Unix milliseconds. It includes both ends."""
+    """The end of the period, in Unix milliseconds. The period includes both of its ends."""
 
 
 def _table(name: str, **types: str) -> SystemTable:
@@ -124,8 +127,9 @@ SYSTEM_TABLES: Final[Mapping[str, SystemTable]] = {
 
 
 def system_table(tenant: str, schema: str, name: str) -> SystemTable | None:
-    """Return the system table that `schema.name` refers to in a statement of `tenant`, or None.
+    """Return the system table that `schema.name` refers to, or None if there is none.
 
-    In a tenant that is itself called `system`, the schema contains the tenant's datasets.
+    `tenant` is the tenant that runs the statement. If that tenant is itself named `system`, the
+    schema `system` contains its datasets instead.
     """
     return SYSTEM_TABLES.get(name) if schema == SCHEMA != tenant.lower() else None

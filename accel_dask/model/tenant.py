@@ -157,12 +157,12 @@ class OldToken:
 class User:
     """A user who can query one tenant's datasets.
 
-    The user's token is stored as an unsalted hash, which is safe because tokens are random.
+    The user's token is stored as a hash. Tokens are random, so the hash needs no salt.
 
-    A gateway from before roles existed would give every user full access. Unless the user is an
-    administrator, the hashes and verifiers are therefore stored in a *sealed* form, which such a
-    gateway can never match. So is a token that expires. Read them through the methods, which remove
-    the seal.
+    Older gateway versions do not know about roles, and would give every user full access. To
+    prevent this, the token hashes of non-administrators are *sealed*: they are stored in a form
+    that an older gateway rejects. The same applies to the hash of a token that expires, and to the
+    password verifiers. The methods of this class remove the seal.
     """
 
     KIND: ClassVar[str] = "user"
@@ -174,11 +174,15 @@ class User:
     """The Unix time at which the current token expires, or 0 if it does not expire."""
     old_tokens: tuple[OldToken, ...] = ()
     verifiers: Verifiers | None = None
-    """The data that verifies the token in PostgreSQL and MySQL logins. None for a token from an
-    older version, which works only with Flight SQL.
+    """The verifiers that check the token in PostgreSQL and MySQL logins.
+
+    None if an older version created the token. Such a token works only with Flight SQL.
     """
     roles: tuple[str, ...] = (ADMIN,)
-    """The names of the user's roles, sorted. Users from before roles existed are administrators."""
+    """The names of the user's roles, sorted.
+
+    A user who was created before accel-dask had roles is an administrator.
+    """
     claims: Claims = ()
 
     def __post_init__(self) -> None:
@@ -205,7 +209,7 @@ class User:
         return cls(name=name, tenant=tenant, token_sha256=hash_token(token), verifiers=verifiers)
 
     def token_verifiers(self, now_ms: int) -> dict[str, Verifiers]:
-        """Return the login verifiers of each token that is valid at `now_ms`, by token hash."""
+        """Return the login verifiers of all tokens valid at `now_ms`, keyed by token hash."""
         old = ((token.sha256, token.verifiers) for token in self.old_tokens)
         stored = (*old, (self.token_sha256, self.verifiers))
         accepted = dict(_with_seal(*token, is_sealed=False) for token in stored)
@@ -222,10 +226,11 @@ class User:
         return (*current, *(sha256.removeprefix(_SEAL) for sha256 in old))
 
     def rotated(self, token: str, now_ms: int, keep_old_ms: int, until_ms: int = 0) -> User:
-        """Return a copy of the user with a new token that expires at `until_ms`, unless that is 0.
+        """Return a copy of the user with a new token.
 
-        The previous token remains valid for `keep_old_ms`, or until it expires. If `keep_old_ms`
-        is 0, all earlier tokens are revoked immediately.
+        The new token expires at `until_ms`, or never if `until_ms` is 0. The previous token remains
+        valid for `keep_old_ms`, but not beyond its own expiry time. If `keep_old_ms` is 0, all
+        earlier tokens are revoked immediately.
         """
         accepted: tuple[OldToken, ...] = ()
         if keep_old_ms:
@@ -254,7 +259,10 @@ class User:
 def _with_seal(
     sha256: str, verifiers: Verifiers | None, is_sealed: bool
 ) -> tuple[str, Verifiers | None]:
-    """Convert a token's hash and verifiers, in either form, to the sealed or the plain form."""
+    """Seal a token's hash and verifiers if `is_sealed` is True. Otherwise, unseal them.
+
+    The arguments may be in either form. See `User` for the purpose of the seal.
+    """
     if sha256.startswith(_SEAL) == is_sealed:
         return sha256, verifiers
     converted = _SEAL + sha256 if is_sealed else sha256.removeprefix(_SEAL)
@@ -270,5 +278,5 @@ def user_path(name: str) -> Path:
 
 
 def hash_token(token: str) -> str:
-    """Return the hexadecimal SHA-256 hash of a token, which is stored instead of the token."""
+    """Return the SHA-256 hash of a token, in hexadecimal. Only the hash is stored."""
     return hashlib.sha256(token.encode()).hexdigest()

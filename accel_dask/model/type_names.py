@@ -46,7 +46,7 @@ def enum_labels(kind: str) -> tuple[str, ...]:
 
 
 def without_enums(kind: str) -> str:
-    """Return the type `kind` with VARCHAR in place of each ENUM type, at any depth."""
+    """Return the type `kind` with every ENUM replaced by VARCHAR, even in nested types."""
     return _ENUM.sub("VARCHAR", kind)
 
 
@@ -57,7 +57,7 @@ def abbreviated(kind: str) -> str:
 
 
 def enum_refusal(labels: Sequence[str]) -> str:
-    """Return why `labels` are invalid for an ENUM, or an empty string if they are valid."""
+    """Return the problem with the ENUM `labels`, or an empty string if they are valid."""
     if len(enum_type(labels)) > _MAX_ENUM_CHARACTERS:
         return (
             f"has {len(labels):,} ordered labels, which together exceed the limit of "
@@ -94,7 +94,7 @@ def field_type(kind: str, way: Iterable[str]) -> str:
 
 @lru_cache(maxsize=4096)
 def parts_of(kind: str) -> tuple[tuple[str, str], ...]:
-    """Return the name and type of each child of a nested type, or nothing for a scalar type.
+    """Return the name and type of each child of a nested type. A scalar type has no children.
 
     The children are a struct's fields, a list's `element`, or a map's `key` and `value`.
     """
@@ -107,9 +107,9 @@ def parts_of(kind: str) -> tuple[tuple[str, str], ...]:
 
 
 def nested_type(like: str, parts: Sequence[tuple[str, str]]) -> str:
-    """Build a list, map or struct type from `parts`, the names and types of its children.
+    """Build a nested type from `parts`, which lists each child's name and type.
 
-    The result is a list if the type `like` is a list, and likewise for a map or a struct.
+    The type `like` determines whether the result is a list, a map or a struct.
     """
     if like.endswith("[]"):
         return f"{parts[0][1]}[]"
@@ -119,7 +119,7 @@ def nested_type(like: str, parts: Sequence[tuple[str, str]]) -> str:
 
 
 def part_names_refusal(parts: Iterable[str]) -> str:
-    """Return why the field names of a nested column are invalid, or "" if they are valid."""
+    """Return the problem with a nested column's field names, or "" if they are valid."""
     names = [folded(part) for part in parts]
     if "" in names:
         return "has a field without a name, which SQL cannot refer to; give it a name"

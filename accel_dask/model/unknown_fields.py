@@ -1,4 +1,7 @@
-"""Preserves the fields that a newer version added to a record when this version rewrites it."""
+"""Preserves unknown fields when a record is rewritten.
+
+Unknown fields are those that a newer version of accel-dask has added to the record.
+"""
 
 from __future__ import annotations
 
@@ -10,16 +13,16 @@ from accel_dask.model.codec import encode
 
 
 def has_unknown_fields(stored: bytes, record: object) -> bool:
-    """Return whether decoding `stored` into `record` has discarded any fields."""
+    """Return whether `stored` has fields that were lost when it was decoded into `record`."""
     known = encode(record)
     return known != stored and _has_more(msgspec.json.decode(stored), msgspec.json.decode(known))
 
 
 def with_unknown_fields(stored: bytes, old: object, new: object) -> bytes:
-    """Encode the record `new`, adding the unknown fields of its predecessor.
+    """Encode the record `new`, and preserve the unknown fields in `stored`.
 
-    `old` is the record that was decoded from `stored`. Unknown fields are preserved at any depth,
-    except in an element of a list that was changed or removed.
+    `old` is the record that was decoded from `stored`. Unknown fields in nested records are also
+    preserved. However, a list element loses them if it is changed.
     """
     values = map(msgspec.json.decode, (stored, encode(old), encode(new)))
     return encode(_merged(*values))

@@ -1,4 +1,4 @@
-"""Stored verifiers for challenge-response logins, in which the client never sends its token."""
+"""Verifiers, which let the server check a login without receiving the client's token."""
 
 from __future__ import annotations
 
@@ -8,14 +8,15 @@ from dataclasses import dataclass
 from typing import Final
 
 SCRAM_ITERATIONS: Final = 4096
-"""The SCRAM iteration count, set to the minimum that clients accept. Tokens are random, so more
-iterations would add no security.
+"""The SCRAM iteration count. This is the lowest count that clients accept.
+
+More iterations only protect guessable passwords, and tokens are random.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verifiers:
-    """The hashes, in hexadecimal, that verify a token in PostgreSQL and MySQL logins."""
+    """The hashes that check a token in PostgreSQL and MySQL logins. All are in hexadecimal."""
 
     scram_stored_key: str
     """The SCRAM-SHA-256 stored key (RFC 5802, RFC 7677), salted with the user's `scram_salt`."""
@@ -24,7 +25,7 @@ class Verifiers:
     """The double SHA-1 hash of the token, for `mysql_native_password`."""
 
     def reversed(self) -> Verifiers:
-        """Return the hashes with their digits in reverse order, in which they match no token."""
+        """Return a copy in which each hash is written backward. No token matches the copy."""
         return Verifiers(
             scram_stored_key=self.scram_stored_key[::-1],
             scram_server_key=self.scram_server_key[::-1],
@@ -36,8 +37,8 @@ def scram_salt(user: str) -> bytes:
     """Return the SCRAM salt for all tokens of `user`.
 
     The server sends the salt before it knows which token the client has, so all of a user's tokens
-    must share one salt. The salt is derived from the name alone, so it does not reveal whether the
-    user exists.
+    must share one salt. The salt depends only on the name. An unknown user therefore gets a salt
+    too, and a client cannot tell whether the user exists.
     """
     return hashlib.sha256(b"accel-dask scram " + user.encode()).digest()[:16]
 

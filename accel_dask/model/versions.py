@@ -12,7 +12,7 @@ from typing import Final
 PROTOCOL: Final = 1
 """The protocol version of this release."""
 FIRST_PROTOCOL: Final = 1
-"""The protocol version of a process whose record does not state one."""
+"""The protocol version that is assumed if a process's record has none."""
 
 
 def are_compatible(protocol: int, other: int) -> bool:

@@ -1,4 +1,4 @@
-"""Partial local copies of Parquet files that are in an object store.
+"""Downloads parts of Parquet files from an object store into local copies.
 
 A copy is a sparse file with the same size as the object. Only the required columns are downloaded,
 and they are written at their original offsets. The rest of the file is empty and uses no disk
@@ -19,7 +19,7 @@ from accel_dask.errors import NotAcceleratable, SourceUnavailable
 from accel_dask.object_stores.objects import Objects
 
 _REQUESTS: Final = 16
-"""The number of concurrent requests. A remote request takes 20 to 100 ms regardless of size."""
+"""The number of concurrent requests. Even a small remote request takes 20 to 100 ms."""
 _WHOLE_BYTES: Final = 256 * 1024
 """Objects up to this size are fetched in a single request."""
 _TAIL_BYTES: Final = 64 * 1024
@@ -50,14 +50,14 @@ class ObjectRef:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Copy:
-    """A local copy of an object, in which some byte ranges may not have been downloaded."""
+    """A local copy of an object. Some of its byte ranges might not be downloaded yet."""
 
     wanted: ObjectRef
     path: str
     version: str
     """The version of the object that was copied."""
     filled_from: int
-    """The offset from which the rest of the object has been downloaded.
+    """The offset at which the downloaded tail of the object begins.
 
     An offset of 0 means that the whole object has been downloaded.
     """
@@ -67,7 +67,7 @@ class Copies:
     """Downloads a source's objects to a directory. The caller must remove the directory."""
 
     def __init__(self, objects: Objects, directory: Path, *, only_footers: bool = False) -> None:
-        """Create a downloader. With `only_footers`, it stores only Parquet footers and no rows."""
+        """Create a downloader. If `only_footers` is True, only Parquet footers are downloaded."""
         self._objects = objects
         self._directory = directory
         self._only_footers = only_footers
@@ -179,7 +179,7 @@ def _write(location: str, path: str, offset: int, content: memoryview) -> None:
 
 
 def _joined(parts: Iterable[Part]) -> Sequence[Part]:
-    """Return `parts` in order, with overlapping and adjacent ranges merged."""
+    """Sort the byte ranges in `parts`, and merge those that overlap or touch."""
     joined: list[Part] = []
     for start, stop in sorted(parts):
         if joined and start <= joined[-1][1]:

@@ -1,4 +1,4 @@
-"""Translates errors from the object store library into errors that state a cause and a remedy."""
+"""Converts the object store library's errors into messages that give a cause and a remedy."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from accel_dask.errors import AccessRefused, ConfigError, SourceUnavailable
 from accel_dask.object_stores.options import family_of
 
 _METADATA_ENDPOINTS: Final = re.compile(r"169\.254\.169\.254|metadata\.google\.internal")
-"""The cloud metadata endpoints, which the library contacts when it finds no other credentials."""
+"""Matches the cloud metadata endpoints, the library's last source of credentials."""
 _XML_ERROR: Final = re.compile(r"<Code>([^<]*)</Code>\s*<Message>([^<\n]*)")
 _ADDRESS: Final = re.compile(r"https?://[^\s?]+")
 _NO_BUCKET: Final = re.compile(
@@ -121,7 +121,7 @@ def store_error(location: str, text: str) -> ConfigError | SourceUnavailable:
 
 
 def link_error(root: str, text: str, *, has_credentials: bool) -> ConfigError | SourceUnavailable:
-    """Return the error for a failure to create signed URLs."""
+    """Return the exception to raise when signed URLs cannot be created."""
     # The library also contacts the metadata endpoint if the credentials cannot sign.
     is_store_error = (
         not has_credentials if _METADATA_ENDPOINTS.search(text) else _UNREACHABLE.search(text)

@@ -43,7 +43,7 @@ _STATUS: Final = re.compile(r"status code: (\d+[ \w]*)")
 _BODY_ATTEMPTS: Final = 4
 """How many times a read is attempted if its response is truncated.
 
-obstore retries a failed request, but not a response that breaks off.
+obstore retries failed requests itself, but it does not retry a truncated response.
 """
 
 ProgressCallback = Callable[[int, str], None]
@@ -161,7 +161,10 @@ class Objects:
             return content, response.meta["e_tag"] or ""
 
     def begin(self, location: str, size: int) -> tuple[memoryview, int]:
-        """Return an object's first `size` bytes (or fewer) and its total size. See `read`."""
+        """Read up to `size` bytes from the start of an object.
+
+        Return those bytes and the object's total size. See `read` for errors.
+        """
         root, key = split(location)
         with _translated_errors(location):
             response = self._store(root).get(key, options={"range": (0, size)})
@@ -185,10 +188,12 @@ class Objects:
                 _library().delete(self._store(root), keys)
 
     def links(self, locations: Iterable[str]) -> Mapping[str, str]:
-        """Return a signed URL for each location. It grants read access for a few hours.
+        """Return a signed URL for each location. Each URL grants read access for a few hours.
+
+        It grants read access for a few hours.
 
         Raises:
-            ConfigError, SourceUnavailable: If no available credentials can sign URLs.
+            ConfigError, SourceUnavailable: If there are no credentials that can sign URLs.
         """
         urls: dict[str, str] = {}
         by_root: dict[str, list[str]] = {}
@@ -250,7 +255,7 @@ class Objects:
 
 
 class _Credential:
-    """A credential provider for obstore. obstore calls it whenever the credentials expire."""
+    """A credential provider. obstore calls the provider whenever the credentials expire."""
 
     def __init__(self, first: Mapping[str, Any], renew: Callable[[], Connection] | None) -> None:
         self._first: Mapping[str, Any] | None = first

@@ -1,4 +1,4 @@
-"""Resolves object store settings from a source's options and the standard environment variables.
+"""Reads object store settings from a source's options and from standard environment variables.
 
 The options have the same names as Iceberg's FileIO properties, so that one set of options works for
 both a table's metadata and its data.
@@ -36,8 +36,9 @@ _STORES: Final = MappingProxyType(
         "wasbs": "adls",
     }
 )
-"""Maps each URI scheme to the prefix of its object store's option names. For example, the options
-for `gs` URIs begin with `gcs`.
+"""Maps each URI scheme to the prefix of its options.
+
+For example, the options for `gs` URIs begin with `gcs`.
 """
 
 _NAMES: Final[Mapping[str, str]] = MappingProxyType(
@@ -79,14 +80,15 @@ _ENDPOINTS: Final = MappingProxyType(
         "adls": ("endpoint", ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT")),
     }
 )
-"""Maps each kind of object store to a pair: obstore's name for the endpoint setting, and the
-environment variables that can set the endpoint.
+"""Describes how the endpoint is set for each kind of object store.
+
+Each value is a pair: the name of obstore's setting, and the names of the environment variables.
 """
 _PROFILE_VARIABLES: Final = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE")
 _PROFILE_SOURCES: Final = (
     "aws_access_key_id", "credential_process", "role_arn", "sso_session", "sso_start_url",
 )  # fmt: skip
-"""The settings with which an AWS configuration profile can provide credentials."""
+"""The settings in an AWS configuration profile that can provide credentials."""
 _KEY_VARIABLES: Final = (
     "AWS_ACCESS_KEY_ID",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
@@ -117,9 +119,7 @@ _EXPIRIES: Final = (
     "adls.sas-token-expires-at-ms",
     "gcs.oauth2.token-expires-at",
 )
-"""The name prefixes of expiration time options. A catalog uses these options to state when its
-temporary credentials expire.
-"""
+"""The prefixes of the options that give the expiration time of a catalog's credentials."""
 
 _SECRETS: Final = ("key-id", "key", "token", "secret", "file", "anonymous", "string")
 """The suffixes of options that configure credentials."""
@@ -244,7 +244,7 @@ def _credential(family: str, options: Mapping[str, str]) -> Mapping[str, Any] | 
 def _with_connection_string(
     options: Mapping[str, str], environ: Mapping[str, str]
 ) -> Mapping[str, str]:
-    """Expand an Azure connection string, which combines the account, key and endpoint."""
+    """Expand an Azure connection string into separate options for the account, key and endpoint."""
     text = options.get(_CONNECTION_STRING)
     if text is None and not has_credentials(options, {}):
         text = environ.get("AZURE_STORAGE_CONNECTION_STRING")
@@ -267,7 +267,7 @@ def _with_account_token(location: str, options: Mapping[str, str]) -> Mapping[st
 
 
 def has_credentials(names: Iterable[str], environ: Mapping[str, str] = os.environ) -> bool:
-    """Return whether object store credentials are set, by an option in `names` or in `environ`."""
+    """Return whether an option in `names` or a variable in `environ` provides credentials."""
     return any(name.endswith(_SECRETS) for name in names) or any(
         map(environ.get, (*_KEY_VARIABLES, *_PROFILE_VARIABLES, *_OTHER_VARIABLES))
     )
@@ -312,7 +312,7 @@ def profile_credentials() -> Any:
 def credentials_from(
     location: str, options: Mapping[str, str], environ: Mapping[str, str] = os.environ
 ) -> str:
-    """Describe where the credentials for `location` come from, without revealing them.
+    """Describe where the credentials for `location` come from. The text contains no secrets.
 
     `options` may contain unresolved references to secrets.
     """

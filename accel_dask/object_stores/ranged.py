@@ -8,10 +8,9 @@ from collections.abc import Callable
 
 
 class RangedFile(io.RawIOBase):
-    """A read-only file of `size` bytes whose content comes from `read(start, end)`.
+    """A read-only file of `size` bytes. It calls `read(start, end)` to fetch its content.
 
-    DuckDB reads one file from several threads without coordinating them, so each thread has its own
-    position.
+    Each thread has its own file position, because DuckDB's threads read one file at the same time.
     """
 
     def __init__(self, read: Callable[[int, int], bytes], size: int) -> None:

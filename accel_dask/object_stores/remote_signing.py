@@ -1,6 +1,7 @@
 """Iceberg's remote signing, in which the catalog signs each S3 request.
 
-`SignedStore` replaces an obstore store and raises the same errors, but supports only range reads.
+`SignedStore` can be used in place of an obstore store, and raises the same errors. It supports only
+range reads.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class SignedStore:
         signer: Signer,
         renew: Callable[[], Connection] | None,
     ) -> None:
-        """Create a client. It calls `renew` for new settings when the catalog login expires."""
+        """Create a client. `renew` is called to get new settings when the catalog login expires."""
         self._root = root
         self._region = settings.config.get("region") or "us-east-1"
         server = settings.config.get("endpoint") or f"https://s3.{self._region}.amazonaws.com"

@@ -1,8 +1,9 @@
 """The hash chains of the audit log.
 
-Each gateway process writes one chain for each tenant and day. A record's hash covers the record and
-the hash of its predecessor. The first record's predecessor is the name of the chain's directory, so
-a chain cannot be moved to another tenant or day. With a key, the hash is an HMAC.
+Each gateway process writes one chain for each tenant and day. A record's hash is computed from the
+record and the previous record's hash. The first record has no predecessor, so it uses the name of
+the chain's directory. A chain therefore cannot be moved to another tenant or day. If a key is
+configured, the hash is an HMAC.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _MIN_KEY_CHARACTERS: Final = 32
 
 
 def audit_key(settings: QueryLogSettings) -> bytes:
-    """Return the key of the chains, or an empty string if the settings have none.
+    """Return the HMAC key for the audit log's hash chains, or empty bytes if none is configured.
 
     Raises:
         ConfigError: If the key cannot be read or is too short.
@@ -61,7 +62,7 @@ class Chain:
         self._head = f"{partition}/day={day}"
 
     def append(self, event: Row) -> Row:
-        """Return `event` followed by the chain's ID, its position and its hash."""
+        """Return `event` with three more columns: its chain ID, its position and its hash."""
         self._length += 1
         record = (*event, self._id, self._length)
         self._head = _hash(self._key, self._head, record)
@@ -79,7 +80,7 @@ class Verification:
 
 
 def verify(sink: Sink, key: bytes, since: dt.date = dt.date.min) -> Verification:
-    """Check all chains from the day `since` on.
+    """Verify the hash chains of the day `since` and of all later days.
 
     Raises:
         OSError, AccelError: If the sink cannot be read.

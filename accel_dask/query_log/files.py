@@ -1,8 +1,8 @@
-"""The names and the storage of the log's Parquet files.
+"""Names and stores the log's Parquet files.
 
 A file is called `TABLE/tenant=NAME/incarnation=ID/day=YYYY-MM-DD/HH-RANDOM.parquet`, where `HH` is
-the hour of its rows in UTC. Each file has a single writer, which replaces it atomically to add
-rows. Writers therefore need no coordination, and a reader never sees a row twice.
+the hour of its rows in UTC. Each file has a single writer. To add rows, the writer replaces the
+whole file atomically. Writers therefore need no coordination, and a reader never sees a row twice.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _NAME: Final = re.compile(
     r"(\w+)/tenant=(\w+)/incarnation=([\w-]+)/day=(\d{4}-\d\d-\d\d)/(\d\d)-\w+\.parquet(\.new)?"
 )
 _MIN_FREE_BYTES: Final = 256 * MIB
-"""The log is not written to a disk with less free space, because etcd may use the same disk."""
+"""The log is written only if the disk has this much free space, because etcd may share the disk."""
 
 
 class Partition(NamedTuple):
@@ -38,21 +38,27 @@ class Partition(NamedTuple):
 
     tenant: str
     incarnation: str = "none"
-    """Distinguishes tenants that have had the same name. No tenant can read the default."""
+    """Distinguishes a tenant from deleted tenants of the same name.
+
+    No tenant can read a partition that has the default value.
+    """
 
     def __str__(self) -> str:
         return f"tenant={self.tenant}/incarnation={self.incarnation}"
 
 
 CLUSTER: Final = Partition("_cluster")
-"""The partition for events that concern no tenant. A tenant's name must start with a letter."""
+"""The partition for events that concern no tenant.
+
+No tenant can have this name, because a tenant's name must start with a letter.
+"""
 
 
 def partition_of(view: ClusterView, tenant: str, revision: int | None = None) -> Partition:
-    """Return the partition of the tenant that is called `tenant` in `view`.
+    """Return the log partition of the tenant named `tenant`.
 
-    If there is no such tenant, or it was created after `revision`, the name refers to a deleted
-    tenant. The result is then a partition that only operators can read.
+    The name refers to a deleted tenant if `view` has no such tenant, or if the current tenant was
+    created after `revision`. In that case, only operators can read the returned partition.
     """
     entry = view.get(tenant_path(TenantId(tenant)))
     if entry is None or view.meta is None or entry.create_revision > (revision or view.revision):
@@ -90,28 +96,28 @@ class Sink(Protocol):
 
 
 def open_sink(location: str) -> Sink:
-    """Return the sink at `location`. The environment provides an object store's credentials."""
+    """Return the sink at `location`. Object store credentials come from the environment."""
     return _Prefix(location.rstrip("/")) if is_remote(location) else _Directory(Path(location))
 
 
 def day_of(at_ms: int) -> dt.date:
-    """Return the day in UTC of a time in Unix milliseconds."""
+    """Convert a time in Unix milliseconds to a date in UTC."""
     return _EPOCH + dt.timedelta(at_ms // DAY_MS)
 
 
 def start_of(day: dt.date) -> int:
-    """Return the start of a day in UTC, in Unix milliseconds."""
+    """Return midnight UTC at the start of `day`, as Unix milliseconds."""
     return (day - _EPOCH).days * DAY_MS
 
 
 def new_name(table: str, partition: Partition, at_ms: int) -> str:
-    """Return a new, unique name for a file with rows from the hour of `at_ms`."""
+    """Return a unique name for a new log file. The file covers the hour that contains `at_ms`."""
     hour = at_ms % DAY_MS // HOUR_MS
     return f"{table}/{partition}/day={day_of(at_ms)}/{hour:02d}-{secrets.token_hex(8)}.parquet"
 
 
 def list_files(sink: Sink, table: str, partition: Partition | None = None) -> list[LogFile]:
-    """Return the files of a table, oldest first. Files with other names are ignored."""
+    """Return a table's log files, oldest first. Unrelated files are ignored."""
     files = []
     for name, size in sink.sizes(f"{table}/{partition}" if partition else table):
         if found := _NAME.fullmatch(name):

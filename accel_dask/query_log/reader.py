@@ -32,7 +32,10 @@ _FOR_RESTRICTED_USERS: Final = frozenset([
     "named_tables", "outcome", "error_message", "repeats", "total_ms", "result_rows", "queries",
     "failed",
 ])  # fmt: skip
-"""The columns of `system.queries` and `system.usage` with values that the client knows anyway."""
+"""The columns of `system.queries` and `system.usage` that restricted users see.
+
+They contain only values that the client already knows.
+"""
 _OWN_LOGINS: Final = frozenset(
     [DAY, "occurred_at", "event_id", "event", "outcome", "repeats", "user_name", "protocol", "peer"]
 )
@@ -56,10 +59,10 @@ def visible_rows(
     selection: Selection,
     check: Callable[[], None] = lambda: None,
 ) -> Iterator[pa.Table]:
-    """Yield the rows of `selection` that `principal` may see, with NULL for each hidden value.
+    """Yield the rows of `selection` that are visible to `principal`. Hidden values are NULL.
 
     `user_id` distinguishes the user from deleted users of the same name. `check` is called before
-    each file is read, and may raise an error to stop.
+    each file is read. It can raise an error to stop the reading.
 
     Raises:
         OSError, AccelError, pyarrow.ArrowException: If the sink or a file cannot be read.
@@ -81,7 +84,7 @@ def visible_rows(
 
 
 def files_of(sink: Sink, selection: Selection, partition: Partition | None = None) -> list[LogFile]:
-    """Return the files that may have rows in the period of `selection`, oldest first."""
+    """Return the files that overlap the period of `selection`, oldest first."""
     span = HOUR_MS if SYSTEM_TABLES[selection.table].time_column else DAY_MS
     return [
         file
@@ -91,7 +94,7 @@ def files_of(sink: Sink, selection: Selection, partition: Partition | None = Non
 
 
 def usage_by_tenant(sink: Sink, first: dt.date, end: dt.date) -> dict[str, dict[str, float]]:
-    """Return the totals of `system.usage` for each tenant name, from `first` until before `end`.
+    """Return the totals of `system.usage` by tenant name, for the days `first <= day < end`.
 
     Raises:
         OSError, AccelError, pyarrow.ArrowException: If the sink or a file cannot be read.
@@ -106,7 +109,7 @@ def usage_by_tenant(sink: Sink, first: dt.date, end: dt.date) -> dict[str, dict[
 
 
 def audit_records(sink: Sink, since: dt.date) -> Iterator[dict[str, object]]:
-    """Yield the audit records of all partitions from the day `since` on, in order of time.
+    """Yield the audit records of all partitions in time order, starting with the day `since`.
 
     Raises:
         OSError, AccelError, pyarrow.ArrowException: If the sink or a file cannot be read.
@@ -159,7 +162,7 @@ def _total(parts: Iterator[pa.Table]) -> Iterator[pa.Table]:
 
 
 def _without_duplicates(parts: Iterator[pa.Table]) -> Iterator[pa.Table]:
-    """Omit repeated audit events. Two gateways may both have copied an administrative event."""
+    """Omit duplicate audit events. They occur when two gateways copy the same event to the log."""
     seen: set[str] = set()
     for rows in parts:
         is_new = []
@@ -180,7 +183,7 @@ def _in_period(rows: pa.Table, table: SystemTable, selection: Selection) -> pa.T
 def _values(
     rows: pa.Table, day: dt.date, field: pa.Field, table: SystemTable, principal: Principal
 ) -> pa.Array | pa.ChunkedArray:
-    """Return a column of the user's rows as the user may see it."""
+    """Return the column `field` of `rows`, hiding any values that `principal` must not see."""
     if field.name == DAY:
         return pa.repeat(pa.scalar(day, field.type), len(rows))
     if table is AUDIT:

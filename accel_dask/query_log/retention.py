@@ -11,10 +11,11 @@ from accel_dask.query_log.files import Sink, list_files
 
 
 def apply_retention(sink: Sink, settings: QueryLogSettings, today: dt.date) -> None:
-    """Delete the expired files. Several processes may do this at the same time.
+    """Delete the expired log files.
 
-    The size limit applies only to `system.queries`, so that activity cannot displace audit records.
-    Audit records are deleted in whole days, and therefore in whole chains.
+    The size limit applies only to `system.queries`. A flood of requests therefore cannot push out
+    audit records. Audit records are deleted a whole day at a time, so no hash chain is left
+    incomplete.
 
     Raises:
         OSError, AccelError: If the sink fails.

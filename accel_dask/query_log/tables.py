@@ -30,7 +30,7 @@ def schema_of(columns: Sequence[Column]) -> pa.Schema:
 
 
 def table_of(rows: Sequence[Row], schema: pa.Schema) -> pa.Table:
-    """Return `rows`, which must not be empty, as a table."""
+    """Convert `rows` to an Arrow table. There must be at least one row."""
     columns = zip(zip(*rows, strict=True), schema, strict=True)
     return pa.table([pa.array(values, field.type) for values, field in columns], schema=schema)
 
@@ -49,7 +49,10 @@ def to_parquet(table: pa.Table) -> bytes:
 
 
 def from_parquet(content: bytes, schema: pa.Schema) -> pa.Table:
-    """Read the columns of `schema`. A column that the writer's version did not have is NULL.
+    """Read the columns of `schema` from a Parquet file.
+
+    A column is filled with NULL if the file lacks it, for example because an older version wrote
+    the file.
 
     Raises:
         OSError, pyarrow.ArrowException: If the file is damaged.
@@ -65,7 +68,7 @@ def from_parquet(content: bytes, schema: pa.Schema) -> pa.Table:
 
 
 def usage_of(queries: pa.Table) -> pa.Table:
-    """Return the usage that each row of `system.queries` represents. See also `summed`."""
+    """Convert each row of `system.queries` to a row of usage metrics. See also `summed`."""
     repeats = queries["repeats"]
     columns = {
         "user_name": queries["user_name"],
@@ -81,7 +84,7 @@ def usage_of(queries: pa.Table) -> pa.Table:
 
 
 def summed(usage: pa.Table) -> pa.Table:
-    """Combine the rows of `usage` that agree in all columns other than the totals."""
+    """Sum the `USAGE_TOTALS` columns of `usage`, grouping by all other columns."""
     keys = [name for name in usage.column_names if name not in USAGE_TOTALS]
     totals = usage.group_by(keys, use_threads=False).aggregate(
         [(name, "sum") for name in USAGE_TOTALS]

@@ -39,9 +39,10 @@ class _OpenFile:
 
 
 class Writer:
-    """Writes the rows of `system.queries` or `system.audit` for one partition. Thread-safe.
+    """Writes the rows of `system.queries` or `system.audit` for one partition.
 
-    The writer of `system.queries` also maintains `system.usage`, which is retained for longer.
+    The writer of `system.queries` also writes `system.usage`. Usage rows are kept longer than query
+    rows.
     """
 
     def __init__(
@@ -67,7 +68,10 @@ class Writer:
         return not (self._buffer or self._open or self._flushing.locked())
 
     def add(self, row: Row, size_bytes: int) -> None:
-        """Buffer a row. An audit record lacks the columns of its chain. This never blocks."""
+        """Buffer a row. This never blocks.
+
+        Pass an audit record without the hash chain's columns, because `flush` adds them.
+        """
         with self._buffer_lock:
             self._buffer.append(row)
             self.buffered_bytes += size_bytes
@@ -79,7 +83,8 @@ class Writer:
             OSError, AccelError: If the sink fails. No row is lost, and the next call retries.
         """
         with self._flushing:
-            # While the sink fails, new rows must stay in the buffer, whose size is limited.
+            # Retry failed writes first. If the sink still fails, the new rows stay in the buffer,
+            # where the size limit applies to them.
             self._write()
             with self._buffer_lock:
                 rows, self._buffer, self.buffered_bytes = self._buffer, [], 0
@@ -103,8 +108,8 @@ class Writer:
             self._extend(USAGE, day, day + DAY_MS, usage_of(table))
 
     def _extend(self, table: SystemTable, start_ms: int, end_ms: int, rows: pa.Table) -> None:
-        # Files are written in the order of their new rows, so that a failure between two writes
-        # cannot leave a gap in a chain.
+        # Move the file to the end of `_open`, so that files are written in the order in which they
+        # received rows. A failure between two writes then cannot leave a gap in a chain.
         file = self._open.pop((table.name, end_ms), None)
         name = file.name if file else new_name(table.name, self._partition, start_ms)
         rows = pa.concat_tables([file.rows, rows]) if file else rows

@@ -21,8 +21,8 @@ def collect_deletes(
 ) -> int:
     """Collect the rows of all position delete files into one relation. Return the row count.
 
-    `deleted_rows` is the name of the relation. With the default name, the relation is a temporary
-    table. With any other name, it is a view.
+    `deleted_rows` names the relation. The relation is a temporary table if the default name is
+    used, and a view otherwise.
 
     The snapshot associates each delete file with certain data files. A delete file may also have
     entries for other data files, such as newer files or files of other shards. Those entries are

@@ -22,9 +22,9 @@ from accel_dask.readers.source_files import VECTORS, PathOf, local_path
 _MAGIC: Final = 1681511377
 _WITH_RUNS, _WITHOUT_RUNS = 12347, 12346
 _OFFSET_TABLE_THRESHOLD: Final = 4
-"""The number of containers at which an offset table becomes required.
+"""A bitmap with at least this many containers always has an offset table.
 
-Below this number, a bitmap omits the offset table if it uses run containers.
+A smaller bitmap omits the table if it uses run containers.
 """
 _MAX_ARRAY_CARDINALITY: Final = 4096
 """The maximum cardinality of an array container. Larger containers are stored as bitsets."""
@@ -36,7 +36,7 @@ significant end, whereas Roaring bitmaps number them from the least significant 
 
 
 ReadPart = Callable[[str, int, int], bytes]
-"""A function that returns the bytes of a file from a start offset to an exclusive end offset."""
+"""A function that reads a byte range of a file, given (path, start, exclusive end)."""
 
 
 def read_part(path: str, start: int, end: int) -> bytes:
@@ -174,8 +174,7 @@ def _containers(bitmap: bytes) -> Iterator[tuple[int, bytes]]:
 def _header(bitmap: bytes, at: int) -> tuple[int, int, int]:
     """Parse the header of the 32-bit bitmap at `at`.
 
-    Return the number of containers, a bit mask that marks the run containers, and the offset at
-    which the container keys begin.
+    Return (number of containers, bit mask of the run containers, offset of the container keys).
     """
     cookie, size = struct.unpack_from("<II", bitmap, at)
     if cookie == _WITHOUT_RUNS:

@@ -47,10 +47,10 @@ class _DeletedValues:
     is_global: bool
     """Whether the deletes apply to all partitions."""
     rows: str
-    """A SELECT of the deleted values.
+    """A SELECT that returns the deleted keys.
 
-    Its columns are the values (`k0`, `k1`, ...), their `partition`, and the `sequence` number of
-    the latest delete of those values.
+    The columns `k0`, `k1` and so on hold the key values. `partition` identifies the partition.
+    `sequence` is the sequence number of the key's latest delete.
     """
 
     def join(self, name: str, values: Mapping[int, str]) -> str:

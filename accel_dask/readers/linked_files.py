@@ -1,7 +1,7 @@
-"""A file system through which a cold executor reads object stores, using signed URLs.
+"""A file system that lets a cold executor read from object stores with signed URLs.
 
-An executor has no credentials. Its host signs a short-lived URL for each file of its shards, and
-signs a new one on request. No other files are accessible through this file system.
+An executor has no credentials. Its host signs a short-lived URL for each file of the executor's
+shards, and renews the URLs on request. No other files are accessible through this file system.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from accel_dask.system.retry import Backoff, retry
 _BUSY_SECONDS: Final = 30.0
 """How long to keep retrying while an object store reports that it is busy."""
 _REFUSED_SECONDS: Final = 1.0
-"""The time to retry refused connections, because the object store may be restarting."""
+"""How long to keep retrying a refused connection, in case the object store is restarting."""
 _READ_TIMEOUT_SECONDS: Final = 4.0
 """The read timeout. After a timeout, the request is retried once on a new connection."""
 _MIN_READ_TIMEOUT_SECONDS: Final = 0.5
@@ -135,8 +135,7 @@ class LinkedFiles(AbstractFileSystem):  # type: ignore[misc]
         """Read the bytes from `start` to `end` of an object.
 
         Raises:
-            OSError: If the object store does not return those bytes from the expected object
-                version.
+            OSError: If the read fails or the object's version has changed.
         """
         headers = {"Range": f"bytes={start}-{end - 1}", "Accept-Encoding": "identity"}
         if version := self._versions.get(location):

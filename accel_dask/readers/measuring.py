@@ -19,7 +19,7 @@ class Measured(NamedTuple):
     rows: int
     stats: tuple[ColumnStats, ...]
     extra: tuple[Any, ...]
-    """The values of the additional expressions that the caller selected."""
+    """The results of the `extra` expressions that were passed to `measure`."""
 
 
 def column_values(columns: Iterable[Column]) -> dict[Column, str]:

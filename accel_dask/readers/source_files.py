@@ -50,15 +50,15 @@ PathOf = Callable[[str], str]
 
 NOT_RESPONDING = "is not responding at"
 REPLACED = "was replaced or removed after the snapshot was planned"
-"""Fixed phrases by which cold executors recognize an object store error.
+"""Phrases that identify an object store error on a cold executor.
 
-The phrases are needed because DuckDB passes on only an error's message, not its type.
+DuckDB reports only the error's message, so the exception type cannot be used.
 """
 
 DELETED_ROWS = "temp.main.gone_rows"
 """The table of rows removed by position deletes, as distinct (file, position) pairs."""
 VECTORS = "temp.main.deletion_vectors"
-"""The table of deletion vectors, as (file, deleted) pairs with one bit for each row of the file."""
+"""The table of deletion vectors. Each row is (file, a bit string that marks the deleted rows)."""
 _BY_POSITION = " ANTI JOIN {} AS g ON d.accel_file = g.file AND d.file_row_number = g.position"
 _BY_VECTOR = (
     " ANTI JOIN {} AS v ON d.accel_file = v.file"
@@ -87,16 +87,16 @@ class Footer:
     """The relevant contents of a Parquet file's footer."""
 
     rows: int = 0
-    """The number of rows, summed over the row groups. The total in the footer is not used, because
-    some writers record it incorrectly.
+    """The number of rows, summed over the row groups.
+
+    The footer also has a total, but some writers record that total incorrectly.
     """
     columns: tuple[FileColumn, ...] = ()
     signed_bounds: frozenset[str] = frozenset()
     """The paths of the string and decimal columns that have unsafe statistics.
 
-    These columns have only Parquet's deprecated `min` and `max` statistics, which are computed by
-    comparing bytes as signed values. DuckDB treats these statistics as ordinary bounds, and can
-    therefore skip the wrong row groups.
+    These columns have only Parquet's deprecated `min` and `max` statistics, which compare bytes as
+    signed values. DuckDB does not account for this, and can skip the wrong row groups.
     """
 
     def has_signed_bounds(self, name: str) -> bool:
@@ -167,7 +167,7 @@ FileIdentity = tuple[int, int, int, int]
 
 
 def file_identities(files: Iterable[DataFile]) -> Mapping[str, FileIdentity]:
-    """Return a `FileIdentity` for each local data or delete file, for `check_unchanged`."""
+    """Return a `FileIdentity` for each local data or delete file, to pass to `check_unchanged`."""
     return {
         location: _identity(location)
         for file in files
@@ -180,7 +180,7 @@ def check_unchanged(identities: Mapping[str, FileIdentity]) -> None:
     """Check that no file was replaced while it was being read.
 
     Raises:
-        SnapshotGone: If a file was replaced, so that the rows may come from two snapshots.
+        SnapshotGone: If a file was replaced. The rows could then come from two snapshots.
     """
     for location, before in identities.items():
         if _identity(location) != before:
@@ -229,7 +229,7 @@ def select_rows(
     distrusted: Container[str] = (),
     file_column: str = "",
 ) -> str:
-    """Return a SELECT statement that reads a shard's rows from its files, without deleted rows.
+    """Return a SELECT that reads a shard's rows from its files and omits deleted rows.
 
     The columns are in the order of `task.columns`.
 
@@ -292,7 +292,7 @@ class Reading:
     ignores_statistics: bool = False
 
     def reads(self, stored: FileColumn) -> bool:
-        """Return whether `stored` is the file column that supplies the values."""
+        """Return whether the values are read from the file column `stored`."""
         matches = (
             stored.field_id == self.field_id if self.name is None else stored.name == self.name
         )
@@ -363,7 +363,7 @@ def _by_name(columns: Sequence[Column], file: DataFile, footer: Footer) -> Mappi
 
 
 def _part_finder(file: DataFile) -> Find:
-    """Return a function that finds a struct's field in `file`, by field ID or by name."""
+    """Return a function that looks up a struct field in `file` by field ID or by name."""
     names = dict(file.part_names or ())
 
     def by_id(stored_column: Sequence[FileColumn], wanted: Column) -> FileColumn | None:
@@ -411,7 +411,7 @@ def _values(columns: Sequence[Column], readings: Sequence[Reading]) -> Mapping[i
 
 
 def _value(index: int, column: Column, reading: Reading) -> str:
-    """Return the SQL expression for a column's value in a scan built by `select_group`."""
+    """Return the SQL expression that reads `column` inside the scan from `select_group`."""
     if column.is_padded:
         return f"rtrim({_value(index, replace(column, is_padded=False), reading)}, ' ')"
     if reading.conversion is not None:

@@ -1,4 +1,4 @@
-"""Prepare a shard's files for reading, for loaders and cold executors."""
+"""Prepare a shard's files for reading. Both loaders and cold executors use this module."""
 
 from __future__ import annotations
 
@@ -32,13 +32,14 @@ class SourceRows:
     """The load task. Its row counts come from the Parquet footers, not from the table's metadata.
     """
     count: int | None
-    """The number of rows before the dataset's row filter is applied. None if there are equality
-    deletes, because the number is then not known in advance.
+    """The number of rows before the dataset's row filter is applied.
+
+    It is None if there are equality deletes, because their effect is not known in advance.
     """
     contradictions: tuple[Contradiction, ...]
-    """The first file that has a row count mismatch, or empty if there is none.
+    """The first row count mismatch that was found, or an empty tuple.
 
-    A mismatch means that the table's metadata and the file's Parquet footer give different counts.
+    In a mismatch, the table's metadata and a Parquet footer give different counts for one file.
     """
     footers: Mapping[str, Footer]
     path_of: PathOf

@@ -19,8 +19,8 @@ from accel_dask.model.views.tree import differences
 BUSY_HOSTS: Final = ("busy hosts",)
 """The cache key for the set of busy hosts.
 
-The master caches its decisions. Any decision that reads `Ages.busy_hosts` depends on this key. When
-the set of busy hosts changes, pass the key to `Incremental.touch` to invalidate those decisions.
+The master caches its decisions. When the set of busy hosts changes, pass this key to
+`Incremental.touch`. That invalidates every decision that has read `Ages.busy_hosts`.
 """
 
 
@@ -57,7 +57,7 @@ class Ages:
 
     @property
     def busy_hosts(self) -> frozenset[WorkerId]:
-        """The hosts where shard loads cannot start because other Dask tasks occupy the worker."""
+        """The hosts on which other Dask tasks are keeping shard loads from starting."""
         self._view.read(BUSY_HOSTS)
         return self._busy_hosts
 
@@ -71,7 +71,7 @@ class Ages:
         return self._now >= deadline
 
     def of(self, path: Path) -> float:
-        """Return the seconds for which the record at `path` has been unchanged."""
+        """Return the number of seconds since the record at `path` last changed."""
         return self.now - self._seen(path) if self._view.get(path) else 0.0
 
     def of_host(self, worker: WorkerId) -> float:

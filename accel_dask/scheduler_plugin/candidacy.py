@@ -1,9 +1,12 @@
-"""A master's registration in the metastore, and the decision whether the master may lead.
+"""Registers a master in the metastore, and decides whether that master is eligible to lead.
 
-In a cluster with several masters, every host regularly greets each master's scheduler. A master
-records whether it receives greetings. If it receives none while another master does, it does not
-stand for election, and resigns if it is the leader. If the hosts reach no master at all, any master
-may lead, so leadership does not pass back and forth.
+In a cluster with several masters, every host regularly sends a small request, called a greeting, to
+each master's scheduler. Each master records whether it receives greetings. A master is not eligible
+if the hosts can reach another master but not this one. An ineligible master resigns if it is the
+leader.
+
+If the hosts can reach no master at all, every master is eligible. This keeps leadership from
+passing back and forth.
 """
 
 from __future__ import annotations
@@ -27,14 +30,16 @@ logger = logging.getLogger(__name__)
 _SILENCE_SECONDS: Final = 6.0
 """A master is unreachable if no host has greeted it for this long. Hosts greet every 2 s."""
 _PATIENCE_SECONDS: Final = 4.0
-"""How long a master must be unreachable, while another one is reachable, before it stops leading.
-The delay is needed because a host that starts or stops does not greet all masters at one instant.
+"""How long an unreachable master waits before it yields leadership to a reachable one.
+
+A host that starts or stops does not greet all masters at the same instant. The delay keeps this
+from causing a failover.
 """
 _TICK_SECONDS: Final = 0.5
 
 
 class Candidacy:
-    """Keeps a master's `Master` record up to date, and decides whether the master may lead."""
+    """Keeps a master's `Master` record up to date, and decides whether it is eligible to lead."""
 
     def __init__(self, store: StateStore, record: Master, ttl_seconds: float) -> None:
         self._store = store
@@ -73,7 +78,7 @@ class Candidacy:
         return self._may_lead
 
     def update(self, view: ClusterView, now: float, is_healthy: Callable[[], bool]) -> None:
-        """Decide again whether this master may lead, and write its record if that has changed.
+        """Reevaluate whether this master is eligible to lead, and store its record if it changed.
 
         Raises:
             StoreError: If the record could not be written.

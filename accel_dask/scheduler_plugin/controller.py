@@ -63,13 +63,14 @@ logger = logging.getLogger(__name__)
 
 _MAX_EVENTS: Final = 500
 _STUCK_SECONDS: Final = 30.0
-"""The control loop is considered stuck if one round takes this long. The limit is generous, because
-a round may take several seconds on a busy machine.
+"""The control loop is considered stuck if one round takes this long.
+
+The limit is generous, because a round can take several seconds on a busy machine.
 """
 _SILENT_SECONDS: Final = 10.0
 """A master is not ready if the metastore has not responded for this long."""
 _STUCK_WITH_STANDBY_SECONDS: Final = 10.0
-"""The limit for one round if another master could take over."""
+"""The limit that replaces `_STUCK_SECONDS` when a standby master is available."""
 _SLOW_ROUND_MEMORY_SECONDS: Final = 600.0
 _BLOBS: Final = "blobs"
 
@@ -81,7 +82,7 @@ class Loads(Protocol):
         """Run exactly these loads: start any new ones and cancel all others."""
 
     def busy_hosts(self) -> frozenset[WorkerId]:
-        """Return the hosts where other Dask tasks have been blocking pending loads for a while."""
+        """Return the hosts on which other Dask tasks have blocked loads for some time."""
 
     def connected_hosts(self) -> Container[WorkerId]:
         """Return the hosts that can receive loads through `want`."""
@@ -157,7 +158,7 @@ class Controller:
 
     @property
     def view(self) -> ClusterView:
-        """The latest view of the cluster, which is available whether or not this master leads."""
+        """The latest view of the cluster. It is available on standby masters too."""
         return self._mirror.view
 
     @property
@@ -209,13 +210,14 @@ class Controller:
         self._mirror.close()
 
     def hang_seconds(self) -> float:
-        """Return how long this master may go without progress before it gives up its lease.
+        """Return the time without progress after which this master gives up its lease.
 
-        The limit is shorter if another master could take over. A master that has recently recovered
-        from a long round keeps the longer limit. Otherwise, on overloaded machines, the masters
-        would keep replacing each other.
+        The limit is shorter if a standby master is available, unless this master has recently had a
+        slow round. The exception keeps overloaded masters from replacing each other again and
+        again.
         """
-        # This master's own record cannot be counted, because it expires when the master is stuck.
+        # Look for other masters instead of counting all records, because this master's own record
+        # expires when the master is stuck.
         has_standby = any(master.address != self._address for master in self.view.records(Master))
         is_replaceable = has_standby and time.monotonic() > self._slow_until
         limit = _STUCK_WITH_STANDBY_SECONDS if is_replaceable else _STUCK_SECONDS
@@ -306,7 +308,7 @@ class Controller:
                 self._apply(commit)
 
     def _move_replicas(self, round_: Round) -> bool:
-        """Apply the next step of a move of replicas, and return whether there was one."""
+        """Apply the next step of a replica move. Return False if there is nothing to do."""
         return any(
             map(self._apply, self._mover.commits(round_) or self._rebalancer.commits(round_))
         )
@@ -360,8 +362,8 @@ class Controller:
     def _apply(self, commit: Commit) -> bool:
         """Try to write `commit` to the metastore.
 
-        Return True if it was applied or if the outcome is unknown. The caller's view of the cluster
-        is then out of date.
+        Return True if the commit was applied or might have been applied. The caller's view of the
+        cluster is then out of date.
         """
         try:
             self._min_revision = max(self._min_revision, commit_records(self._store, commit))
@@ -397,7 +399,11 @@ class Controller:
     # -- Loads
 
     def _want_loads(self, round_: Round) -> tuple[Commit, ...]:
-        """Pass the loads of connected hosts to Dask, and return the commits that send the rest."""
+        """Send the pending shard loads to Dask, and return commits for disconnected hosts.
+
+        Dask cannot reach a disconnected host. The commits deliver that host's loads through the
+        metastore instead.
+        """
         loads = []
         for wanted in self._wanted.of(round_.view):
             try:

@@ -1,7 +1,7 @@
-"""Sends loads through the metastore to hosts that are not connected to the leader's scheduler.
+"""Uses the metastore to send loads to hosts that are disconnected from the leader's scheduler.
 
-Such a host still serves queries, so its shards stay where they are. Without its loads, however, no
-epoch of its datasets could become READY.
+A disconnected host still serves queries, so it keeps its shards. When a dataset is refreshed, the
+host must also load its part of the new epoch. Otherwise, that epoch could never become READY.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from accel_dask.scheduler_plugin.placement.wanted import WantedLoad
 from accel_dask.scheduler_plugin.round import Round
 
 GRACE_SECONDS: Final = 5.0
-"""The time that a Dask worker gets to connect before its host receives direct loads."""
+"""How long to wait for a host's Dask worker to connect before using direct loads."""
 _MAX_LOADS: Final = 64
-"""The maximum number of loads in one record. Further loads are added as these finish."""
+"""The maximum number of loads in one record. More are added as earlier loads finish."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,8 @@ class Disconnections:
     def observe(self, round_: Round, connected: Container[WorkerId]) -> frozenset[WorkerId]:
         """Note which hosts are `connected`, and return the hosts that need direct loads.
 
-        A host that received direct loads from the previous leader gets no new grace period.
+        If the previous leader already sent direct loads to a host, `GRACE_SECONDS` does not apply
+        to that host.
         """
         view, now = round_.view, round_.ages.now
         absent = (WorkerId(name) for name in view.names(Worker) if name not in connected)
@@ -57,7 +58,10 @@ class Disconnections:
 def direct_load_commits(
     round_: Round, hosts: AbstractSet[WorkerId], loads: Iterable[Load]
 ) -> Iterator[Commit]:
-    """Yield the commits that give each of `hosts` its `loads`, and delete all other records."""
+    """Yield the commits that write the `DirectLoads` record of each host in `hosts`.
+
+    The records of all other hosts are deleted.
+    """
     for record in round_.view.records(DirectLoads):
         if record.worker not in hosts:
             because = f"host {record.worker} no longer receives its loads through the metastore"

@@ -1,7 +1,7 @@
-"""Detects an etcd that never compacts, before its database fills up.
+"""Warns if etcd never compacts its history, which would eventually fill its database.
 
-etcd's API does not expose its flags. The master does not compact etcd itself, because other
-applications may share it.
+etcd's API does not show whether compaction is enabled. The master does not compact etcd itself,
+because other applications may share the same etcd.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ CHECK_SECONDS: Final = 300.0
 MAX_HOURS: Final = 3
 """The master warns if etcd still has revisions that are this many hours old.
 
-The limit must exceed two hours. Even with a retention period of one hour, etcd can keep up to two
-hours of history.
+The value must be greater than 2, because etcd keeps up to twice its usual retention period of one
+hour.
 """
 
 
@@ -61,7 +61,7 @@ class HistoryCheck:
     def _has_history_before(self, revision: int) -> bool:
         """Return whether etcd still has the revision just before `revision`.
 
-        Checking `revision` itself would not work, because an idle etcd never compacts its newest
-        revision.
+        An idle etcd never compacts its newest revision. A check of `revision` itself could
+        therefore give a false warning.
         """
         return self._store.has_revision(revision - 1)

@@ -30,7 +30,7 @@ class Job:
     is_wanted: bool = field(default=True)
     """False if the outcome will be discarded."""
     returned: threading.Event = field(default_factory=threading.Event)
-    """Set when the job's thread has finished, even if the job was abandoned earlier."""
+    """An event that is set when the job's thread ends, even if the job was abandoned."""
 
 
 class Jobs:
@@ -90,7 +90,7 @@ class Jobs:
         self._abandoned.setdefault(key, []).append(job)
 
     def abandoned(self, key: Hashable) -> tuple[Job, ...]:
-        """Return the jobs that were abandoned but are still running, for the given key."""
+        """Return the abandoned jobs for `key` that are still running."""
         running = [job for job in self._abandoned.pop(key, ()) if not job.returned.is_set()]
         if running:
             self._abandoned[key] = running

@@ -1,4 +1,4 @@
-"""Runs loads as Dask tasks, each pinned to its host. This runs in the scheduler's process.
+"""Runs each load as a Dask task on the load's host. This module runs in the scheduler's process.
 
 Dask only delivers the loads. Each load's outcome is stored in its `Replica` record, so a lost task
 merely delays the next attempt.
@@ -33,18 +33,21 @@ one prefix, because Dask keeps each prefix in memory forever.
 """
 
 _RUNS_PER_HOST: Final = 4
-"""The maximum number of loads that are submitted to Dask for one host at a time. Further loads wait
-in the dispatcher, where they use no Dask resources.
+"""The maximum number of loads per host that are in Dask at the same time.
+
+Further loads wait in the dispatcher, where they use no Dask resources.
 """
 _BACKOFF: Final = Backoff(1.0, 30.0)
 _SETTLE_SECONDS: Final = 2.0
-"""The delay before the master retries or cancels a load that appears to have ended. The end of a
-load is reported twice, by the Dask task and by the replica record, in either order. The delay gives
-the second report time to arrive.
+"""The delay before the master retries or cancels a load that appears to have ended.
+
+Both the Dask task and the replica record report the end of a load. The delay allows time for
+whichever report comes second.
 """
 _START_TIMEOUT_SECONDS: Final = 120.0
-"""The timeout for a load to start once it is first in its host's queue. After the timeout, Dask is
-assumed to have lost the task.
+"""How long a load can wait at the front of its host's queue without starting.
+
+After this time, Dask is assumed to have lost the task.
 """
 _BUSY_SECONDS: Final = 10.0
 """A host is reported as busy once other tasks have blocked its loads for this long."""
@@ -78,7 +81,7 @@ class _Run:
 
 @dataclass(slots=True)
 class _Attempts:
-    """The outcome of recent attempts to load one shard of one epoch on one host."""
+    """The outcome of one host's recent attempts to load one shard of an epoch."""
 
     epoch: EpochNumber
     failures: int = 0
@@ -101,9 +104,7 @@ class LoadDispatcher:
         self._runs: dict[Slot, _Run] = {}
         self._tried: dict[Slot, _Attempts] = {}
         self._full_since: dict[WorkerId, float] = {}
-        """The time since which loads have been blocked, by host. A host is included only while
-        other Dask tasks keep one of its loads from starting.
-        """
+        """Maps each blocked host to the time when other Dask tasks began to block its loads."""
         self._busy_hosts: frozenset[WorkerId] = frozenset()
         self._connected_hosts: frozenset[WorkerId] = frozenset()
         self._connected_until = 0.0
@@ -150,7 +151,8 @@ class LoadDispatcher:
         return self._busy_hosts
 
     def connected_hosts(self) -> frozenset[WorkerId]:
-        # If the scheduler's event loop is blocked, the set is outdated and no load is delivered.
+        # If the scheduler's event loop is blocked, the set is outdated and Dask delivers no loads.
+        # No host counts as connected in that case.
         return self._connected_hosts if time.monotonic() < self._connected_until else frozenset()
 
     def _update_connected_hosts(self) -> None:
@@ -292,7 +294,7 @@ class LoadDispatcher:
         logger.info("Submitted load %s (shard %s) to %s.", wanted.name, wanted.shard_id, address)
 
     def _trim_span(self) -> None:
-        """Discard old metadata entries from the Dask span of the load tasks.
+        """Discard old metadata entries from the Dask span that groups the load tasks.
 
         Dask appends an entry for every submitted task, so the metadata would otherwise grow without
         limit.
@@ -333,4 +335,4 @@ class LoadDispatcher:
 
 
 def _anchor() -> None:
-    """Do nothing. This placeholder task keeps Dask's task group for loads from becoming empty."""
+    """Do nothing. This placeholder task keeps the loads' task group alive in Dask."""

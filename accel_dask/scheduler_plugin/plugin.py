@@ -1,7 +1,7 @@
 """The Dask scheduler plugin, which assembles the master's components and connects them to Dask.
 
-This module contains no decision logic. If the master cannot start, the scheduler exits with a
-one-line reason, because Dask would otherwise continue without it.
+This module contains no decision logic. If the master cannot start, the plugin prints a one-line
+reason and exits the process. By default, Dask would keep running without the plugin.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         """Initialize the plugin.
 
         `on_opened` is called once the metastore is open and the lease renewal process has started.
-        From then on, this process may lower its priority.
+        After that, it is safe to lower this process's priority.
         """
         self._on_opened = on_opened
         self._store: StateStore | None = None
@@ -90,7 +90,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
         self._places = ShardPlaces()
         self._certificates: CertificateReporter | None = None
         self.publish_token: Callable[[], str] = str
-        """Returns the token that the webhook requires, or "" if the webhook is disabled."""
+        """A function that returns the webhook's token, or "" if the webhook is disabled."""
         self.controller: Controller | None = None
         self.samples: deque[tuple[float, dict[str, dict[str, float]]]] = deque(maxlen=_SAMPLES)
         """One sample per second: the wall-clock time and the result of `tenant_statistics`."""
@@ -189,8 +189,8 @@ class AccelSchedulerPlugin(SchedulerPlugin):
     def valid_workers_downscaling(self, scheduler: Any, workers: list[Any]) -> list[Any]:
         """Return the workers that Dask may remove when it scales the cluster down.
 
-        Workers whose hosts store shards serve queries even though Dask sees no tasks on them. See
-        `removable_hosts`.
+        A worker without Dask tasks is not always idle, because its host might be serving queries.
+        See `removable_hosts`.
         """
         del scheduler
         if self.controller is None:

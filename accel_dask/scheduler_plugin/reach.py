@@ -1,10 +1,11 @@
 """Decides whether gateways can reach new executors, before queries come to depend on them.
 
 Gateways probe each new executor and report the result in their records. At least half of the
-gateways must succeed. One broken gateway among several therefore blocks nothing; it leaves its load
-balancer instead. Without gateways, every executor counts as reachable.
+gateways must succeed. A single broken gateway among several therefore blocks nothing; that gateway
+is taken out of its load balancer instead. Without gateways, every executor counts as reachable.
 
-Leaving a host is subject to one more rule: no gateway may lose access to data that it can reach.
+One more rule applies when replicas move off a host: no gateway may lose access to data that it can
+currently reach.
 
 The functions in this module have no side effects.
 """
@@ -23,8 +24,10 @@ from accel_dask.model.serving.executor import ExecutorKind, ExecutorPlan, execut
 from accel_dask.scheduler_plugin.round import Round, attachments_of, executor_of, is_up
 
 _REPORT_SECONDS: Final = 4.0
-"""How long the master waits for a gateway's report on a new executor. After that, the gateway is
-ignored. A working gateway reports within milliseconds, and at least every two seconds.
+"""How long the master waits for a gateway to report whether it can reach a new executor.
+
+A gateway that takes longer is ignored. A working gateway reports within milliseconds, and at least
+every two seconds.
 """
 _SHOWN: Final = 3
 _ADVICE: Final = (
@@ -48,17 +51,17 @@ def reach_of_executor(round_: Round, plan: ExecutorPlan) -> Reach:
 
 
 def reach_of_epoch(round_: Round, epoch: Epoch, plans: Sequence[ExecutorPlan]) -> Reach:
-    """Return whether gateways can reach every shard of `epoch` on the executors of `plans`.
+    """Return whether gateways can reach at least one replica of every shard of `epoch`.
 
-    One reachable replica of each shard is enough.
+    Only the executors in `plans` are considered.
     """
     return _verdict(round_, plans, lambda gateway: _covers(round_.view, gateway, epoch, plans))
 
 
 def why_unreachable(round_: Round, epoch: Epoch, plans: Sequence[ExecutorPlan]) -> str:
-    """Return the reason to fail a VALIDATING epoch that gateways cannot reach, or an empty string.
+    """Return an error message if a VALIDATING epoch must fail because it is unreachable.
 
-    `plans` are the plans of the epoch's READY executors.
+    Otherwise return an empty string. `plans` describes the epoch's READY executors.
     """
     if reach_of_epoch(round_, epoch, plans) is not Reach.UNREACHED:
         return ""
@@ -70,10 +73,11 @@ def why_unreachable(round_: Round, epoch: Epoch, plans: Sequence[ExecutorPlan]) 
 def why_irreplaceable(
     round_: Round, old: Sequence[ExecutorPlan], new: Sequence[ExecutorPlan]
 ) -> str:
-    """Return why queries cannot move from the executors of `old` to any one of `new` yet.
+    """Return why queries cannot switch from the `old` executors to a `new` executor yet.
 
-    Return an empty string if they can. The executors of `new` must be running. Every gateway that
-    reaches `old` must have reached one of them, and so must half of all gateways.
+    Return an empty string if they can switch. The executors of `new` must be running. Two
+    conditions apply. Every gateway that reaches an old executor must have reached a new executor.
+    In addition, at least half of all gateways must have reached a new executor.
     """
     view = round_.view
     gateways = _probing(view) if round_.settings.reach_seconds else ()
@@ -88,7 +92,10 @@ def why_irreplaceable(
 
 
 def is_overdue(round_: Round, waiting: Path, plans: Sequence[ExecutorPlan]) -> bool:
-    """Return whether the record at `waiting` has waited too long for gateways to reach `plans`."""
+    """Return whether gateways have taken too long to reach the executors in `plans`.
+
+    `waiting` is the path of a record. The wait began when that record last changed.
+    """
     ages, settings = round_.ages, round_.settings
     if ages.exceeds(waiting, settings.reach_seconds) and is_settled(round_, plans):
         return True
@@ -102,9 +109,9 @@ def is_settled(round_: Round, plans: Sequence[ExecutorPlan]) -> bool:
 
 
 def describe_unreached(view: ClusterView, epoch: Epoch, plans: Sequence[ExecutorPlan]) -> str:
-    """Name the gateways that have not reached the shards of `epoch`, and the executors concerned.
+    """Return a message that says which gateways cannot reach which executors of `epoch`.
 
-    Return an empty string if there are none.
+    Return an empty string if every gateway reaches every shard of the epoch.
     """
     gateways = [g for g in _probing(view) if not _covers(view, g, epoch, plans)]
     unreached = [plan for plan in plans if not all(g.reaches(plan.executor_id) for g in gateways)]
@@ -151,7 +158,11 @@ def _has_reached(view: ClusterView, gateway: Gateway, plan: ExecutorPlan) -> boo
 def _covers(
     view: ClusterView, gateway: Gateway, epoch: Epoch, plans: Sequence[ExecutorPlan]
 ) -> bool:
-    """Return whether `gateway` reaches each shard of `epoch` on an executor of the right kind."""
+    """Return whether `gateway` can reach every shard of `epoch`.
+
+    Only the executors in `plans` are considered. A hot shard must be on a hot executor, and a cold
+    shard on a cold executor.
+    """
     reached = [plan for plan in plans if gateway.reaches(plan.executor_id)]
     placement = view.placement(epoch.dataset_id, epoch.number)
     if len(reached) == len(plans) or placement is None:

@@ -1,9 +1,9 @@
 """Computes the master's next commits as a pure function of the cluster view and the time.
 
 The controller calls this module at every change and every tick. Commits are independent, so a
-conflict in one does not block the others, and a conflicting decision is made again on the next
-view. Once all commits have been applied, a second call returns nothing until a host, a gateway or
-the clock changes.
+conflict in one does not block the others. After a conflict, the next round repeats the decision.
+Once all commits have been applied, a second call returns nothing until a host, a gateway or the
+clock changes.
 
 Decisions are cached. A decision is recomputed only when one of its inputs changes, or when a
 timeout from `Ages.exceeds` expires. A decision must therefore read all of its inputs from its
@@ -96,8 +96,9 @@ from accel_dask.scheduler_plugin.status.waiting import waiting_for
 
 _PLANNED: Final = ("planned view",)
 _MAX_PLACEMENTS: Final = 2
-"""The maximum number of datasets that one round of the control loop moves to new hosts. Losing a
-rack can affect hundreds of datasets, and the limit keeps their reassignment from delaying
+"""The maximum number of datasets to reassign in one round of the control loop.
+
+Losing a rack can affect hundreds of datasets. Reassigning all of them at once would delay
 publishes.
 """
 
@@ -143,7 +144,7 @@ class Reconciler:
         busy = {tenant for tenant, _ in self._datasets.results}
 
         def is_busy(view: ClusterView, tenant: TenantId) -> bool:
-            """Return whether this round has commits for any of the tenant's datasets.
+            """Return whether this round already has a commit for one of the tenant's datasets.
 
             If so, decisions about the tenant's executors wait for a later round.
             """
@@ -178,10 +179,9 @@ class _NextRound(Exception):
 
 
 class _Planned:
-    """A projected cluster view that includes the commits decided so far in this round.
+    """The cluster view as it will be after this round's commits so far have been applied.
 
-    Shards are assigned to hosts on this view, so that two decisions cannot allocate the same
-    memory.
+    Placement uses this view, so that two decisions cannot allocate the same memory.
     """
 
     def __init__(self, view: ClusterView) -> None:
@@ -329,8 +329,7 @@ def _load(
 def _loaded(round_: Round, epoch: Epoch, record: Placement) -> Iterator[Commit]:
     """Yield the commit that moves a fully loaded epoch to VALIDATING.
 
-    Yield nothing while the epoch waits for its rollups, or for other datasets that will begin
-    serving together with it.
+    Yield nothing while the epoch waits for its rollups or for other datasets in the same publish.
     """
     view = round_.view
     differing = _differing_replicas(view, record)
@@ -368,9 +367,9 @@ def _free_retained(round_: Round, epoch: Epoch, failed: Replica) -> Iterator[Com
 
 
 def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Iterator[Commit]:
-    """Yield a commit that records on which hosts other Dask tasks delay the epoch's loads.
+    """Yield a commit that lists the hosts where the epoch's loads wait for other Dask tasks.
 
-    The list of hosts is shown to operators.
+    The list is shown to operators.
     """
     waited_for = {worker for worker, _ in missing_pairs(round_.view, placement)}
     busy = tuple(sorted(waited_for & round_.ages.busy_hosts))
@@ -383,9 +382,10 @@ def _record_busy_hosts(round_: Round, epoch: Epoch, placement: Placement) -> Ite
 
 
 def _idle_host(round_: Round, epoch: Epoch, placement: Placement) -> WorkerId | None:
-    """Return a live host that should be loading shards of `epoch` but has been idle for too long.
+    """Return a live host that has been idle for too long, or None.
 
-    The timeout is `idle_host_seconds`. Return None if there is no such host.
+    Only hosts that still have to load shards of `epoch` are considered. The timeout is
+    `idle_host_seconds`.
     """
     view, timeout = round_.view, round_.settings.idle_host_seconds
     if not round_.ages.exceeds(epoch.path, timeout):
@@ -400,7 +400,7 @@ def _idle_host(round_: Round, epoch: Epoch, placement: Placement) -> WorkerId | 
 
 
 def _differing_replicas(view: ClusterView, placement: Placement) -> str:
-    """Return an error message if two replicas of one shard disagree about its rows.
+    """Return an error message if two replicas of one shard contain different rows.
 
     Return an empty string if all replicas agree.
     """
@@ -426,7 +426,7 @@ def _orphaned_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, 
 def _may_stay_cold(epoch: Epoch, failed: Replica) -> bool:
     """Return whether a shard that failed to load may be read from the source instead.
 
-    This requires that the load failed for lack of memory and that the epoch allows cold reads.
+    This is allowed only if the load ran out of memory and the epoch allows cold reads.
     """
     return epoch.cold is ColdPolicy.ALLOW and failed.error_code == QuotaExceeded.code
 
@@ -455,7 +455,7 @@ def _describe_failure(replica: Replica) -> str:
 def _validate(
     round_: Round, epoch: Epoch, placement: Versioned[Placement], planned: _Planned
 ) -> Iterator[Commit]:
-    """Advance a VALIDATING epoch: to READY when executors have attached all of its shards.
+    """Advance a VALIDATING epoch to READY once executors have attached all of its shards.
 
     The epoch fails if an executor fails, if the executors take too long to start, or if gateways
     cannot reach them.
@@ -518,7 +518,7 @@ def _lost_since_loading(
 def _executor_failure(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, str] | None:
-    """Return the plan and the error message of a failed executor that `epoch` depends on.
+    """Find a failed executor that `epoch` needs, and return its plan and error message.
 
     Return None if no such executor has failed. On each host, only the newest executor for the epoch
     is considered.
@@ -540,9 +540,9 @@ def _executor_failure(
 def _cold_failure(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, str] | None:
-    """Return the plan and the error message of a failed cold executor of `epoch`.
+    """Return one executor's plan and error message if all cold executors of `epoch` have failed.
 
-    Return None unless all of the epoch's cold executors have failed.
+    Otherwise return None.
     """
     needed = attachments_of(epoch, placement.cold_shards)
     failure = None
@@ -568,8 +568,8 @@ def _is_shared(view: ClusterView, plan: ExecutorPlan, epoch: Epoch) -> bool:
 def _serve(round_: Round, epoch: Epoch) -> Iterator[Commit]:
     """Yield the commit that switches queries to `epoch`, or marks an invalid epoch as FAILED.
 
-    All epochs of an epoch set switch in a single commit, once they are all ready. That commit is
-    yielded only when `epoch` is the first epoch of the set.
+    The epochs of an epoch set switch together, in one commit, once all of them are ready. Only the
+    call for the set's first epoch yields that commit.
     """
     before = round_.view.serving(epoch.dataset_id)
     together = switching_with(round_.view, epoch)
@@ -648,7 +648,7 @@ def _move(
 
 
 def _retire(round_: Round, epoch: Epoch) -> Iterator[Commit]:
-    """Yield the commit that deletes a RETIRING epoch once no gateway routes queries to it.
+    """Yield the commit that deletes a RETIRING epoch once gateways have stopped using the epoch.
 
     Only live gateways are checked. A gateway that starts later reads the current state, and so
     never uses the epoch.
@@ -686,8 +686,8 @@ def fail_epoch(
 ) -> Commit:
     """Return the commit that marks `epoch` as FAILED and frees its memory.
 
-    If the dataset is held at the epoch's snapshot, the hold is removed. Executor plans that are no
-    longer needed are deleted in the next round of the control loop.
+    The commit also removes any hold on the epoch's snapshot. Executor plans that are no longer
+    needed are deleted in the next round of the control loop.
     """
     placement = placement_path(epoch.dataset_id, epoch.number)
     snapshot = epoch.snapshot_id.snapshot if epoch.snapshot_id else None
@@ -709,8 +709,7 @@ def fail_epoch(
 def _delete_old_failures(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
     """Yield commits that delete the dataset's old FAILED epochs.
 
-    While the dataset exists, its newest epoch is kept, because the next epoch number is derived
-    from it.
+    The newest epoch is kept for as long as the dataset exists. It determines the next epoch number.
     """
     view = round_.view
     epochs = view.epochs_of(dataset)

@@ -41,11 +41,10 @@ ShardsByEpoch = dict[tuple[str, EpochNumber], frozenset[ShardId]]
 """The IDs of the shards that an executor serves, keyed by dataset name and epoch number."""
 
 _MAX_REPLICA_REQUIREMENTS: Final = 64
-"""The maximum number of replicas for which a commit has individual preconditions.
+"""The maximum number of replicas that a commit checks individually.
 
-Above this limit, the commit has one precondition per host instead. Each such precondition covers
-all replicas on its host. The limit is needed because a transaction allows only a limited number of
-preconditions.
+A transaction allows only a limited number of preconditions. With more replicas, one precondition
+per host covers all of that host's replicas.
 """
 _MAX_REQUIREMENTS: Final = 256
 """The maximum number of preconditions in a commit. An etcd transaction allows 512 comparisons, and
@@ -58,8 +57,8 @@ _HOST_KINDS: Final = frozenset({Worker.KIND, Replica.KIND, Executor.KIND, Execut
 class Round:
     """The inputs of one iteration of the master's control loop.
 
-    These are the cluster view, the current time, and the leader's fencing token, which every commit
-    requires. Use `now_ns` only for timestamps in records. Use `ages` for timeouts.
+    The inputs are the cluster view, the current time and the leader's fencing token. Every commit
+    requires that token. Use `now_ns` only for timestamps in records. Use `ages` for timeouts.
     """
 
     view: ClusterView
@@ -100,8 +99,8 @@ class Round:
 def _within_limit(requirements: tuple[Requirement, ...]) -> tuple[Requirement, ...]:
     """Return a commit's preconditions, reduced to the number that one transaction allows.
 
-    Only preconditions about hosts are dropped. That is safe, because the master has to handle a
-    host that fails just after a commit anyway.
+    Only preconditions about hosts are dropped. Dropping them is safe. A host can also fail just
+    after a commit, so the master already copes with commits that name a lost host.
     """
     excess = len(requirements) - _MAX_REQUIREMENTS
     if excess <= 0:
@@ -117,7 +116,7 @@ def _within_limit(requirements: tuple[Requirement, ...]) -> tuple[Requirement, .
 
 
 def gateways_behind(view: ClusterView, epoch: Epoch) -> tuple[list[Gateway], int]:
-    """Return the gateways that may still route queries to a RETIRING epoch.
+    """Return the gateways that might still route queries to a RETIRING epoch.
 
     Also return the metastore revision at which the epoch was retired. The returned gateways have
     not applied that revision yet.
@@ -144,7 +143,7 @@ def is_declared(view: ClusterView, dataset: DatasetId) -> bool:
 
 
 def host_is_same(view: ClusterView, worker: WorkerId) -> Incarnation:
-    """Return a commit precondition that the host has not left or rejoined since `view` was read."""
+    """Return a precondition that fails if the host has left or rejoined since `view` was read."""
     host = view.workers.get(worker)
     return Incarnation(worker_path(worker), host.create_revision if host else Revision(0))
 
@@ -236,7 +235,7 @@ def attachments_of(epoch: Epoch, shards: Iterable[ShardId]) -> frozenset[Attachm
 def target_epochs(view: ClusterView, tenant: TenantId, names: Iterable[str]) -> Iterator[Epoch]:
     """Yield the epochs that executors should attach for the named datasets of `tenant`.
 
-    For each dataset, this is its VALIDATING epoch if it has one, and otherwise its serving epoch.
+    Each dataset contributes its VALIDATING epoch, or its serving epoch if none is VALIDATING.
     Earlier epochs that are retained in memory are included too.
     """
     for name in names:
@@ -270,7 +269,7 @@ def retained_behind(view: ClusterView, epoch: Epoch) -> list[Epoch]:
 
 
 def has_restricted_data(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
-    """Return whether the old epoch may contain rows or columns that the new epoch excludes."""
+    """Return whether the old epoch might contain rows or columns that the new epoch excludes."""
     if new.row_filter not in {None, old.row_filter}:
         return True
     if new.source_query not in {"", old.source_query}:
@@ -281,7 +280,7 @@ def has_restricted_data(dataset: Dataset, old: Epoch, new: Epoch) -> bool:
 def executor_of(view: ClusterView, plan: ExecutorPlan) -> Executor | None:
     """Return the executor that was started for `plan`, or None if there is none.
 
-    An executor from before its host last restarted is ignored.
+    An executor is ignored if its host has restarted since the executor started.
     """
     path = executor_path(plan.worker, plan.tenant, plan.generation)
     executor = view.find(Executor, path)
@@ -303,10 +302,9 @@ def is_up(view: ClusterView, plan: ExecutorPlan) -> bool:
 def plan_serving(
     view: ClusterView, epoch: Epoch, placement: Placement, worker: WorkerId
 ) -> ExecutorPlan | None:
-    """Return the plan of the newest executor that can serve `epoch` on `worker`, or None.
+    """Return the plan of the newest executor on `worker` that can serve `epoch`, or None.
 
-    The executor must be READY. It must also have attached every shard that the epoch has on that
-    host.
+    The executor must be READY. It must also have attached all of the epoch's shards on that host.
     """
     needed = attachments_of(epoch, shards_on(placement, worker))
     for plan in reversed(view.plans_on(worker, epoch.tenant)):
@@ -318,7 +316,7 @@ def plan_serving(
 def serving_plans(
     view: ClusterView, epoch: Epoch, placement: Placement
 ) -> tuple[ExecutorPlan, ...] | None:
-    """Return one executor plan for each live host of `epoch`.
+    """Return one executor plan for each live host that stores shards of `epoch`.
 
     Each plan belongs to a READY executor that serves the epoch. Return None if a live host has no
     such executor, or if a hot shard has no live host.
@@ -390,8 +388,8 @@ def replica_failure(
 ) -> Replica | None:
     """Return a replica that has permanently failed to load, or None if `placement` has none.
 
-    A failure is ignored if it happened before the placement was created or before the host last
-    restarted. Such a failure belongs to an earlier load.
+    Failures of earlier loads are ignored. A failure counts only if it is newer than both the
+    placement and the host's last restart.
     """
     for worker, shard_id in missing_pairs(view, placement.record):
         versioned = view.get(replica_path(worker, shard_id))

@@ -1,11 +1,10 @@
 """Selects the shard statistics that an epoch's record stores for pruning.
 
-An epoch opens with the source's statistics. When it begins serving, and when shards are admitted
-later, measured statistics replace them in every loaded shard.
+A new epoch starts with the source's statistics. Measured statistics replace them when the epoch
+begins serving, and whenever a shard is loaded later.
 
-The whole record is rewritten at each state change, so the statistics of all shards share a fixed
-part of one transaction. Sort columns have priority, followed by the columns whose bounds vary most
-between shards.
+The whole record must fit in one transaction, which limits the total size of the statistics. Sort
+columns have priority, followed by the columns whose bounds vary most between shards.
 
 The functions in this module have no side effects.
 """
@@ -40,9 +39,7 @@ writes two epoch records in one transaction, which is limited to 1,500,000 bytes
 MAX_STATS_BYTES: Final = 300_000
 """The maximum size of the column statistics of all shards of an epoch."""
 MAX_FIELDS_BYTES: Final = 100_000
-"""The maximum size of an epoch's statistics for the fields of STRUCT columns, summed over all
-shards. These statistics are not known until the shards have been loaded.
-"""
+"""The maximum total size of an epoch's statistics for STRUCT fields."""
 _SHARD_BYTES: Final = 200
 """The bytes that one shard adds to the epoch and placement records, excluding its statistics."""
 MAX_BOUND_CHARACTERS: Final = 48
@@ -63,7 +60,7 @@ def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> 
     """Return `epoch` with the column statistics that were measured while its shards were loaded.
 
     Statistics that do not fit in the epoch's record are omitted. Cold shards keep the source's
-    statistics, except for columns in which those statistics have been found to be wrong.
+    statistics, except for any that have proved wrong.
     """
     measured = [_measured(shard, view.ready_replicas(shard.shard_id)) for shard in epoch.shards]
     # Earlier epochs may have found errors (contradictions) in the source's statistics. Keep these
@@ -103,7 +100,7 @@ def with_measurements(view: ClusterView, epoch: Epoch, placement: Placement) -> 
 
 
 def found_contradictions(view: ClusterView, epoch: Epoch) -> tuple[Contradiction, ...]:
-    """Return the errors in the source's statistics that were found by reading the epoch's rows."""
+    """Return the source statistics that the epoch's rows have proved wrong."""
     inspected = (one for result in inspection_results(view, epoch) for one in result.contradictions)
     return one_per_column((*loaded_contradictions(view, epoch), *inspected))
 
@@ -123,7 +120,7 @@ def _measured(shard: ShardSummary, replicas: Sequence[Replica]) -> ShardSummary 
 
 
 def _comparable(stats: ColumnStats, column_type: str) -> ColumnStats:
-    """Return `stats` without the bounds that cannot be compared, such as an infinite date."""
+    """Return `stats` without unusable bounds, such as an infinite date."""
     lower, upper = (
         None if bound is None or bound_key(column_type, bound) is None else bound
         for bound in (stats.lower, stats.upper)

@@ -1,7 +1,7 @@
 """The records of the status summary, which the dashboard, the CLI and the metrics all read.
 
-Field names are the keys of the JSON form, documented in `docs/reference/status.md`. Ages are in
-seconds and sizes in bytes. The summary contains no secrets.
+The field names are also the JSON keys, which are documented in `docs/reference/status.md`. Ages are
+in seconds and sizes in bytes. The summary contains no secrets.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class DatasetRow(DatasetScoped):
     missing: str
     """Why the dataset cannot be queried, if its state is `lost`."""
     coming: str
-    """The publish in progress and what it is waiting for."""
+    """A description of the running publish, including what it is waiting for."""
     source: str
     epoch: int | None
     snapshot: str
@@ -198,13 +198,12 @@ class ResidencyRow(DatasetScoped):
     estimates.
     """
     held_up: str
-    """The reason that loads and evictions of the dataset's shards are paused, or an empty string.
-    """
+    """Why the dataset's shards are not being loaded or evicted, or an empty string."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardRow(DatasetScoped):
-    """One shard's read statistics, and the reason that it is or is not in memory."""
+    """One shard's read statistics, with an explanation of why the shard is hot or cold."""
 
     shard: str
     key_column: str
@@ -219,7 +218,7 @@ class ShardRow(DatasetScoped):
     benefit: float
     why: str
     moved: str
-    """A description of the shard's last admission or eviction, or empty."""
+    """A description of the shard's most recent load or eviction, or an empty string."""
     since_seconds: float
     fits_in_more: bool = False
     """Whether the shard would be loaded if the tenant had more memory (1 GiB more by default)."""
@@ -227,14 +226,14 @@ class ShardRow(DatasetScoped):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResidencyReport:
-    """A report of which shards are in memory and which were recently loaded or evicted."""
+    """A report that lists the shards in memory and the recent loads and evictions."""
 
     residency: tuple[ResidencyRow, ...] = ()
     shards: tuple[ShardRow, ...] = ()
     moves: tuple[ShardRow, ...] = ()
 
     def for_dataset(self, name: str) -> ResidencyReport:
-        """Return a report with only the rows of the dataset `name`, given without its tenant."""
+        """Return the report for a single dataset. `name` does not include the tenant."""
         return ResidencyReport(
             residency=tuple(row for row in self.residency if row.dataset == name),
             shards=tuple(row for row in self.shards if row.dataset == name),
@@ -332,7 +331,7 @@ class SlotShareRow(TenantScoped):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FallbackEngineRow(TenantScoped):
-    """One gateway's use of a fallback engine for a tenant."""
+    """Statistics on the queries that one gateway has sent to a tenant's fallback engine."""
 
     gateway: str
     engine: str

@@ -1,7 +1,7 @@
-"""Run the given roles with the settings that `ACCEL_CONFIG` names.
+"""Run the given roles, using the settings file in `ACCEL_CONFIG`.
 
-`accel-dask serve` replaces itself with this program, and the program starts one copy of itself for
-each process that it supervises.
+`accel-dask serve` replaces itself with this program. Each supervised process starts as another copy
+of the program.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ log = logging.getLogger("accel_dask.service")
 
 def main() -> int:
     """Run until a signal arrives. Return 1 if the roles cannot be started."""
-    # An ignored signal stays ignored in the program that replaces this one, so a request to reload
-    # cannot kill a process that has not installed its handler yet.
+    # SIGHUP requests a reload. An ignored signal stays ignored after `exec`, so SIGHUP cannot kill
+    # the next program before that program has installed its handler.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: sys.exit(0))

@@ -47,7 +47,7 @@ class Authority:
 
     @classmethod
     def load(cls, pair: KeyPair) -> Self:
-        """Load an authority that was saved from `pair`.
+        """Load an authority from its saved certificate and private key.
 
         Raises:
             ValueError: If the certificate or key is not valid, or they do not belong together.
@@ -77,8 +77,8 @@ class Authority:
     def issue(self, subject: str, hosts: Iterable[str], *, is_member: bool = True) -> KeyPair:
         """Issue a server certificate for `hosts`, which are DNS names and IP addresses.
 
-        With `is_member`, the certificate is also a client certificate, which every server that
-        trusts this authority accepts.
+        If `is_member` is true, the certificate is also a client certificate. Its holder can then
+        connect to every server that trusts this authority.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         names = [

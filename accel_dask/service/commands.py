@@ -10,7 +10,7 @@ from accel_dask.system.addresses import bracketed, join_address
 
 
 def dask_protocol(tls: TlsFiles) -> str:
-    """Return the scheme of the addresses of Dask processes that use the files in `tls`."""
+    """Return the URL scheme for Dask addresses, which depends on whether `tls` is configured."""
     return "tls" if tls.cert_file else "tcp"
 
 

@@ -14,14 +14,18 @@ from accel_dask.system.addresses import join_address, own_ip, split_address
 
 
 def own_peer(master: MasterSettings) -> str:
-    """Return the entry of `etcd_peers` that stands for this machine.
+    """Return this machine's entry in `etcd_peers`.
 
-    An entry matches if its host equals `master.host`. Failing that, it matches if its first label
-    is the machine's host name, as in a Kubernetes StatefulSet, and failing that, if it resolves to
-    an address of this machine.
+    The following rules are tried in order:
+
+    1. The entry's host equals `master.host`.
+    2. The first label of the entry's DNS name is the machine's host name, as in a Kubernetes
+       StatefulSet.
+    3. The entry resolves to an address of this machine.
 
     Raises:
-        OSError: If not exactly one entry matches. A name may not be in the DNS yet.
+        OSError: If no entry or several entries match. This can be temporary, if a name is not in
+            the DNS yet.
     """
     label = socket.gethostname().lower().partition(".")[0]
 
@@ -40,7 +44,7 @@ def own_peer(master: MasterSettings) -> str:
             return found[0]
     raise OSError(
         f"cannot tell which of {', '.join(master.etcd_peers)} is this machine; set master.host to "
-        "the host of its entry"
+        "this machine's name or IP address, exactly as it appears in master.etcd_peers"
     )
 
 
@@ -61,7 +65,10 @@ def member_flags(
     tls: TlsFiles,
     version: Version,
 ) -> dict[str, str]:
-    """Return the flags, without leading dashes, of the member at `peer` in a cluster of `peers`."""
+    """Return the etcd flags for the member at the address `peer`.
+
+    The flags have no leading dashes. `peers` lists the addresses of all members.
+    """
     host, peer_port = split_address(peer)
     skip_names = "peer-skip-client-san-verification"
     return {

@@ -1,8 +1,8 @@
-"""Writes the folder of settings, certificates and tokens that each machine of a cluster needs.
+"""Writes one folder of settings, certificates and tokens for each machine in a cluster.
 
 All paths in a folder's settings file are relative, so the folder works wherever it is copied. The
-folder `authority` is not handed out. It contains the CAs' private keys and the cluster's layout,
-from which the folders of further machines are made.
+folder `authority` is not copied to any machine. It contains the CAs' private keys and the cluster's
+layout, which are needed to add machines later.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def create_cluster(directory: Path, layout: Layout) -> None:
 def add_hosts(
     directory: Path, *, masters: Sequence[str], workers: Sequence[str], gateways: Sequence[str]
 ) -> tuple[Layout, tuple[str, ...]]:
-    """Write folders for further machines, and return the new layout and the names of the folders.
+    """Write folders for additional machines. Return the new layout and the folders' names.
 
     The folders of the existing machines do not change.
 
@@ -115,10 +115,10 @@ def add_hosts(
 
 
 def renew_certificates(directory: Path) -> tuple[tuple[str, ...], tuple[Path, ...]]:
-    """Replace the certificates that the cluster's CAs have issued, and their keys.
+    """Renew the certificates and keys that the cluster's CAs have issued.
 
-    Return the names of the folders, and the certificates that were kept because they come from
-    another CA, such as a public one. The CAs, the tokens and the settings do not change.
+    Return the folders' names and a list of the skipped certificates. A certificate is skipped if it
+    comes from another CA, such as a public one. The CAs, the tokens and the settings do not change.
 
     Raises:
         ConfigError: If `directory` was not written by `create_cluster` or cannot be written.
@@ -229,7 +229,7 @@ def _create_folders(directory: Path, folders: Mapping[str, Files]) -> None:
 
 
 def _replace_file(file: Path, content: bytes) -> None:
-    """Write `file` atomically, with access for its owner only."""
+    """Write `file` atomically. Only its owner can access it."""
     with tempfile.NamedTemporaryFile(dir=file.parent, delete=False) as temporary:
         temporary.write(content)
     Path(temporary.name).replace(file)

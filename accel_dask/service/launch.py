@@ -1,8 +1,9 @@
 """Starts the processes of a machine's roles.
 
-Each process first waits for what it depends on, and then replaces itself with Dask, etcd or the
-gateway. If the roles need a single process, that process therefore receives signals directly from
-the service manager. If they need several, the first process stays as their supervisor.
+Each process waits for its dependencies, and then replaces itself with Dask, etcd or the gateway. If
+the roles need a single process, there is no supervisor, and that process receives signals directly
+from the service manager. If the roles need several processes, the first process keeps running and
+supervises them.
 """
 
 from __future__ import annotations
@@ -53,11 +54,11 @@ ETCD: Final = "etcd"
 _BACKOFF: Final = Backoff(0.1, 1.0)
 _REMINDER_SECONDS: Final = 30.0
 _EXIT_SECONDS: Final = 30.0
-"""The time that a process gets to exit, in addition to the delays that its settings allow."""
+"""The time allowed for a process to exit, on top of its configured shutdown delays."""
 
 
 def process_groups(roles: Collection[Role], settings: Settings) -> list[tuple[str, ...]]:
-    """Return the names of the processes that `roles` need, grouped in the order of starting."""
+    """Return the names of the processes that `roles` need, as groups in startup order."""
     groups: list[tuple[str, ...]] = []
     if Role.MASTER in roles and settings.master.etcd_peers:
         groups.append((ETCD,))
@@ -82,7 +83,7 @@ def serve(roles: Collection[Role], settings: Settings) -> None:
 
 
 def check(roles: Collection[Role], settings: Settings) -> None:
-    """Raise a ConfigError for the mistakes that neither waiting nor a restart would fix."""
+    """Raise a ConfigError for mistakes in the settings that a restart would not fix."""
     if not roles:
         raise ConfigError(
             "The settings file lists no roles. Name a role, as in `accel-dask serve worker`, or "
@@ -207,9 +208,9 @@ def _wait_for_store(settings: Settings, attempt: Callable[[StateStore], object])
 
 
 def _ip_of(setting: str, host: str, settings: Settings) -> str:
-    """Return the IP address at which other machines reach a process that listens on `host`.
+    """Resolve `host` to an IP address that other machines can use to reach this process.
 
-    A name may take a while to resolve to this machine, for example after a container has started.
+    In a container that has just started, the name might not resolve right away.
     """
     if is_wildcard(host):
         return _wait_for("a route to etcd", lambda: source_ip(settings.store.endpoints))
@@ -218,7 +219,7 @@ def _ip_of(setting: str, host: str, settings: Settings) -> str:
             return own_ip(host)
         except OSError as error:
             raise ConfigError(
-                f"Cannot use {setting}: {error}. Check that this is the settings file of this "
+                f"Cannot use {setting}: {error}. Check that the settings file belongs to this "
                 "machine."
             ) from error
     ip = _wait_for(f"the name {host} ({setting})", lambda: own_ip(host))
@@ -231,7 +232,7 @@ def _ip_of(setting: str, host: str, settings: Settings) -> str:
 
 
 def _wait_for(what: str, attempt: Callable[[], T]) -> T:
-    """Call `attempt` until it succeeds, and log the reason for the wait from time to time."""
+    """Call `attempt` until it succeeds. While waiting, periodically log the reason."""
     logged_at = -math.inf
 
     def remind(error: Exception) -> bool:
@@ -280,7 +281,7 @@ def _supervise(groups: Sequence[tuple[str, ...]], settings: Settings) -> None:
 
 
 def _limit(name: str, settings: Settings) -> float:
-    """Return the seconds that a process gets to exit after SIGTERM before it is killed."""
+    """Return how many seconds to wait after SIGTERM before killing a process."""
     if name == Role.WORKER:
         return settings.host.shutdown_seconds + settings.host.drain_seconds + _EXIT_SECONDS
     if name.startswith(Role.GATEWAY):

@@ -1,4 +1,4 @@
-"""Which machine of a cluster has which roles, and the settings that follow from that."""
+"""Assigns roles to a cluster's machines, and derives each machine's settings from its roles."""
 
 from __future__ import annotations
 
@@ -16,14 +16,16 @@ ADMIN: Final = "admin"
 SHARED: Final = "shared"
 AUTHORITY: Final = "authority"
 MEMBER_TLS: Final = TlsFiles(ca_file="ca.pem", cert_file="host.pem", key_file="host.key")
-"""The files with which the cluster's processes and commands authenticate each other."""
+"""The TLS files for mutual authentication among the cluster's processes and commands."""
 GATEWAY_TLS: Final = TlsFiles(ca_file="ca.pem", cert_file="gateway.pem", key_file="gateway.key")
-"""The files with which a gateway identifies itself to users."""
+"""The TLS files that identify a gateway to users."""
 EXECUTOR_TLS: Final = TlsFiles(
     ca_file="executor-ca.pem", cert_file="executor.pem", key_file="executor.key"
 )
-"""The files for connections to executors. They have a CA of their own, because executors run
-tenants' SQL, and their key must not give access to Dask or etcd.
+"""The files for connections to executors.
+
+These files have a CA of their own. Executors run tenants' SQL, so an executor's key must not give
+access to Dask or etcd.
 """
 WEB_TOKEN: Final = "web-token"  # noqa: S105 - a file name
 PUBLISH_TOKEN: Final = "publish-token"  # noqa: S105 - a file name
@@ -38,14 +40,14 @@ Sections = dict[str, dict[str, Any]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
-    """The machines of a cluster, and the choices that apply to all of them."""
+    """A cluster's machines and its cluster-wide options."""
 
     name: str = "default"
     masters: tuple[str, ...] = ()
     workers: tuple[str, ...] = ()
     gateways: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
-    """The names under which users reach the gateways, such as that of a load balancer."""
+    """The host names that users connect to, such as the name of a load balancer."""
     etcd: tuple[str, ...] = ()
     """The `host:port` of each member of a separate etcd. If empty, the masters run etcd."""
     is_shared: bool = False
@@ -56,7 +58,7 @@ class Layout:
     data_dir: str = MasterSettings().data_dir
 
     def check(self) -> None:
-        """Raise a ConfigError if no working cluster has this layout."""
+        """Raise a ConfigError if this layout cannot work."""
         if not re.fullmatch(_LABEL, self.name):
             raise ConfigError(
                 f"{self.name!r} is not a valid cluster name. Use lowercase letters, digits and "
@@ -80,8 +82,9 @@ class Layout:
             raise ConfigError("A cluster needs at least one master. Pass --master.")
         if not self.etcd and len(self.masters) % 2 == 0:
             raise ConfigError(
-                f"The masters run etcd, and {len(self.masters)} members tolerate no more failures "
-                f"than {len(self.masters) - 1}. List 1, 3 or 5 masters, or pass --etcd to use a "
+                "The number of masters must be odd, because each master runs an etcd member. "
+                f"{len(self.masters)} etcd members tolerate no more failures than "
+                f"{len(self.masters) - 1} would. List 1, 3 or 5 masters, or pass --etcd to use a "
                 "separate etcd."
             )
 
@@ -138,7 +141,7 @@ class Layout:
         return (*own, "localhost", "127.0.0.1")
 
     def settings_of(self, folder: str) -> Sections:
-        """Return the contents of the settings file in `folder`, or nothing if it needs none."""
+        """Return the settings to write to `folder`. The result is empty if none are needed."""
         roles = self.roles_of(folder)
         if not roles and folder != ADMIN:
             return {}
@@ -183,7 +186,10 @@ class Layout:
         return settings
 
     def etcd_flags_of(self, folder: str) -> dict[str, str]:
-        """Return the flags of the separate etcd member that uses `folder`, if there is one."""
+        """Return the etcd flags to write to `folder`.
+
+        The result is empty unless the folder belongs to a member of a separate etcd cluster.
+        """
         if folder not in self._etcd_hosts:
             return {}
         index = self._etcd_hosts.index(folder)

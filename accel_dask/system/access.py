@@ -26,7 +26,7 @@ class WebRequest:
     authorization: str = ""
     """The request's Authorization header."""
     cookie: str = ""
-    """The session cookie. A browser receives it after presenting the token; see `cookie_of`."""
+    """The session cookie, which a browser gets in exchange for the token. See `cookie_of`."""
 
 
 def why_not_read(request: WebRequest, token: str) -> str:

@@ -17,12 +17,12 @@ def join_address(host: str, port: int) -> str:
 
 
 def bracketed(host: str) -> str:
-    """Return `host` as it is written in a URL."""
+    """Format `host` for use in a URL, by putting an IPv6 address in brackets."""
     return f"[{host}]" if ":" in host else host
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Split `host:port`, which may start with a scheme, into the host and the port.
+    """Split `host:port` into the host and the port. A leading URL scheme is ignored.
 
     Raises:
         ConfigError: If the host or the port is missing.
@@ -55,7 +55,7 @@ def is_loopback(host: str) -> bool:
 
 
 def own_ip(host: str) -> str:
-    """Return the IP address of this machine that `host` resolves to. IPv4 is preferred.
+    """Resolve `host` to one of this machine's IP addresses, preferring IPv4.
 
     Raises:
         OSError: If the name does not resolve, or resolves only to addresses of other machines.
@@ -69,12 +69,13 @@ def own_ip(host: str) -> str:
 
 
 def source_ip(destinations: Iterable[str]) -> str:
-    """Return this machine's IP address on the route to the first `host:port` that has a route.
+    """Return the IP address that this machine would use to connect to a destination.
 
-    No packet is sent to the destination.
+    Each destination has the form `host:port`. The first destination that has a network route is
+    used. No packet is sent to it.
 
     Raises:
-        OSError: If no destination resolves to an address with a route.
+        OSError: If there is no route to any destination.
     """
     error = OSError("there is no destination")
     for destination in destinations:

@@ -1,4 +1,4 @@
-"""The expiry times of the certificates that this process uses, and the metrics that show them."""
+"""Tracks when this process's certificates expire, and exports the times as metrics."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from accel_dask.system.reloading import watched_files
 
 _WARNING_SECONDS: Final = 30 * 86400
 _WARNING_SHARE: Final = 0.2
-"""The part of its lifetime for which a short-lived certificate counts as expiring. Tools such as
-cert-manager renew a certificate when a third of its lifetime remains, so they act first.
+"""The remaining fraction of a short-lived certificate's lifetime that triggers a warning.
+
+Tools such as cert-manager renew earlier, when a third of the lifetime remains.
 """
 
 
@@ -27,13 +28,13 @@ class Validity:
     ends_at: int
 
     def ends_soon(self, now: float) -> bool:
-        """Return whether the certificate has expired, or is close enough to warn about it."""
+        """Return whether the certificate has expired, or expires soon enough for a warning."""
         lifetime = self.ends_at - self.starts_at
         return self.ends_at - now < min(_WARNING_SECONDS, lifetime * _WARNING_SHARE)
 
 
 def certificates_in_use() -> dict[tuple[str, str], Validity]:
-    """Return the validity of each loaded certificate, by its purpose and its setting."""
+    """Return the validity period of each loaded certificate, keyed by purpose and setting."""
     return {
         (files.name, setting): validity
         for files in watched_files()
@@ -66,9 +67,11 @@ class CertificateCollector(Collector):
 
 @lru_cache(maxsize=32)
 def _validity(content: bytes, is_ca: bool) -> Validity | None:
-    """Return the validity of the first certificate of a chain, or the last of several CAs to end.
+    """Return the validity period of a certificate file.
 
-    A CA file contains the old and the new CA while they are exchanged, and the old one may expire.
+    For a certificate chain, the first certificate is used. For a CA file, the certificate that
+    expires last is used. Such a file contains two CAs during a CA rotation, and the old CA's expiry
+    is harmless.
     """
     from cryptography import x509
 

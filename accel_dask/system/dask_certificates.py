@@ -11,10 +11,10 @@ from accel_dask.system.reloading import reload_on_sighup, watch_tls
 
 
 def reload_dask_certificates(server: Any, role: str) -> None:
-    """Handle SIGHUP, and keep the certificate of the Dask `server` up to date until the exit.
+    """Reload the certificate of the Dask `server` on SIGHUP and whenever its files change.
 
-    Dask cannot replace its TLS contexts, so new files are loaded into the existing contexts. A
-    context cannot forget a CA, so a removed CA stays trusted until the process restarts.
+    Dask cannot replace its TLS contexts, so new files are loaded into the existing contexts.
+    Loading can only add CAs, so a removed CA stays trusted until the process restarts.
 
     Args:
         server: The scheduler, nanny or worker.
@@ -38,7 +38,9 @@ def reload_dask_certificates(server: Any, role: str) -> None:
 
     def apply(pem: Pem) -> None:
         nonlocal is_first
-        pem.load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))  # A failure would damage a context.
+        # Test the files on a scratch context first, because a failed load would damage a context
+        # that is in use.
+        pem.load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
         if not is_first:
             server.loop.add_callback(load, pem)  # Dask's handshakes run on its event loop.
         is_first = False

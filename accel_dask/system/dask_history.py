@@ -26,10 +26,10 @@ FORGET_MS: Final = 30_000
 
 
 def shorten_history() -> None:
-    """Shorten Dask's histories, except where the user has configured a length.
+    """Reduce the size of Dask's history buffers, except those that the user has configured.
 
-    Call this while a preload module is being imported. Dask reads the lengths immediately
-    afterwards, and a nanny passes them on to its worker.
+    Call this while a preload module is being imported. Dask reads the sizes immediately afterward.
+    A worker inherits them from its nanny.
     """
     chosen = dask.config.collect()
     defaults: dict[str, Any] = {}
@@ -41,7 +41,7 @@ def shorten_history() -> None:
 
 
 def forget_task_keys() -> None:
-    """Clear Dask's cache of the prefixes of task keys.
+    """Clear the cache in which Dask maps task keys to their prefixes.
 
     Dask caches the last 100,000 keys. Every load task has a new key, so the cache only wastes
     memory. Schedulers and workers should call this function every `FORGET_MS`.

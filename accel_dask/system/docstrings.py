@@ -1,4 +1,4 @@
-"""Reads the docstrings of attributes and constants, which Python discards, from the source."""
+"""Reads attribute and constant docstrings from source code. Python discards them at run time."""
 
 from __future__ import annotations
 

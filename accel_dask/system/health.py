@@ -1,6 +1,7 @@
 """The liveness and readiness checks that masters, hosts and gateways have in common.
 
-The checks are served without credentials, so their reasons must not name tenants or datasets.
+The checks are served without credentials, so their failure messages must not name tenants or
+datasets.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ from prometheus_client.registry import Collector
 STUCK_SECONDS: Final = 120.0
 """A loop that makes no progress for this long fails the liveness check.
 
-The limit is far above the timeout of any metastore request, so that a metastore outage never
-causes a restart. A restart during an outage would stop a process that is still serving queries.
+The limit is much longer than any metastore timeout. Otherwise a metastore outage could restart a
+process that is still serving queries.
 """
 
 Check = Callable[[], str]
-"""A function that returns the reason for a failure as one line, or "" on success.
+"""A health check. It returns "" on success, and otherwise a one-line reason.
 
 It must not block, and any thread may call it.
 """
@@ -55,7 +56,7 @@ def check_response(reason: str) -> tuple[HTTPStatus, str]:
 
 
 def why_stuck(loop: str, progressed_at: float) -> str:
-    """Return the reason for a failed liveness check if `loop` has stopped, or otherwise "".
+    """Return a failure message if `loop` has stopped making progress, and otherwise "".
 
     `progressed_at` is the monotonic time at which the loop last made progress.
     """

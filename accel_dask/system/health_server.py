@@ -1,4 +1,4 @@
-"""The HTTP server for the health checks and metrics of a host or gateway.
+"""The HTTP server that reports a host's or gateway's health and metrics.
 
 A master serves the same paths on the port of the Dask dashboard.
 """
@@ -27,7 +27,7 @@ _TEXT: Final = "text/plain; charset=utf-8"
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """A JSON document that is served to clients that present `token` instead of the web token."""
+    """A JSON document that is protected by its own `token` instead of the web token."""
 
     token: str
     render: Callable[[], bytes]
@@ -47,7 +47,7 @@ class HealthServer:
 
         Args:
             token: Returns the current web token. It is called for each request.
-            documents: Further documents to serve, by path.
+            documents: Additional documents to serve, keyed by URL path.
         """
         self._checks = {"/healthz": health.liveness, "/readyz": health.readiness}
         self._metrics: Callable[..., Iterable[bytes]] = make_wsgi_app(registry)
@@ -55,7 +55,7 @@ class HealthServer:
         self._documents = documents or {}
         self._server: WSGIServer | None = None
         self.find_elsewhere: Callable[[str, str], bytes | None] = lambda _path, _authorization: None
-        """Calls `find_document` in the other processes that listen on the same port, if any."""
+        """A function that looks for a document in the other processes that share this port."""
 
     def start(self, host: str, port: int, setting: str, *, reuse_port: bool = False) -> None:
         """Serve requests on background threads. `setting` names the port in error messages.
@@ -89,7 +89,10 @@ class HealthServer:
             server.server_close()
 
     def find_document(self, path: str, authorization: str) -> bytes | None:
-        """Return the document at `path`, or None unless the Authorization header has its token."""
+        """Return the document at `path` if the `authorization` header has the document's token.
+
+        Return None if the token is wrong or there is no such document.
+        """
         document, sender = (
             self._documents.get(path),
             WebRequest(peer="", authorization=authorization),
@@ -133,7 +136,7 @@ class _Server(ThreadingMixIn, WSGIServer):
     request_queue_size = 64
 
     def server_bind(self) -> None:
-        """Bind without the base class's reverse DNS lookup, which blocks if DNS is unreachable."""
+        """Bind the socket. Skip the reverse DNS lookup, which would block if DNS is unreachable."""
         TCPServer.server_bind(self)
         self.server_name, self.server_port = self.socket.getsockname()[:2]
         self.setup_environ()

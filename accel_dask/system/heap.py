@@ -21,8 +21,8 @@ def share_one_arena() -> None:
     """Make all threads share one malloc arena. Call this when the process starts.
 
     By default, glibc creates up to eight arenas per core, and each arena eventually grows to the
-    peak usage of any thread. Separate arenas reduce lock contention, but that does not help Python
-    threads, which the GIL already serializes.
+    peak usage of any thread. Separate arenas exist to reduce lock contention. Python threads gain
+    nothing from that, because they already take turns under the GIL.
     """
     with suppress(AttributeError, OSError):
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)

@@ -1,8 +1,8 @@
 """Runs calls on separate threads, so that Ctrl-C interrupts the wait but not the call.
 
-Python can raise `KeyboardInterrupt` anywhere in the main thread, even after a library has acquired
-a lock and before it enters the `with` block that would release it. gRPC 1.86 shares such locks
-between all calls on a channel, so a leaked lock blocks every call and the process's exit.
+Python can raise `KeyboardInterrupt` at any point in the main thread. If that happens just after a
+library has acquired a lock, the lock might never be released. In gRPC 1.86, all calls on a channel
+share such locks. One leaked lock then blocks every call, and keeps the process from exiting.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ def begin(call: Callable[[], T], name: str, future: Future[T]) -> None:
 def off_main_thread(call: Callable[[], T]) -> T:
     """Run `call` and return its result. Ctrl-C never interrupts `call` itself.
 
-    Python handles signals only on the main thread. If the caller is the main thread, `call`
-    therefore runs on another thread, and continues even if the caller is interrupted.
+    Python handles signals only on the main thread. When this function is called from the main
+    thread, it runs `call` on another thread. Ctrl-C then ends only the wait for the result.
     """
     if threading.current_thread() is not threading.main_thread():
         return call()
@@ -52,7 +52,7 @@ def off_main_thread(call: Callable[[], T]) -> T:
 def wait_for_signal(signalled: threading.Event) -> None:
     """Wait on the main thread until a signal handler sets `signalled` or raises an exception.
 
-    Linux may deliver a signal to any thread, but Python runs the handler only when the main thread
+    Linux can deliver a signal to any thread, but Python runs the handler only when the main thread
     wakes up. An indefinite wait could therefore sleep through the signal.
     """
     while not signalled.is_set():

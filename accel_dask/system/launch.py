@@ -1,13 +1,13 @@
-"""Starting child processes, and making sure that they do not outlive their parent.
+"""Starts child processes, and makes sure that they do not outlive their parent.
 
 There are three kinds of child process:
 
 - A `Job` handles one request and exits. Loaders and database extracts are jobs.
-- A helper (`start_helper`) serves its parent over inherited descriptors until these are closed.
+- A helper (`start_helper`) serves its parent until the parent closes their connection.
 - A service is restarted whenever it exits; see `accel_dask.system.supervisor`.
 
-Jobs and services rely on PR_SET_PDEATHSIG (see prctl(2)), which kills them when the *thread* that
-started them exits. Start them from a thread that lives as long as they should.
+The kernel kills a job or service when the *thread* that started it exits (see PR_SET_PDEATHSIG in
+prctl(2)). Start them only from a long-lived thread.
 """
 
 from __future__ import annotations
@@ -55,8 +55,7 @@ def start_helper(
     """Start a Python module as a helper process, and pass it the given file descriptors.
 
     The helper receives the numbers of the descriptors as command-line arguments. It runs in its own
-    session, so it does not receive the terminal's Ctrl-C. If the kernel schedules by session, the
-    helper also has its own CPU weight. The caller must reap the helper.
+    session, so it does not receive the terminal's Ctrl-C. The caller must reap the helper.
     """
     return subprocess.Popen(
         (sys.executable, "-P", "-m", module, *map(str, descriptors)),
@@ -102,8 +101,9 @@ class Job:
     def run(self, request: bytes, on_poll: Callable[[bytes], None]) -> JobOutput:
         """Send the request and wait for the process to exit.
 
-        `on_poll` is called at the start and then twice a second with the last complete line of
-        output, which is empty until there is one. It can abort the job by raising an exception.
+        `on_poll` is called at the start and then twice a second. It receives the last complete line
+        of output, or empty bytes if there is none yet. `on_poll` can abort the job by raising an
+        exception.
         """
         # A thread writes the request because `communicate` stops sending input after a timeout.
         stdin, self._process.stdin = self._process.stdin, None

@@ -1,8 +1,8 @@
 """Detects whether another process on the same machine is still alive.
 
-The process binds an abstract UNIX socket name (see unix(7)), which the kernel releases exactly when
-the process exits, for whatever reason. Names are visible throughout a network namespace, so a
-container that restarts within the same pod can also detect that its predecessor has exited.
+The monitored process binds an abstract UNIX socket name (see unix(7)). The kernel releases the name
+as soon as the process exits, for any reason. The name is visible throughout its network namespace.
+A restarted container can therefore check whether its predecessor in the same pod has exited.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _NAMESPACE: Final = Path("/proc/self/ns/net")
 
 
 def liveness_scope() -> str:
-    """Return an ID for the current boot and network namespace of this process.
+    """Return an ID that combines the machine's boot ID and this process's network namespace.
 
     Two processes can see each other's `LivenessMarker` exactly when they have the same ID. The ID
     is empty if the system does not provide one.
@@ -29,7 +29,7 @@ def liveness_scope() -> str:
 
 
 class LivenessMarker:
-    """A bound socket name from which other processes can tell that this process is alive.
+    """A bound socket name that shows other processes that this process is alive.
 
     The name is released when the process calls `close` or exits.
     """
@@ -40,9 +40,7 @@ class LivenessMarker:
         Every user of the machine can read the name, so it must not contain secrets.
         """
         self.seen_in = ""
-        """The ID of this process's boot and network namespace (see `liveness_scope`). It is empty
-        if other processes cannot check the marker.
-        """
+        """This process's `liveness_scope`, or "" if other processes cannot check the marker."""
         self.is_taken = False
         """Whether another process already holds the name."""
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

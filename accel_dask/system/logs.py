@@ -1,4 +1,4 @@
-"""Configures a process's log as text or JSON, and removes the signatures of presigned URLs."""
+"""Configures text or JSON logging, and keeps the signatures of presigned URLs out of the log."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LOG_VARIABLES: Final = ("ACCEL_LOG_FORMAT", "ACCEL_LOG_LEVEL")
 RECORD_FIELDS: Final = (
     "role", "tenant", "query_id", "user", "dataset", "outcome", "total_ms", "rows", "trace_id",
 )  # fmt: skip
-"""The names that a logging call can pass in `extra` to add fields to a JSON line."""
+"""The keys of a logging call's `extra` argument that become fields in the JSON log."""
 
 logged_query: Final[ContextVar[tuple[str, str] | None]] = ContextVar("logged_query", default=None)
 """The ID and the tenant of the query that the current thread is running."""
@@ -38,14 +38,17 @@ _LIBRARY_LEVELS: Final = {
     "tornado.application": logging.ERROR,
     "sqlglot": logging.ERROR,
 }
-"""The levels of noisy loggers. Except for sqlglot, whose warnings quote SQL, these are Dask's."""
+"""The log levels of noisy loggers.
+
+Most are Dask's defaults. sqlglot is included because its warnings can contain SQL text.
+"""
 _FRAMES: Final = 50
 
 
 class _Record(logging.LogRecord):
     """A log record that removes the signatures of presigned URLs from its text.
 
-    Doing this in a formatter would miss the handlers that libraries install.
+    A formatter would not be enough, because libraries install handlers with their own formatters.
     """
 
     _traceback: str | None = None
@@ -106,7 +109,7 @@ def redact_logs() -> None:
 
 @contextmanager
 def logging_query(query: tuple[str, str] | None) -> Iterator[None]:
-    """Add a query's ID and tenant to the JSON lines that this thread logs in the `with` block."""
+    """Tag this thread's JSON log lines with a query's ID and tenant during the `with` block."""
     token = logged_query.set(query)
     try:
         yield
@@ -119,7 +122,7 @@ def configure_logging(
 ) -> None:
     """Send the records of all loggers to standard error, replacing any earlier configuration.
 
-    Processes that this process starts later inherit `settings`.
+    Child processes that are started afterward inherit `settings`.
 
     Args:
         role: The value of the `role` field of JSON lines, such as `gateway`.
@@ -156,7 +159,7 @@ def _log_uncaught(error: BaseException | None) -> None:
 
 
 def configure_logging_in_dask(settings: LogSettings, role: str) -> None:
-    """Configure logging in a Dask process, which may belong to a cluster that has other uses.
+    """Configure logging in a Dask process. The Dask cluster might also run other applications.
 
     With the format `text`, Dask's own configuration is left unchanged.
     """

@@ -15,9 +15,9 @@ def make_own_directory(directory: Path) -> None:
 
     If `directory` already exists, it must belong to the current user.
 
-    The path may lead through a world-writable directory such as `/tmp`. Every directory between
-    that one and `directory` must then belong to the current user or to root. This rule prevents
-    other users from replacing `directory`.
+    The directory can be located under a world-writable directory such as `/tmp`. In that case, all
+    directories between `/tmp` and `directory` must belong to the current user or to root. Otherwise
+    another user could replace `directory`.
 
     Raises:
         ConfigError: If the directory belongs to another user, is a link or is world-writable.

@@ -15,17 +15,21 @@ _MFD_CLOEXEC = 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pem:
-    """The contents of the files that a `TlsFiles` names. Unused parts are empty."""
+    """The contents of the CA, certificate and key files.
+
+    A field is empty if its file is not set.
+    """
 
     ca: bytes = field(default=b"", repr=False)
     cert: bytes = field(default=b"", repr=False)
     key: bytes = field(default=b"", repr=False)
 
     def load_into(self, context: ssl.SSLContext) -> ssl.SSLContext:
-        """Make `context` trust the CA and present the certificate, and return `context`.
+        """Load the CA, the certificate and the key into `context`, and return `context`.
 
         Raises:
-            ConfigError: If a part is malformed, or the key does not belong to the certificate.
+            ConfigError: If any of the three is malformed, or the key does not belong to the
+                certificate.
         """
         try:
             if self.ca:
@@ -37,8 +41,8 @@ class Pem:
                 _load_chain(context, self.cert + b"\n" + self.key)
         except OSError as error:
             raise ConfigError(
-                "The certificate and the key must be complete, unencrypted PEM files that belong "
-                f"together: {error}"
+                f"Cannot load the certificate and its private key: {error}. Both must be "
+                "complete, unencrypted PEM files, and they must belong together."
             ) from error
         return context
 
@@ -46,8 +50,8 @@ class Pem:
 def _load_chain(context: ssl.SSLContext, content: bytes) -> None:
     """Load a certificate and its key through an anonymous file in memory.
 
-    The `ssl` module reads keys only from files, and a confined executor can neither read the
-    original files nor create a file on disk.
+    The `ssl` module reads keys only from files. A sandboxed executor cannot read the original
+    files, and cannot create a file on disk.
     """
     descriptor = LIBC.memfd_create(b"pem", _MFD_CLOEXEC)  # Some Python builds lack `os`'s wrapper.
     if descriptor < 0:

@@ -1,7 +1,7 @@
-"""Process file descriptors, which identify a process even after its process ID has been reused.
+"""Process file descriptors (pidfds). Unlike a process ID, a pidfd is never reused.
 
-Python has `os.pidfd_open` only if it was built against the headers of Linux 5.3 or later, which
-conda-forge's builds are not. This module therefore makes the two system calls itself.
+Some Python builds, including conda-forge's, lack `os.pidfd_open`. This module therefore makes the
+system calls directly.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _PIDFD_OPEN: Final = 434
 def open_pidfd(pid: int) -> int:
     """Return a descriptor that becomes readable when the process exits; see pidfd_open(2).
 
-    The caller must close it. It is not inherited by programs that the caller executes.
+    The caller must close the descriptor. The descriptor has the close-on-exec flag.
 
     Raises:
         ProcessLookupError: If the process does not exist.

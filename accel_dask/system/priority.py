@@ -1,8 +1,8 @@
-"""Sets CPU weights by raising nice values, which needs neither privileges nor control groups.
+"""Sets CPU weights by raising nice values. This needs neither privileges nor control groups.
 
-Every executor runs in its own session. If the kernel has autogroups, sessions compete by the nice
-value of their autogroup, and a thread's nice value matters only within its session. Without
-autogroups, only the nice values of threads matter. This module sets both.
+Every executor runs in its own session. With autogroups, the kernel first divides CPU time among
+sessions, and each session has its own nice value. Without autogroups, only the threads' nice values
+matter. This module sets both kinds of nice value.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ thread's priority after lowering it. This value gives a thread half the normal C
 """
 PROC: Final = Path("/proc")
 _STEP: Final = 1.25
-"""The factor by which a thread's CPU weight decreases when its nice value increases by 1."""
+"""Each increase of the nice value by 1 divides a thread's CPU weight by this factor."""
 _POLL_SECONDS: Final = 0.1
 _STARVED_SECONDS: Final = 0.03
 """The threshold for detecting that this process is starved of CPU time.
 
 The process is considered starved if a sleeping thread wakes up late by more than this many seconds.
-Such a delay occurs only if other processes ran for many time slices first.
+A delay this long means that other processes are monopolizing the CPU.
 """
 _BOOST_SECONDS: Final = 5.0
 
@@ -61,9 +61,10 @@ def has_autogroups(proc: Path = PROC) -> bool:
 
 @cache
 def may_lower() -> bool:
-    """Return whether this process may lower a thread's nice value back to 0.
+    """Return whether this process has permission to lower a thread's nice value back to 0.
 
-    Even root often lacks this privilege in a container, so it is tested on a temporary thread.
+    In a container, even root often lacks this permission. The function finds out by trying it on a
+    temporary thread.
     """
     done = threading.Event()
 
@@ -104,8 +105,8 @@ def set_nice(pid: int, nice: int, *, autogroup: bool, threads: bool) -> bool:
 def skip_final_gc() -> None:
     """Skip the garbage collection at interpreter exit.
 
-    With Dask loaded it takes nearly half a second of CPU time, which can take a low-priority
-    process many seconds on a busy machine.
+    With Dask loaded, that collection needs nearly half a second of CPU time. On a busy machine, a
+    low-priority process can wait many seconds for that much CPU.
     """
     atexit.register(gc.freeze)
 
@@ -113,8 +114,8 @@ def skip_final_gc() -> None:
 def lower_priority(spared: Collection[int] = (), proc: Path = PROC) -> None:
     """Lower the CPU priority of this process.
 
-    The threads whose kernel thread IDs are in `spared` keep their nice value. A thread that starts
-    later inherits the nice value of the thread that starts it.
+    `spared` lists the kernel IDs of threads that keep their priority. A new thread inherits the
+    priority of its creator.
     """
     usual = os.getpriority(os.PRIO_PROCESS, 0)
     _set_own_nice(BACKGROUND_NICE, max(usual, background_nice()), spared, proc)
@@ -123,7 +124,7 @@ def lower_priority(spared: Collection[int] = (), proc: Path = PROC) -> None:
 def run_at_low_priority(
     spared: Collection[int] = (), on_change: Callable[[bool], None] = lambda _: None
 ) -> None:
-    """Lower this process's priority, but restore it briefly whenever the process is starved of CPU.
+    """Lower this process's priority. Restore it briefly whenever the process is starved of CPU.
 
     The process must keep making progress, because new data cannot be served without it. `on_change`
     is called with False when the normal priority is restored, and with True when the priority is

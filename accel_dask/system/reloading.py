@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 POLL_SECONDS: Final = 2.0
 
 Contents = Mapping[str, bytes]
-"""The contents of files, by the name of the setting that gives each file's path."""
+"""File contents, keyed by the name of the setting that specifies the file."""
 
 _lock: Final = threading.Lock()
 _watched: Final[dict[WatchedFiles, None]] = {}
@@ -34,7 +34,7 @@ _thread: Final[list[threading.Thread]] = []
 
 
 class WatchedFiles:
-    """A group of files that are loaded together, and again after every change until `close`."""
+    """A group of files that are loaded together and reloaded whenever they change."""
 
     def __init__(
         self, name: str, files: Mapping[str, str], apply: Callable[[Contents], None]
@@ -42,10 +42,10 @@ class WatchedFiles:
         """Load the files and start watching them. If all paths are empty, do nothing.
 
         Args:
-            name: What the files are for, as it is shown in logs, metrics and `status`.
-            files: The path of each file, by the name of its setting. Empty paths are ignored.
-            apply: Validates the contents and puts them to use. It must raise `ConfigError`, without
-                changing anything, if they are invalid. Later calls come from another thread.
+            name: A label for the files, used in logs, metrics and `status`.
+            files: The file paths, keyed by setting name. Empty paths are ignored.
+            apply: Validates the contents and puts them to use. If the contents are invalid, it must
+                raise `ConfigError` and change nothing. Later calls come from another thread.
 
         Raises:
             ConfigError: If a file cannot be read, or `apply` rejects the contents.
@@ -54,7 +54,7 @@ class WatchedFiles:
         self.files: Final = {setting: path for setting, path in files.items() if path}
         self.in_use: Contents = {}
         self.failure = ""
-        """The reason why the files' current contents are not in use, or empty if they are."""
+        """Why the latest reload failed, or an empty string if the current contents are in use."""
         self._apply = apply
         self._checking = threading.Lock()
         self._seen: Contents | str = {}
@@ -65,7 +65,11 @@ class WatchedFiles:
             _watch(self)
 
     def check(self, *, is_forced: bool = False) -> None:
-        """Apply changed contents if the previous check read the same contents, or if forced."""
+        """Read the files, and apply their contents if they have changed.
+
+        Unless the check is forced, a change is applied only if the previous check read the same
+        contents.
+        """
         with self._checking:
             found = self._read()
             is_stable, self._seen = found == self._seen, found
@@ -111,7 +115,8 @@ def watch_tls(
 ) -> WatchedFiles:
     """Call `apply` with the contents of `files`, now and after every change. See `WatchedFiles`.
 
-    `prefix` is the part of the settings' names before `cert_file`. The default is `name` and a dot.
+    `prefix` is prepended to setting names such as `cert_file`. It defaults to `name` followed by a
+    dot.
     """
     ca, cert, key = (f"{prefix or f'{name}.'}{part}_file" for part in ("ca", "cert", "key"))
     return WatchedFiles(
@@ -158,7 +163,9 @@ def reload_on_sighup() -> None:
 def _read(path: str, setting: str) -> bytes:
     content = read_file_bytes(path, setting)
     if not content.strip():  # An empty token or CA would turn off a check.
-        raise ConfigError(f"The file {path} ({setting}) is empty. Write its content.")
+        raise ConfigError(
+            f"The file {path} ({setting}) is empty. Write the token, certificate or key to it."
+        )
     return content
 
 

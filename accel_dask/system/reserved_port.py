@@ -1,8 +1,8 @@
 """Reserves a port for a server that another process is about to start.
 
-The reservation is a socket that is bound but not listening. The kernel then never picks the port as
-a free one, but a server can still listen on it with SO_REUSEADDR (see socket(7)). A
-`LivenessMarker` stops other accel-dask processes from reserving the same port by number.
+The reservation is a socket that is bound but not listening. The kernel does not hand out such a
+port as a free port. A server can still listen on the port by setting SO_REUSEADDR (see socket(7)).
+A `LivenessMarker` stops other accel-dask processes from reserving the same port explicitly.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Exponential backoff and retries.
 
-`retry` repeats one call and sleeps between attempts. Code that must not sleep, such as a scheduler
-or an interruptible loop, gets the delays from `Backoff` and does its own waiting.
+`retry` repeats one call and sleeps between attempts. Some code, such as a scheduler, must not
+sleep. It can get the delays from `Backoff` and do its own waiting.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _MAX_DOUBLINGS: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """A delay that starts at `first_seconds` and doubles with each failure up to `max_seconds`."""
+    """A retry delay that doubles with each failure, from `first_seconds` up to `max_seconds`."""
 
     first_seconds: float
     max_seconds: float
@@ -47,8 +47,9 @@ def retry(
 
     Args:
         operation: The call to make. It must be safe to repeat.
-        on: The exceptions that may be retried. Any other exception propagates immediately.
-        should_retry: Called with each such exception, which is re-raised if this returns False.
+        on: The exceptions that cause a retry. Any other exception propagates immediately.
+        should_retry: A further test for each such exception. If it returns False, the exception
+            propagates.
         backoff: The delays between attempts.
     """
     failures = itertools.count(1)

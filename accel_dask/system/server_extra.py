@@ -1,7 +1,7 @@
 """Raises an error on import if the `server` extra is not installed.
 
-Modules that run or administer a cluster import this first. Client-only installations do not need
-the extra.
+Modules that run or administer a cluster import this module first. Client-only installations do not
+need the extra.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Optimizations that can be disabled individually, to measure what each one saves.
 
-`scripts/compare_gateways.py --without all` does so, and docs/explanation/benchmarks.md has the
-results. The optimizations affect only speed, never results.
+`scripts/compare_gateways.py --without all` runs these measurements. The results are in
+docs/explanation/benchmarks.md. The optimizations affect only speed, never results.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Final
 
 OFF_VARIABLE: Final = "ACCEL_SPEEDUPS_OFF"
-"""The environment variable with a comma-separated list of optimizations to disable."""
+"""The environment variable that lists the optimizations to disable, separated by commas."""
 
 
 class Speedup(StrEnum):

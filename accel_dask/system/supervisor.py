@@ -26,8 +26,9 @@ _LOG = logging.getLogger(__name__)
 _POLL_SECONDS: Final = 0.1
 _BACKOFF: Final = Backoff(0.1, 5.0)
 _WINDOW_SECONDS: Final = 60.0
-"""The length of the time window in which a process's exits are counted. The count determines the
-restart delay, and is checked against the restart limit.
+"""The length of the time window in which a process's exits are counted.
+
+The number of exits determines whether the process is restarted, and after what delay.
 """
 _MAX_LOG_BYTES: Final = 16 * 1024 * 1024
 _TAIL_LINES: Final = 15
@@ -44,7 +45,7 @@ class ProcessSpec:
     directory: Path | None = None
     """The working directory, or None to inherit it."""
     stop_seconds: float = 10.0
-    """How long the process may take to exit after SIGTERM before it is sent SIGKILL."""
+    """The time between SIGTERM and SIGKILL when the process is stopped."""
     max_restarts: int | None = None
     """The maximum number of restarts per minute, or None for no limit."""
 
@@ -109,7 +110,8 @@ class Supervisor:
     def stop(self, name: str, seconds: float | None = None) -> None:
         """Stop a process permanently, even if it is suspended.
 
-        Send SIGTERM, then SIGKILL after `seconds`, which defaults to the spec's `stop_seconds`.
+        Send SIGTERM, wait up to `seconds`, and then send SIGKILL. `seconds` defaults to
+        `ProcessSpec.stop_seconds`.
         """
         with self._lock:
             child = self._children.pop(name, None)
@@ -167,7 +169,7 @@ class Supervisor:
         return self._log_dir / f"{name}.log"
 
     def log_tail(self, name: str) -> str:
-        """Return the last lines of a process's log, ignoring output from before `start`."""
+        """Return the last lines that a process has logged since `start` was called."""
         try:
             with self.log_file(name).open("rb") as log:
                 log.seek(self._log_starts.get(name, 0))

@@ -10,7 +10,7 @@ LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 def system_call(number: int, *arguments: int | bytes | None) -> int:
-    """Make a system call and return its result. Bytes are passed as a pointer, None as NULL.
+    """Make a system call and return its result. Bytes become a pointer, and None becomes NULL.
 
     Raises:
         OSError: If the call fails.

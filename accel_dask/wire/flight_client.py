@@ -22,7 +22,7 @@ def trusted_certificates(file: str | None = None) -> bytes:
     """Return the CA certificates in a PEM file.
 
     `file` defaults to the environment variable `ACCEL_TLS_CA_FILE`. If neither is set, the result
-    is empty and the system's trust store applies.
+    is empty. The caller then uses the system's trust store.
 
     Raises:
         ConfigError: If the file cannot be read or contains no certificate.

@@ -1,8 +1,8 @@
 """Convert between `AccelError` and Arrow Flight errors, for gateways and their clients.
 
-A Flight error's text is `[CODE] message`, from which the receiver restores the error class. Any
-other exception in a handler becomes a generic internal error, because Flight would otherwise send
-the traceback to the client.
+A Flight error has the text `[CODE] message`. The receiver uses the code to choose the exception
+class. Any other exception in a handler becomes a generic internal error, because Flight would
+otherwise send the traceback to the client.
 """
 
 from __future__ import annotations
@@ -72,7 +72,8 @@ _SUFFIX = re.compile(
 def to_flight(error: BaseException) -> Exception:
     """Return the Flight exception that a handler should raise for `error`.
 
-    An unexpected exception becomes a generic internal error, so the caller should log it first.
+    An unexpected exception is replaced by a generic internal error. Log the original exception
+    first, or its details are lost.
     """
     if isinstance(error, AccelError):
         for accel_class, flight_class in _FLIGHT_CLASSES:

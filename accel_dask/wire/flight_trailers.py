@@ -52,7 +52,7 @@ class TrailerReader(flight.ClientMiddlewareFactory):  # type: ignore[misc]
 
     @contextmanager
     def reading(self) -> Iterator[Trailers]:
-        """Capture the trailers of the single call that is made inside the `with` block."""
+        """Capture the trailers of a Flight call. Make exactly one call inside the `with` block."""
         trailers = self._wanted.trailers = Trailers()
         try:
             yield trailers

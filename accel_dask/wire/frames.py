@@ -184,8 +184,8 @@ def prepare(sock: socket.socket) -> None:
 def set_send_seconds(sock: socket.socket, seconds: float) -> None:
     """Set the timeout for sending on `sock`.
 
-    This uses SO_SNDTIMEO instead of Python's socket timeout. Python's timeout also applies to
-    reads, so it would make the non-blocking reads of other threads block.
+    This uses SO_SNDTIMEO instead of Python's socket timeout. Python's timeout applies to reads too,
+    and would cause non-blocking reads on other threads to wait.
     """
     whole = int(seconds)
     value = struct.pack("ll", whole, int((seconds - whole) * 1e6) or not whole)
@@ -193,7 +193,7 @@ def set_send_seconds(sock: socket.socket, seconds: float) -> None:
 
 
 def has_ended(sock: socket.socket) -> bool:
-    """Return whether the peer has closed the connection, without blocking."""
+    """Check, without blocking, whether the peer has closed the connection."""
     try:
         return sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) == b""
     except BlockingIOError:
@@ -203,7 +203,7 @@ def has_ended(sock: socket.socket) -> bool:
 
 
 def is_quiet(sock: socket.socket) -> bool:
-    """Return whether the connection is open and has no unread data, without blocking."""
+    """Check, without blocking, whether the connection is open and has no unread data."""
     try:
         sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
     except BlockingIOError:
@@ -220,15 +220,15 @@ def end(sock: socket.socket) -> None:
 
 
 class FrameReader:
-    """A reader for the frames of one connection. Only one thread may use it at a time."""
+    """Reads frames from one connection. A reader is not thread-safe."""
 
     def __init__(
         self, sock: socket.socket, max_bytes: int = MAX_FRAME_BYTES, buffer_bytes: int = 0
     ) -> None:
         """Create a reader for frames of at most `max_bytes`.
 
-        If `buffer_bytes` is not 0, a buffer of that size is reused, and each frame is valid only
-        until the next one is read.
+        If `buffer_bytes` is not 0, the reader reuses one buffer of that size. Each frame is then
+        valid only until the next frame is read.
         """
         self.count = 0
         """The number of bytes read so far."""
@@ -240,8 +240,7 @@ class FrameReader:
         self.check: Callable[[memoryview, int], None] | None = None
         """A callback that can inspect the start of a large frame before `admit` is called.
 
-        It receives the start of the payload and the payload's full size. The start is at least
-        `HEAD_BYTES` long.
+        It receives at least the first `HEAD_BYTES` of the payload, and the payload's full size.
         """
         self._sock = sock
         self._max_bytes = max_bytes

@@ -32,7 +32,8 @@ def discover(issuer: str) -> dict[str, Any]:
     if metadata.get("issuer") != issuer:
         raise ProviderUnavailable(
             f"{url} describes the issuer {str(metadata.get('issuer'))[:200]!r}, not {issuer!r}. "
-            "Use the provider's own spelling, including any trailing slash."
+            "Configure the issuer exactly as the provider spells it, including any trailing "
+            "slash."
         )
     return metadata
 
@@ -42,16 +43,18 @@ def endpoint(metadata: Mapping[str, Any], name: str) -> str:
     url = metadata.get(name)
     if not isinstance(url, str):
         raise ProviderUnavailable(
-            f"The metadata of {metadata['issuer']} has no {name}. Enable it at the provider."
+            f"The metadata of {metadata['issuer']} has no {name}. "
+            "Enable that endpoint at the provider."
         )
     return url
 
 
 def fetch_json(url: str, form: Mapping[str, str] | None = None) -> dict[str, Any]:
-    """Send a GET request, or a POST request with `form`, and return the JSON object in response.
+    """Request `url` and return the JSON object in the response.
 
-    The response to a POST request may be an OAuth error, which has the key `error`. Redirects are
-    not followed, because they could lead to an unencrypted URL.
+    The request is a POST if `form` is given, and a GET otherwise. A POST can return an OAuth error,
+    which has the key `error`. Redirects are not followed, because they could lead to an unencrypted
+    URL.
 
     Raises:
         ProviderUnavailable: If `url` is not secure, the request fails or the response is invalid.
@@ -66,12 +69,13 @@ def fetch_json(url: str, form: Mapping[str, str] | None = None) -> dict[str, Any
     ):
         return document
     raise ProviderUnavailable(
-        f"{url} did not return the expected JSON object (HTTP status {status}). Check the issuer."
+        f"{url} did not return the expected JSON object (HTTP status {status}). Check the "
+        "issuer URL."
     )
 
 
 def post(url: str, form: Mapping[str, str]) -> None:
-    """Send a POST request whose response has no content, or raise `ProviderUnavailable`."""
+    """Send a POST request and ignore the response body. Raise `ProviderUnavailable` on failure."""
     status, _ = _request(url, form)
     if status != 200:
         raise ProviderUnavailable(f"The request to {url} failed with HTTP status {status}.")

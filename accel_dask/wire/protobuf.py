@@ -1,7 +1,7 @@
 """Build Protobuf message classes from a compact text table, for protocols with few messages.
 
-The classes use private descriptor pools. Other libraries register the same message names in the
-default pool, which would cause conflicts in the user's process.
+The classes use private descriptor pools. The default pool would cause conflicts, because other
+libraries register the same message names there.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ _KINDS: Final = descriptor_pb2.FieldDescriptorProto
 
 
 def message_classes(package: str, table: str, syntax: str = "proto3") -> dict[str, type[Any]]:
-    """Return the classes of the messages in `table`, by name.
+    """Return a class for each message in `table`, keyed by the message's name.
 
     Args:
         table: One message per line, as `Name: type field=number, type* field=number`. `*` marks a
             repeated field, and a capitalized type refers to another message in the table. An
-            indented line continues the previous line. Declare enums as int32 and oneofs as plain
-            fields, which have the same encoding.
+            indented line continues the previous line. Declare enums as int32, and oneofs as plain
+            fields. This does not change their encoding.
         syntax: Use `proto2` if optional fields must track whether they were set.
     """
     file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package)

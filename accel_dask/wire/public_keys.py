@@ -1,4 +1,4 @@
-"""The public keys that verify JSON Web Tokens (JWTs), and the algorithms that each one allows."""
+"""Public keys for verifying JSON Web Tokens (JWTs), and the algorithms allowed for each key."""
 
 from __future__ import annotations
 
@@ -22,20 +22,21 @@ _MAX_KEYS: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class PublicKey:
-    """A public key. The key determines the algorithm, so a token cannot choose a weaker one."""
+    """A public key. It fixes the signature algorithm, so a token cannot select a weaker one."""
 
     key: Any = field(compare=False, repr=False)
     encoded: bytes = field(repr=False)
     algorithms: tuple[str, ...]
     key_id: str | None = field(default=None, compare=False)
-    """The `kid` under which an OIDC provider has published the key."""
+    """The key's ID (`kid`) at the OIDC provider."""
 
 
 def parse_pem(pem: str) -> PublicKey:
     """Return the public key in `pem`.
 
     Raises:
-        ConfigError: If `pem` is not exactly one supported public key. The message omits the text.
+        ConfigError: If `pem` is not exactly one supported public key. The error message does not
+            quote `pem`.
     """
     if pem.count("-----BEGIN") == 1:
         with suppress(ValueError, UnsupportedAlgorithm):
@@ -47,7 +48,7 @@ def parse_pem(pem: str) -> PublicKey:
 
 
 def parse_key_set(document: Mapping[str, Any]) -> tuple[PublicKey, ...]:
-    """Return the supported signature keys of a JSON Web Key Set, and ignore its other keys."""
+    """Return the supported signature keys in a JSON Web Key Set. Other keys are ignored."""
     keys = []
     for entry in document["keys"][:_MAX_KEYS]:
         with suppress(jwt.PyJWTError, ConfigError, ValueError, TypeError, KeyError):

@@ -1,4 +1,4 @@
-"""Assemble the frames that an executor sends into one response; see `frames`."""
+"""Assembles a response from an executor's frames. See `frames` for the protocol."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ CONNECT_SECONDS: Final = 0.5
 PATIENCE_SECONDS: Final = 0.25
 """How long a caller waits for data from an executor before it sends a ping."""
 LOST_SECONDS: Final = 2.0
-"""How long an executor may be unresponsive before a caller stops waiting for it."""
+"""How long a caller waits for an unresponsive executor before giving up."""
 PING_SECONDS: Final = 0.5
 """The ping timeout, after which the executor is considered unresponsive."""
 _SEND_SECONDS: Final = 1.0
@@ -70,7 +70,7 @@ class TicketCall:
 
     The call has exclusive use of a connection until `close` is called.
 
-    Only one thread at a time may use a call, except that any thread may call `cancel`.
+    Only `cancel` is thread-safe.
     """
 
     def __init__(self, pool: Connections, address: str, sock: socket.socket) -> None:
@@ -161,8 +161,8 @@ class TicketCall:
     def ping(self, seconds: float) -> bool:
         """Return whether the executor responds to a ping within `seconds`.
 
-        An executor that closes the connection also counts as responding, because it is alive but at
-        its connection limit.
+        Closing the connection also counts as a response. It shows that the executor is alive but
+        has reached its connection limit.
 
         Raises:
             ExecutorUnavailable: If the ping cannot be sent, or the TLS settings of the two ends do
@@ -172,7 +172,8 @@ class TicketCall:
         self.send_now(FrameKind.PING, b"")
         has_responded = False
         while self.wait(deadline - time.monotonic()):
-            has_responded = True  # A part of the TLS handshake also proves that it is alive.
+            # Any data proves that the executor is alive, even a part of the TLS handshake.
+            has_responded = True
             try:
                 found = self.poll()
             except ExecutorUnavailable as error:
@@ -218,14 +219,14 @@ class Connections:
 
     def __init__(self, tls: ExecutorTls | None = None) -> None:
         self.tls = tls
-        """The certificate for new connections, or None if they are not encrypted."""
+        """The certificate for new connections, or None if TLS is not used."""
         self._lock = threading.Lock()
         self._open = 0
         self._idle: dict[str, list[tuple[socket.socket, float]]] = {}
         """The idle connections by address, each with the monotonic time when it became idle."""
         self._is_closed = False
         self._pings: dict[str, tuple[float, float]] = {}
-        """The send times of the last successful and the last failed ping, by address."""
+        """For each address, when the last successful ping and the last failed ping were sent."""
         self._pinged: set[str] = set()
         """The addresses for which a ping is in progress."""
 
@@ -311,8 +312,8 @@ class Connections:
     def _reserve(self) -> None:
         """Count a new connection against the limit `MAX_OPEN`.
 
-        First close each idle connection if it has expired or its executor has exited. Executors
-        exit often, because they are replaced whenever a dataset is refreshed.
+        To make room, first close the idle connections that have expired or have lost their
+        executor. Executors exit often, because they are replaced whenever a dataset is refreshed.
         """
         with self._lock:
             since = time.monotonic() - (0 if self._open >= MAX_OPEN else _IDLE_SECONDS)
@@ -360,13 +361,14 @@ class Connections:
     # Liveness
 
     def silence(self, address: str, since: float) -> float:
-        """Return the number of seconds for which the executor at `address` has been unresponsive.
+        """Return how many seconds the executor at `address` has been unresponsive.
 
         Return 0 unless a ping has failed. `since` is the monotonic time when the caller last
         received data from the executor.
 
-        Callers poll this method while they wait for a result, and it sends a ping when necessary.
-        All callers share the outcome of a ping, so an executor is not pinged once per query.
+        Callers poll this method while they wait for a result. The method sends a ping when
+        necessary. All callers share the outcome of a ping, so an executor is not pinged once per
+        query.
         """
         now = time.monotonic()
         succeeded_at, failed_at = self._pings.get(address, _NEVER)
@@ -431,10 +433,10 @@ class Connections:
             return True
 
     def was_silent(self, address: str) -> bool:
-        """Return whether the latest ping of `address` failed, so that callers should try it last.
+        """Return whether the latest ping to `address` failed.
 
-        If so, the ping is repeated in the background. No query has to wait for a timeout to find
-        out whether the executor has recovered.
+        Callers should try such an executor last. This method also repeats a failed ping in the
+        background, so that no query has to test whether the executor has recovered.
         """
         succeeded_at, failed_at = self._pings.get(address, _NEVER)
         if failed_at <= succeeded_at:

@@ -1,8 +1,8 @@
 """Mutual TLS for connections to executors.
 
-All gateways and executors present a certificate for `EXECUTOR_NAME` from the same CA. TLS keeps
-outsiders from reading or changing the traffic. It does not separate tenants, which is the purpose
-of signed tickets.
+Every gateway and executor presents a certificate for `EXECUTOR_NAME`. One CA signs all of these
+certificates. TLS keeps outsiders from reading or changing the traffic. Tenants are separated by
+signed tickets, not by TLS.
 
 `TlsSocket` encrypts in memory instead of using `ssl.SSLSocket`, for two reasons. Other threads can
 still shut down the connection or check whether it has ended, because neither touches OpenSSL's
@@ -25,13 +25,19 @@ from accel_dask.system.pem import Pem
 from accel_dask.system.reloading import WatchedFiles, watch_tls
 
 EXECUTOR_NAME: Final = "accel-dask-executor"
-"""The DNS name for which the certificate in `[executor_tls]` must be valid."""
+"""The DNS name that the certificate in `[executor_tls]` must contain."""
 HANDSHAKE_BYTE: Final = b"\x16"
 """The first byte of every TLS connection. No frame starts with this byte."""
 _CHUNK_BYTES: Final = 64 * 1024
-"""The most data that is encrypted or received at once. OpenSSL's buffers never shrink."""
+"""The maximum number of bytes to encrypt or receive at once.
+
+The limit saves memory, because OpenSSL's buffers never shrink.
+"""
 _MAX_PEM_BYTES: Final = 64 * 1024
-"""The limit on the size of the files, which a host sends to its executors without blocking."""
+"""The maximum total size of the CA, certificate and key files.
+
+Within this limit, a host can send the files to an executor without blocking.
+"""
 
 
 class ExecutorTls:
@@ -52,7 +58,7 @@ class ExecutorTls:
         return TlsSocket(connected, self._server if is_server else self._client)
 
     def why_untrusted(self) -> str:
-        """Return why two processes with these files could not connect, or "" if they could."""
+        """Return why these files would fail a TLS handshake, or "" if they would work."""
         to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = self._client.wrap_bio(to_client, to_server, server_hostname=EXECUTOR_NAME)
         server = self._server.wrap_bio(to_server, to_client, server_side=True)
@@ -67,7 +73,7 @@ class ExecutorTls:
 
 
 def watch_executor_tls(files: TlsFiles, apply: Callable[[ExecutorTls], None]) -> WatchedFiles:
-    """Call `apply` with the contexts for `[executor_tls]`, now and whenever its files change.
+    """Call `apply` with an `ExecutorTls`, now and whenever the files in `[executor_tls]` change.
 
     `apply` is never called if the section is empty.
 
@@ -81,8 +87,8 @@ def watch_executor_tls(files: TlsFiles, apply: Callable[[ExecutorTls], None]) ->
     def check_and_apply(pem: Pem) -> None:
         if (size := len(pem.ca + pem.cert + pem.key)) > _MAX_PEM_BYTES:
             raise ConfigError(
-                f"The files have {size} bytes, which exceeds the limit of {_MAX_PEM_BYTES}. Put "
-                "only the executors' CA in ca_file."
+                f"The files in [executor_tls] total {size} bytes, which exceeds the "
+                f"limit of {_MAX_PEM_BYTES}. Put only the executors' CA in ca_file."
             )
         tls = ExecutorTls(pem)
         if reason := tls.why_untrusted():
@@ -96,10 +102,11 @@ def watch_executor_tls(files: TlsFiles, apply: Callable[[ExecutorTls], None]) ->
 
 
 class TlsSocket(socket.socket):
-    """An encrypted socket that supports the calls that the `frames` module makes.
+    """An encrypted socket. It implements only the methods that the `frames` module needs.
 
-    One thread at a time may send or receive. Any thread may peek or call `shutdown`. The end of the
-    data is not authenticated, which is safe because every response ends with a frame of its own.
+    One thread at a time may send or receive. Any thread may peek or call `shutdown`. The socket
+    does not require TLS's close notification. A truncated response is still detected, because it
+    lacks the final END or ERROR frame.
     """
 
     def __init__(self, connected: socket.socket, context: ssl.SSLContext) -> None:
@@ -110,12 +117,15 @@ class TlsSocket(socket.socket):
         )
         self._is_established = False
         self._has_input = False
-        """Whether data has been received that `recv` has not returned. Polling does not show it."""
+        """Whether there is received data that `recv` has not returned yet.
+
+        Polling the socket does not show such data, because it has already left the kernel's buffer.
+        """
         self._early: list[bytes] = []
         """The data to send as soon as the handshake is complete."""
         self._unsent = memoryview(b"")
         self._unsent_covers = 0
-        """The number of the caller's bytes that were encrypted to make `_unsent`."""
+        """The number of plaintext bytes that the encrypted data in `_unsent` represents."""
         super().__init__(connected.family, connected.type, connected.proto, connected.detach())
 
     def sendmsg(self, buffers: Iterable[Any], _: Any = (), flags: int = 0, /) -> int:  # type: ignore[override]
@@ -138,14 +148,15 @@ class TlsSocket(socket.socket):
         return self._unsent_covers
 
     def recv(self, size: int, flags: int = 0, /) -> bytes:
-        """Return decrypted data. A peek shows only whether there is data, not its content."""
+        """Return decrypted data. With `MSG_PEEK`, the result shows only whether data is
+        available."""
         if flags & socket.MSG_PEEK:
             return b"?" if self._has_input else super().recv(size, flags)
         buffer = memoryview(bytearray(size))
         return bytes(buffer[: self.recv_into(buffer, 0, flags)])
 
     def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
-        """Decrypt data into `buffer`, and return its size, which is 0 at the end of the data."""
+        """Decrypt data into `buffer`. Return the number of bytes, or 0 at the end of the stream."""
         view = memoryview(buffer)[: nbytes or None]
         try:
             while not (self._has_input and (count := self._decrypt(view))):
@@ -176,7 +187,7 @@ class TlsSocket(socket.socket):
         return count
 
     def _handshake(self) -> bool:
-        """Advance the handshake with the received data, and return whether it is complete."""
+        """Continue the handshake, and return whether the handshake is complete."""
         with suppress(ssl.SSLWantReadError):
             self._tls.do_handshake()
             _check_name(self._tls)
@@ -190,15 +201,18 @@ class TlsSocket(socket.socket):
         return self._is_established
 
     def _flush(self) -> None:
-        """Send OpenSSL's output. This blocks only for a ticket that exceeds the socket's buffer."""
+        """Send OpenSSL's pending output.
+
+        This blocks only if a ticket overfills the socket buffer.
+        """
         try:
             if self._outgoing.pending:
                 super().sendall(self._outgoing.read())
         except BlockingIOError as error:  # The send timeout has expired.
-            raise ssl.SSLError(errno.ETIMEDOUT, "the peer does not read") from error
+            raise ssl.SSLError(errno.ETIMEDOUT, "the peer has stopped reading") from error
 
     def _fail(self, error: Exception) -> NoReturn:
-        """Send the alert, if any, and end the connection, because its data is now incomplete."""
+        """End the connection after an error, first sending any pending TLS alert."""
         self._has_input = False
         with suppress(OSError):
             super().send(self._outgoing.read(), socket.MSG_DONTWAIT)
@@ -216,14 +230,14 @@ class TlsFailed(OSError):
 
 
 def _check_name(tls: ssl.SSLObject) -> None:
-    """Check the name in the peer's certificate. OpenSSL checks only the names of servers."""
+    """Verify the name in the peer's certificate. OpenSSL does not do this for clients' names."""
     names: Any = (tls.getpeercert() or {}).get("subjectAltName", ())
     if ("DNS", EXECUTOR_NAME) not in names:
         raise ssl.SSLError(errno.EACCES, f"the peer's certificate is not for {EXECUTOR_NAME}")
 
 
 def _first_chunk(buffers: Iterable[Any]) -> bytes | memoryview:
-    """Return the first `_CHUNK_BYTES` of `buffers`, so that a small response is one TLS record."""
+    """Join up to `_CHUNK_BYTES` from the start of `buffers`, to be sent with one TLS write."""
     pieces, room = [], _CHUNK_BYTES
     for buffer in buffers:
         pieces.append(memoryview(buffer)[:room])

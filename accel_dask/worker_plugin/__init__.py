@@ -1,4 +1,4 @@
-"""A host of the cluster, which runs in a Dask worker and its nanny.
+"""The code that turns a Dask worker and its nanny into a host.
 
 Start reading at `plugin`.
 """

@@ -40,7 +40,7 @@ class LocalExecutor:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalFacts:
-    """A snapshot of the host's local state. Take it after reading the `ClusterView`."""
+    """A snapshot of the host's local state. It must be taken after the `ClusterView` is read."""
 
     incarnation: Revision
     """The creation revision of this host's `Worker` record, or 0 if the host is not registered."""
@@ -65,8 +65,8 @@ class StartExecutor:
 class DrainExecutor:
     """An instruction to shut down an executor after its running queries have finished.
 
-    It is issued if the executor's plan was removed. It is also issued if restoring the metastore
-    has changed the plan.
+    The instruction is issued if the executor's plan was removed, or was changed by a restore of the
+    metastore.
     """
 
     tenant: TenantId
@@ -75,21 +75,21 @@ class DrainExecutor:
 
 @dataclass(frozen=True, slots=True)
 class VerifyShard:
-    """Verify a shard file against its manifest before it is used."""
+    """An instruction to verify a shard file against its manifest before the file is used."""
 
     shard_id: ShardId
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveShard:
-    """Delete an unneeded shard: first its replica record, if there is one, and then its file."""
+    """An instruction to delete an unneeded shard's replica record, if any, and then its file."""
 
     shard_id: ShardId
 
 
 @dataclass(frozen=True, slots=True)
 class RegisterReplica:
-    """Record in the metastore that a shard file is present and verified."""
+    """An instruction to record in the metastore that a shard file is present and verified."""
 
     shard_id: ShardId
 
@@ -103,7 +103,7 @@ class FailReplica:
 
     shard_id: ShardId
     error: LoadError
-    """The error to record if the host does not know a more specific cause."""
+    """The error to record if no more specific cause is known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,8 +150,8 @@ def decide(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> tuple[Inst
 def _can_write(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> bool:
     """Return whether `view` is recent enough to justify deleting files or stopping executors.
 
-    `view` must contain this host's current registration. A view without the registration is either
-    outdated or comes from a metastore that has lost its data.
+    `view` must contain this host's current registration. If the registration is missing, either the
+    view is outdated or the metastore has lost its data.
     """
     registered = view.workers.get(worker)
     return (
@@ -199,7 +199,7 @@ def _verify(
 
 
 def _replicas(view: ClusterView, worker: WorkerId, facts: LocalFacts) -> Iterator[Instruction]:
-    """Yield instructions that bring the replica records in line with the local files.
+    """Yield instructions that update the replica records to match the local files.
 
     Shards that are being loaded are skipped.
     """

@@ -30,14 +30,16 @@ SCHEDULER_LOST: Final = frozenset(
         "worker-heartbeat-missing",
     }
 )
-"""A Dask worker reports one of these reasons when it closes after losing its scheduler. By default,
-Dask would then also close the nanny, which would stop the executors.
+"""The reasons that a Dask worker gives for closing when it has lost its scheduler. By default, Dask
+then closes the nanny too, and the executors stop.
 """
 
 _POLL_SECONDS: Final = 0.25
 _RETRY_SECONDS: Final = 1.0
 _GREETING_SECONDS: Final = 2.0
-"""The interval between a host's greetings to each master. See `scheduler_plugin.candidacy`."""
+"""How often a host greets each master to show that the master is reachable. See
+`scheduler_plugin.candidacy`.
+"""
 _GREETERS: Final = 50
 """In a cluster with more hosts than this, each host greets proportionally less often."""
 _TIMEOUT_SECONDS: Final = 10.0
@@ -56,17 +58,18 @@ def scheduler_to_join(view: ClusterView, current: str, dask_version: str) -> str
 
 
 def greeting_delay(hosts: int) -> float:
-    """Return the seconds until a host's next greeting to a master, in a cluster of `hosts` hosts.
+    """Return how many seconds a host waits before it greets a master again.
 
-    All hosts first greet a master when it starts. With equal delays, they would stay in step, and
-    the master of a large cluster would appear unreachable between two rounds of greetings.
+    `hosts` is the number of hosts in the cluster. In a large cluster, the delay is long and random.
+    If all hosts greeted at the same moment, the master would seem unreachable during the long
+    pauses.
     """
     spread = 2 * max(0, hosts / _GREETERS - 1)
     return _GREETING_SECONDS * (1 + spread * random.random())  # noqa: S311 - not a secret
 
 
 class LeaderFollower:
-    """Controls when a `distributed.Nanny` starts its worker, and which scheduler it joins."""
+    """Controls when a Dask nanny starts its worker, and which scheduler the worker joins."""
 
     def __init__(self, nanny: Any, view: Callable[[], ClusterView]) -> None:
         self._nanny = nanny
@@ -76,9 +79,9 @@ class LeaderFollower:
         self._greetings: dict[str, asyncio.Task[None]] = {}
 
     async def start(self) -> None:
-        """Start following the leader, and wait until its scheduler responds.
+        """Start following the leader, and wait until the leader's scheduler responds.
 
-        There is no timeout, because the host serves queries and loads shards in the meantime.
+        There is no timeout. While it waits, the host can still serve queries and load shards.
         """
         nanny = self._nanny
         _outlive_scheduler(nanny)
@@ -120,7 +123,7 @@ class LeaderFollower:
         return f"{address} does not respond" if is_leader else "there is no leader"
 
     async def _responds(self, address: str) -> bool:
-        """Return whether a scheduler responds. Give up as soon as another master is the leader."""
+        """Return whether a scheduler responds. Stop waiting if the leader changes."""
 
         async def identify() -> None:
             async with rpc(address, connection_args=self._nanny.connection_args) as scheduler:
@@ -132,7 +135,7 @@ class LeaderFollower:
         return not call.cancel() and call.exception() is None
 
     async def _start_worker(self) -> Status:
-        """Replace `Nanny.instantiate`: start workers until one has connected to the leader."""
+        """Start workers until one connects to the leader. This replaces `Nanny.instantiate`."""
         nanny = self._nanny
         async with self._starting:
             while nanny.status in _OPEN:
@@ -148,8 +151,9 @@ class LeaderFollower:
                     if await self._instantiate() == Status.running:
                         return Status.running
                 except Exception as error:
-                    # If the first worker fails, its options are probably wrong. The exception is a
-                    # scheduler that still lists this host's previous worker under the same name.
+                    # If the first worker fails, its options are probably wrong, so do not retry. Do
+                    # retry if the scheduler still lists this host's previous worker under the same
+                    # name.
                     if nanny.status != Status.running and "name taken" not in str(error):
                         raise
                     logger.warning("A Dask worker failed to start; retrying: %s", error)
@@ -158,7 +162,10 @@ class LeaderFollower:
         return Status.stopped
 
     async def _keep_worker(self) -> None:
-        """Start a worker if there is none. Dask misses a worker that exits during its startup."""
+        """Periodically start a Dask worker if none is running.
+
+        Dask restarts a worker that exits, but not if the worker exits during its startup.
+        """
         while self._nanny.status in _OPEN:
             await asyncio.sleep(_TIMEOUT_SECONDS)
             if self._nanny.status == Status.running:
@@ -201,7 +208,7 @@ class LeaderFollower:
                 self._greetings[address] = asyncio.create_task(self._greet(address))
 
     async def _greet(self, address: str) -> None:
-        """Show a master that this host can reach its scheduler, until a greeting fails."""
+        """Greet a master repeatedly to show that it is reachable. Stop at the first failure."""
         try:
             async with rpc(address, connection_args=self._nanny.connection_args) as scheduler:
                 while True:
@@ -216,7 +223,7 @@ class LeaderFollower:
 async def _skip_unregistering() -> None:
     """Replace `Nanny._unregister`, which waits 10 s if the scheduler is gone.
 
-    A running scheduler removes a worker anyway when the worker's connection closes.
+    Unregistering is unnecessary, because the scheduler removes a worker when its connection closes.
     """
 
 
@@ -245,8 +252,8 @@ def _outlive_scheduler(nanny: Any) -> None:
 def tolerate_scheduler_restart(nanny: Any) -> None:
     """Keep the nanny alive if the scheduler restarts while the nanny is registering.
 
-    Registration has two steps on one connection. The nanny first announces itself, and seconds
-    later confirms that its worker has started. If the scheduler restarts in between, the
+    Registration has two steps on one connection. First, the nanny announces itself. A few seconds
+    later, it confirms that its worker has started. If the scheduler restarts in between, the
     confirmation fails, and Dask would stop the nanny. This function makes the nanny ignore the
     failure. That is safe, because the worker connects to the new scheduler.
     """

@@ -1,4 +1,4 @@
-"""The host agent's in-memory state of its shard files and running loads."""
+"""Tracks a host's shard files and running loads in the memory of the host agent."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class ShardFiles:
             return known.manifest if known and known.state is ShardFileState.VERIFIED else None
 
     def failure(self, shard_id: ShardId) -> AccelError | None:
-        """Return the error that explains why a shard's file is missing, or None if it is not known.
+        """Return the error that caused a shard's file to be missing, or None if none is recorded.
 
         The cause is either a damaged file or a failed load.
         """
@@ -77,7 +77,7 @@ class ShardFiles:
     def begin_check(self, shard_id: ShardId) -> bool:
         """Claim a shard's file for verification or removal, and return whether that succeeded.
 
-        It fails if the file is unknown, already claimed or being loaded.
+        The claim fails if the file is unknown, already claimed or being loaded.
         """
         with self._lock:
             known = self._files.get(shard_id)
@@ -107,7 +107,7 @@ class ShardFiles:
     def remove_claimed(self, shard_id: ShardId) -> bool:
         """Delete a file that `begin_check` has claimed, and return whether it was deleted.
 
-        The file is not deleted if a load of the shard has started since it was claimed.
+        The file is kept if the shard began to load after the claim.
         """
         with self._lock:
             if shard_id in self._loads:
@@ -125,7 +125,7 @@ class ShardFiles:
                 self._files[shard_id] = _File(ShardFileState.UNCHECKED)
 
     def release(self, shard_id: ShardId) -> None:
-        """Release the claim on a file, leaving it unverified."""
+        """Release the claim on a file. The file remains unverified."""
         with self._lock:
             if shard_id in self._files:
                 self._files[shard_id] = _File(ShardFileState.UNCHECKED)
@@ -133,7 +133,7 @@ class ShardFiles:
     # Loads
 
     def begin_load(self, shard_id: ShardId) -> None:
-        """Mark a shard as loading, so that its file is not verified or removed during the load.
+        """Mark a shard as loading. Its file is then not verified or removed until the load ends.
 
         Two epochs can share a shard, so another load of the same shard may be running. In that
         case, wait for it to end.
@@ -149,7 +149,7 @@ class ShardFiles:
             self._failures.pop(manifest.shard_id, None)
 
     def load_failed(self, shard_id: ShardId, failure: AccelError) -> None:
-        """Record that a load failed. If the shard's file exists anyway, it is verified again."""
+        """Record that a load failed. If the shard still has a file, that file is verified again."""
         with self._lock:
             self._failures[shard_id] = failure
             self.recheck(shard_id)

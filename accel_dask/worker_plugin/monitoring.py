@@ -1,4 +1,4 @@
-"""A host's health checks and metrics, which the nanny serves on `host.http_port`."""
+"""Serves a host's health checks and metrics on `host.http_port`. This runs in the nanny."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _BEAT_SECONDS: Final = 10.0
 def host_server(
     agent: HostAgent, loop: AbstractEventLoop, token: Callable[[], str]
 ) -> HealthServer:
-    """Return the host's HTTP server, which is not yet started. `loop` is the nanny's event loop."""
+    """Create the host's HTTP server without starting it. `loop` is the nanny's event loop."""
     of_agent, heartbeat = agent.health(), _Heartbeat(loop)
     health = replace(
         of_agent, why_not_alive=lambda: of_agent.why_not_alive() or heartbeat.why_stuck()
@@ -45,7 +45,7 @@ def host_registry(
 
 
 class _Heartbeat:
-    """Detects a stuck event loop. The nanny's loop receives all load requests."""
+    """Detects when the nanny's event loop is stuck. All load requests depend on that loop."""
 
     def __init__(self, loop: AbstractEventLoop) -> None:
         self._loop = loop
@@ -61,7 +61,7 @@ class _Heartbeat:
 
 
 class _InventoryCollector(Collector):
-    """Exposes the host's local state, which is available even while the metastore is not."""
+    """Exposes the host's local state as metrics. This works even if the metastore is down."""
 
     def __init__(self, inventory: Callable[[], dict[str, Any]]) -> None:
         self._inventory = inventory

@@ -115,7 +115,8 @@ _HOSTS: weakref.WeakKeyDictionary[HostNanny, _Host] = weakref.WeakKeyDictionary(
 async def set_up_nanny(nanny: HostNanny) -> None:
     """Start the host agent of `nanny`.
 
-    If this fails, the process exits, because Dask would otherwise continue without the agent.
+    If the agent cannot start, exit the process. Otherwise, Dask would keep running without the
+    agent.
     """
     os.umask(0o077)  # Make files private to the host's user. Child processes inherit this.
     try:
@@ -205,7 +206,7 @@ def _worker_record(
 
 
 def _add_handlers(nanny: HostNanny, agent: HostAgent) -> None:
-    """Register the RPC handlers for the Dask worker and tools. They always return a plain dict."""
+    """Register the RPC handlers that the Dask worker and tools call. Each returns a plain dict."""
 
     async def load(order: bytes) -> Response:
         return await _respond(lambda: agent.loads.load(decode(zlib.decompress(order), LoadOrder)))
@@ -226,7 +227,7 @@ def _add_handlers(nanny: HostNanny, agent: HostAgent) -> None:
 
 
 async def _respond(work: Callable[[], object]) -> Response:
-    """Run the potentially slow `work` on a new thread.
+    """Run `work` on a new thread, because it can be slow.
 
     Return `{"ok": <JSON>}` on success, or `{"code": ..., "message": ...}` on failure.
     """
@@ -242,10 +243,9 @@ async def _respond(work: Callable[[], object]) -> Response:
 
 
 def _keep_no_samples(nanny: HostNanny) -> None:
-    """Stop the nanny from accumulating monitoring and profiling samples, which are never read.
+    """Stop the nanny from collecting monitoring and profiling samples. Nothing reads them.
 
-    The samples cannot be disabled in Dask's configuration, because the nanny reads the
-    configuration before any preload script runs.
+    Changing Dask's configuration here would have no effect, because the nanny has already read it.
     """
     nanny.periodic_callbacks.pop("monitor").stop()
     forget = PeriodicCallback(nanny.loop.profile.clear, FORGET_MS)

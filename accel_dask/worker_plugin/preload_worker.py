@@ -1,10 +1,10 @@
-"""The Dask preload script for a worker. It contains all code that runs in the worker process.
+"""The Dask preload script for a worker. No other accel-dask code runs in the worker process.
 
 Usage: `dask worker --preload accel_dask.worker_plugin.preload_worker`.
 
-The script defines the Dask task that forwards shard loads to the host agent in the nanny. Defining
-the task here means that it is already imported when the first load arrives. The script also gives
-the worker a lower CPU priority than the executors.
+The script defines the Dask task for shard loads, so the first load needs no imports. That task
+forwards each load to the host agent in the nanny. The script also gives the worker a lower CPU
+priority than the executors.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 
 
 async def dask_setup(worker: Any) -> None:
-    """Set up the Dask worker. Exit if it has no nanny, because shard loads run in the nanny."""
+    """Set up the Dask worker. Exit if the worker has no nanny, because shard loads need one."""
     if not worker.nanny:
         sys.stderr.write("accel-dask: a worker needs its nanny; do not use --no-nanny\n")
         sys.stderr.flush()
@@ -43,7 +43,7 @@ async def dask_setup(worker: Any) -> None:
 
 
 async def _lower_priority(worker: Any) -> None:
-    """Lower the Dask worker's CPU priority so that its tasks do not slow down executors."""
+    """Lower the CPU priority of the Dask worker, so that Dask tasks do not slow down executors."""
     try:
         files = decode(await _call_host(worker, "accel_background"), tuple[str, ...])
     except AccelError as error:
@@ -53,7 +53,7 @@ async def _lower_priority(worker: Any) -> None:
 
 
 async def run_load(packed_order: bytes) -> bytes:
-    """Have the host agent load a shard, and return its `ShardManifest` as JSON.
+    """Ask the host agent to load a shard, and return the shard's manifest as JSON.
 
     This is the Dask task for a load. `packed_order` is a `LoadOrder` as zlib-compressed JSON.
 

@@ -1,4 +1,4 @@
-"""Decides whether a host has caught up after its start, as a pure function of the cluster view."""
+"""Determines from the cluster view whether a newly started host serves all of its shards."""
 
 from __future__ import annotations
 
@@ -18,16 +18,17 @@ from accel_dask.model.serving.executor import (
 from accel_dask.model.serving.placement import Serving
 
 ASSIGNMENT_SECONDS: Final = 15.0
-"""How long a new host waits for the leader to assign it the replicas that the cluster lacks.
+"""How long a new host waits to be assigned the cluster's missing replicas.
 
-The wait is limited because the leader assigns nothing if the replicas do not fit on the host.
+Without this limit, a host that is too small for those replicas would wait forever.
 """
 
 
 def why_behind(view: ClusterView, worker: WorkerId, registered_seconds: float) -> str:
-    """Return why `worker` does not yet serve all the shards that it should, or "" if it does.
+    """Return why `worker` is not yet serving all of its shards, or "" if it serves them all.
 
-    Only serving epochs count. `registered_seconds` is the time since the host registered.
+    Only the shards of serving epochs are considered. `registered_seconds` is the time since the
+    host registered.
     """
     attached = _attached(view, worker)
     waiting, is_short = 0, False
@@ -52,7 +53,7 @@ def why_behind(view: ClusterView, worker: WorkerId, registered_seconds: float) -
 
 
 def _attached(view: ClusterView, worker: WorkerId) -> dict[str, set[Attachment]]:
-    """Return the shards that the host's READY executors serve from memory, by tenant."""
+    """Map each tenant to the shards that its READY executors on this host serve from memory."""
     attached: dict[str, set[Attachment]] = {}
     for executor in view.records(Executor, worker):
         path = executor_plan_path(worker, executor.tenant, executor.generation)

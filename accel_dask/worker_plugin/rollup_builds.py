@@ -1,4 +1,4 @@
-"""Decide which rollup files a host builds next, as a pure function of the cluster view."""
+"""Decide which rollup files a host builds next. The decision is a pure function."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from accel_dask.model.views.indexes import ROLLUPS_BY_HOST
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BuildRollups:
-    """An instruction to build the missing rollup files of one shard in one loader process."""
+    """An instruction to build one shard's missing rollup files. A single loader builds them all."""
 
     epoch: Epoch
     base: ShardId
@@ -31,7 +31,7 @@ class BuildRollups:
 def next_builds(
     view: ClusterView, worker: WorkerId, verified: Set[ShardId], known: Set[ShardId]
 ) -> Iterator[BuildRollups]:
-    """Yield up to two builds: one that a new epoch is waiting for, and one for the background.
+    """Yield at most two builds: one that a new epoch is waiting for, and one background build.
 
     Hot shards come before cold ones. The epoch with the fewest builds comes first, so that a
     dataset with many shards does not delay other datasets. Within an epoch, the last shard comes

@@ -1,1 +1,1 @@
-"""The connector for tables and queries of databases. Start with `connector`, then `source`."""
+"""The connector that reads database tables and queries. Start with `connector`, then `source`."""

@@ -23,8 +23,8 @@ from accel_dask.model.datasets.dataset import Dataset
 class DatabaseConnector(Connector):
     """Reads a table or query from PostgreSQL, MySQL or a Flight SQL server.
 
-    A snapshot is the content of the table at one point in time. Its rows are extracted to Parquet
-    files, which the cluster retains while it serves the snapshot.
+    A snapshot is the content of the table at one point in time. The rows are extracted to Parquet
+    files. The cluster retains these files while it serves the snapshot.
     """
 
     requirement = "accel-dask[olap]"

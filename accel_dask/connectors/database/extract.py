@@ -1,7 +1,7 @@
 """Extracts a database table to Parquet files in a child process.
 
-A separate process keeps the master responsive and can be killed. It reads an `ExtractOrder` from
-standard input, and writes its progress and result as JSON lines.
+Using a child process keeps the master responsive, and lets the master kill the extraction. The
+child reads an `ExtractOrder` from standard input, and writes its progress and result as JSON lines.
 """
 
 from __future__ import annotations
@@ -56,14 +56,14 @@ _UNVERIFIED_NOTICE: Final = (
 INCOMING: Final = "accel-incoming-"
 """The name prefix of directories that are still being written."""
 LEFT_SECONDS: Final = 24 * 3600.0
-"""The age, in seconds, after which a temporary directory or an unused file is considered abandoned
-and can be deleted.
+"""How long to keep a temporary directory or an unused file, in seconds. Older ones are considered
+abandoned and can be deleted.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseTable:
-    """A table or query, and the database that it belongs to."""
+    """A table or query, together with its database."""
 
     settings: EngineSettings
     dialect: str
@@ -162,7 +162,7 @@ def extract(order: ExtractOrder, monitor: PlanMonitor = PlanMonitor()) -> Extrac
 def _with_dialect(table: DatabaseTable) -> DatabaseTable:
     """Return `table` with its SQL dialect filled in.
 
-    If the database uses the MySQL protocol and no dialect is set, the server is queried for it.
+    For the MySQL protocol, a missing dialect is detected by querying the server.
     """
     if table.settings.kind != "mysql" or table.dialect:
         return table
@@ -172,7 +172,7 @@ def _with_dialect(table: DatabaseTable) -> DatabaseTable:
 
 
 def store_of(order: ExtractOrder) -> FileStore:
-    """Return the `FileStore` to which the extracted files of `order` are written."""
+    """Return the `FileStore` that receives the extracted files for `order`."""
     return file_store(order.location, dict(storage_options(order.dataset.source.options)))
 
 
@@ -263,10 +263,10 @@ def _result(message: _Message) -> Extract:
 
 
 class _ProgressReporter(threading.Thread):
-    """Reports the row count every second.
+    """A thread that reports the row count every second.
 
-    After a few seconds it also lowers the process's priority, so that a large table does not slow
-    down queries.
+    After a few seconds, it also lowers the priority of the process, so that a long extraction does
+    not slow down queries.
     """
 
     def __init__(self, descriptor: int) -> None:

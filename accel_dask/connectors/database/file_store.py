@@ -43,7 +43,7 @@ class FileStore(Protocol):
     def place(self, names: Collection[str], read_ns: int) -> Place:
         """Return a `Place` that lists only the files in `names`.
 
-        The listing's modification time is set to `read_ns`.
+        The `Place` reports `read_ns` as the modification time.
         """
 
     def name_of(self, path: str) -> str:
@@ -127,8 +127,7 @@ class _ChosenFiles(LocalPlace):
             files = tuple(listed_file(str(path), path.stat()) for path in paths)
         except FileNotFoundError as error:
             raise SnapshotGone(
-                f"The extracted file {error.filename} was removed. Publish again to extract the "
-                "table again."
+                f"The extracted file {error.filename} was removed. Publish again to recreate it."
             ) from error
         return Listing(files, (), self._read_ns)
 
@@ -182,7 +181,7 @@ class _ChosenObjects(ObjectPlace):
         files = tuple(file for file in super().list().files if file.path in self._paths)
         if len(files) < len(self._paths):
             raise SnapshotGone(
-                f"Some extracted files under {self.root} were removed. Publish again to extract "
-                "the table again."
+                f"Some extracted files under {self.root} were removed. Publish again to recreate "
+                "them."
             )
         return Listing(files, (), self._read_ns)

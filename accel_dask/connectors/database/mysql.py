@@ -1,7 +1,7 @@
 """Reads a consistent snapshot of a table over the MySQL protocol.
 
-Values arrive as strings and are converted to typed columns in batches. This is faster than creating
-a typed Python object for each value, and involves no rounding.
+Values arrive as strings and are converted to typed columns in batches. This conversion is exact,
+and it is faster than creating a typed Python object for each value.
 """
 
 from __future__ import annotations
@@ -50,8 +50,10 @@ version of the table.
 """
 
 _TRUNCATED: Final = frozenset({1260, 1301, 1931})
-"""Warning codes for a result that was truncated by `group_concat_max_len`, `max_allowed_packet`, or
-a limit on examined rows or iterations.
+"""The warning codes that indicate a truncated result.
+
+The causes are `group_concat_max_len`, `max_allowed_packet`, and limits on examined rows or
+iterations.
 """
 
 _BINARY, _UNSIGNED, _ENUM, _SET = 63, 32, 256, 2048  # protocol charset and column flags
@@ -156,9 +158,9 @@ def _column(field: Any) -> ReadColumn:
 def _with_order(
     cursor: Any, base: str, fields: Sequence[Any], columns: Sequence[ReadColumn], *, is_empty: bool
 ) -> tuple[ReadColumn, ...]:
-    """Return `columns` with collations and ENUM labels added.
+    """Add collations and ENUM labels to `columns`, and return the result.
 
-    Both determine how the database sorts the values of a string column.
+    Collations and labels determine how the database sorts strings.
     """
     items = ", ".join(f"COLLATION(q.{identifier(column.name, '`')})" for column in columns)
     cursor.execute(
@@ -196,8 +198,8 @@ def _labels(
 ) -> list[str]:
     """Return the labels of an ENUM column in ascending order.
 
-    The labels cannot be taken from the column's declaration alone. The declaration shows `?` for
-    characters above U+FFFF. It also omits the empty label, which MySQL uses for invalid values.
+    The column's declaration does not list all labels correctly. It shows `?` for characters above
+    U+FFFF. It also omits the empty label, which MySQL uses for invalid values.
     """
     labels = {
         number: _ESCAPE.sub(lambda escape: _ESCAPED.get(escape[0], escape[0][1]), label)

@@ -1,7 +1,7 @@
 """Reads a consistent snapshot of a PostgreSQL table.
 
-The rows are read by one statement at READ COMMITTED. Before that statement, the same transaction
-queries the table's columns. This first query locks the tables against TRUNCATE and ALTER.
+A READ COMMITTED transaction runs two statements. The first queries the columns, and thereby locks
+the tables against TRUNCATE and ALTER. The second reads the rows.
 
 REPEATABLE READ would be unsafe if another transaction is reloading the table with TRUNCATE and
 INSERT. The snapshot would be taken before the reload commits, and the table would appear empty.
@@ -67,7 +67,7 @@ _BYTE_ORDER: Final = frozenset(
     {"c", "posix", "c.utf8", "c.utf-8", "ucs_basic", "pg_c_utf8", "pg_unicode_fast"}
 )
 _FIRST_DAY: Final = -2_440_588
-"""4714-11-24 BC, PostgreSQL's earliest date, in days since 1970.
+"""PostgreSQL's earliest date (4714-11-24 BC), as a number of days relative to 1970.
 
 The driver converts `infinity` and `-infinity` to values before this date.
 """
@@ -150,8 +150,8 @@ def _collations(cursor: Any, base: str, names: Sequence[str]) -> list[tuple[str,
 def _modifiers(cursor: Any, base: str, numerics: Sequence[PostgresColumn]) -> list[int]:
     """Return each column's type modifier (`typmod`), which encodes precision and scale.
 
-    The driver reports no modifier for an array column. For such a column, the query selects one
-    array element and uses the element's modifier.
+    The driver reports no modifier for an array column. For such a column, this function uses the
+    modifier of an array element.
     """
     if not numerics:
         return []

@@ -13,7 +13,7 @@ from accel_dask.model.type_names import enum_refusal, enum_type
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PostgresColumn:
-    """A column as the catalog describes it, with domains resolved to their base types."""
+    """A column's description from PostgreSQL's catalog, with domains resolved to base types."""
 
     name: str
     type: str
@@ -24,7 +24,7 @@ class PostgresColumn:
     """
     is_array: bool = False
     modifier: int = -1
-    """The type modifier (`typmod`) of a numeric column, which encodes its precision and scale."""
+    """The type modifier (`typmod`) of a numeric column. It encodes the precision and scale."""
     labels: tuple[str, ...] = ()
     """The labels of an enum, in ascending order."""
     collation: str = ""
@@ -55,8 +55,8 @@ _STRINGS: Final = (
     "text", "varchar", "name", "char", "citext", "xml", "bit", "varbit", "macaddr", "macaddr8",
     "bpchar",  # the cast removes its padding, which PostgreSQL ignores in comparisons
 )  # fmt: skip
-"""The PostgreSQL types that are loaded as strings. Apart from collations, the strings compare and
-sort in the same way as the original values.
+"""The PostgreSQL types that are loaded as strings. The strings compare and sort like the original
+values, except that collations are ignored.
 """
 _CAST: Final = {
     **{name: (name, kind) for name, kind in _NATIVE.items()},
@@ -91,7 +91,7 @@ _ALTERNATIVES: Final = {
 
 
 def read_column(column: PostgresColumn) -> ReadColumn:
-    """Return the SQL expression and Arrow type with which to read `column`.
+    """Return the SQL expression that reads `column`, and the resulting Arrow type.
 
     If the column's type is not supported, the result's `refusal` contains the reason.
     """

@@ -1,4 +1,4 @@
-"""Retains extracted files for as long as they may be needed to load an epoch.
+"""Keeps extracted files until no epoch needs them.
 
 A *pin* is a small file that lists one snapshot's extracted files. Pins are stored next to the
 dataset's extracted files. An extracted file is removed when no pin lists it anymore.
@@ -17,9 +17,7 @@ from accel_dask.model.codec import decode, encode
 
 _PINS: Final = "pins/"
 _PIN: Final = re.compile(rf"(\w+)\.(\w+)/{_PINS}accel-\w+-\1-\2-.+", re.DOTALL)
-"""Matches the path of a pin, relative to `extract_dir`. That directory may also contain unrelated
-files.
-"""
+"""Matches a pin's path relative to `extract_dir`. Unrelated files there do not match."""
 _WEEK: Final = 7 * 24 * 3600.0
 """The lifetime of a pin that is not renewed, in seconds.
 
@@ -58,8 +56,8 @@ class RetainedFiles:
     def unpin(self, labels: Iterable[str]) -> None:
         """Remove the pins with the given labels, and delete the files that no other pin lists.
 
-        A file that was never pinned is deleted only when it is a day old, because another cluster
-        may be about to pin it.
+        A file that was never pinned is kept for a day, because another cluster might be about to
+        pin it.
         """
         labels = tuple(labels)
         released = {file for label in labels if (pin := self._read(label)) for file in pin.files}

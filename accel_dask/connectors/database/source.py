@@ -173,14 +173,14 @@ class DatabaseSource(SnapshotSource):
 
 
 def _without_files(notice: str, planned: SourceSnapshot) -> str:
-    """Remove the names of extracted files from a notice, because they mean nothing to users."""
+    """Remove the names of extracted files from a notice. These names mean nothing to users."""
     for file in planned.files:
         notice = notice.replace(f" ({file.path})", "")
     return notice
 
 
 def database_table(dataset: Dataset) -> DatabaseTable:
-    """Return the table or query that the options of `dataset` describe.
+    """Return the table or query that is specified in the dataset's options.
 
     Raises:
         ConfigError: If the options are invalid.

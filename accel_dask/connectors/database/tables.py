@@ -25,7 +25,7 @@ _KINDS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ReadColumn:
-    """A database column, with the SQL expression and Arrow type that read it without loss."""
+    """A database column, and how to read it without loss: an SQL expression and an Arrow type."""
 
     name: str
     type: pa.DataType
@@ -34,8 +34,8 @@ class ReadColumn:
     refusal: str = ""
     """Why the column is not supported, followed by a remedy. Empty if it is supported."""
     notice: str = ""
-    """A message that explains how the column behaves differently in accel-dask than in the source
-    database. Empty if there is no difference.
+    """A message for users if the column behaves differently in accel-dask than in the source
+    database. Otherwise empty.
     """
     served_type: str = ""
     """The column's DuckDB type, if the values are stored as strings. Otherwise empty.
@@ -51,7 +51,7 @@ class ReadColumn:
 
 @dataclass(frozen=True, slots=True)
 class OpenTable:
-    """A table or query whose columns cannot change while it is open."""
+    """An open table or query. Its columns cannot change until it is closed."""
 
     columns: tuple[ReadColumn, ...]
     read: Callable[[Sequence[ReadColumn], bool], Iterator[pa.RecordBatch]]
@@ -80,7 +80,7 @@ def decimal_type(precision: int, scale: int) -> pa.DataType | None:
 
 
 def collation_notices(columns: Sequence[ReadColumn]) -> Iterator[str]:
-    """Yield a notice for each collation in `columns`, to explain that the collation is ignored."""
+    """Yield one notice for each collation in `columns`. It says that the collation is ignored."""
     names: dict[tuple[str, bool], list[str]] = {}
     for column in columns:
         if column.collation:
@@ -98,10 +98,11 @@ def collation_notices(columns: Sequence[ReadColumn]) -> Iterator[str]:
 
 
 def cast(column: ReadColumn, values: pa.Array, remedies: Mapping[str, str]) -> pa.Array:
-    """Cast `values`, as received from the database, to the type of `column`.
+    """Cast the raw database values in `values` to the type of `column`.
 
     Args:
-        remedies: Maps fragments of unsupported values to a suggested remedy.
+        remedies: Advice for the error message. An entry applies if its key occurs in Arrow's error
+            message.
 
     Raises:
         SchemaUnsupported: If the cast would change a value.

@@ -1,8 +1,8 @@
 """Computes version strings for database tables. A poll detects a change by comparing these strings.
 
 Some changes do not affect the version string, so each table is also read at least once per
-`recheck_period`. Reading an unchanged table again does not create a new epoch, because extracted
-files are named by a hash of their content.
+`recheck_period`. If the table is unchanged, the read produces identical files and no new epoch is
+created.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ _SERVER: Final = """pg_current_snapshot()::text
     || CASE WHEN EXISTS (SELECT FROM pg_foreign_table) THEN clock_timestamp()::text ELSE '' END"""
 """SQL that returns a version string for the whole server.
 
-The string changes whenever any transaction ends. If the database has foreign tables, every call
-returns a new string, because foreign tables can change without a local transaction.
+The string changes whenever any transaction ends. Foreign tables can change without a local
+transaction. If the database has any, every call returns a new string.
 """
 _COUNTERS_SUFFICE: Final = """current_setting('server_version_num')::int >= 150000
     AND current_setting('track_counts')::bool AND NOT pg_is_in_recovery()
@@ -29,9 +29,9 @@ _COUNTERS_SUFFICE: Final = """current_setting('server_version_num')::int >= 1500
         AND (c.relkind IN ('p', 'm') OR c.relkind = 'r' AND NOT c.relhassubclass))"""
 """A SQL condition that is true if the table's statistics counters reliably show every change.
 
-The counters are unreliable before PostgreSQL 15, which may report them late, and on standbys, which
-have none. They are also unreliable if the rows depend on other tables through a view, a row
-security policy or inheritance.
+Versions before PostgreSQL 15 can report the counters late, and standbys have no counters. The
+counters are also unreliable if the rows depend on other tables through a view, a row security
+policy or inheritance.
 """
 _RELATION: Final = """concat_ws('/', c.oid, c.xmin, pg_relation_filenode(c.oid),
     has_table_privilege(c.oid, 'SELECT'),
@@ -49,9 +49,9 @@ _DATABASE: Final = """concat_ws('/', pg_postmaster_start_time(),
     (SELECT string_agg(e.xmin::text, ' ' ORDER BY e.oid) FROM pg_enum e))"""
 """SQL for the database-wide part of a table's version string.
 
-After a restart or a statistics reset, the write counters can repeat earlier values. This part
-therefore changes on either event. It also includes enum labels, because a label can change without
-a write to the table.
+After a restart or a statistics reset, the write counters can repeat earlier values. To keep the
+version string from repeating, this part changes on either event. It also includes enum labels,
+because a label can change without a write to the table.
 """
 _POSTGRES_SQL: Final = f"""
 SELECT CASE WHEN {_COUNTERS_SUFFICE}
@@ -93,6 +93,6 @@ def recheck_period(dataset: str, seconds: float, now: float) -> int:
 def no_version(now: Callable[[], int] = time.time_ns) -> str:
     """Return a different version string on every call, for databases that report no version.
 
-    Every poll then reads the table. If the data has not changed, it is not loaded again.
+    Every poll then reads the table. Unchanged data is not reloaded.
     """
     return f"at {now()}"

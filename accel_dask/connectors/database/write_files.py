@@ -26,14 +26,13 @@ from accel_dask.errors import NotAcceleratable
 from accel_dask.model.names import quoted_text
 
 _STEP_ROWS: Final = 2048
-"""A file's size is checked each time that this many rows have been added to the file."""
+"""The number of rows to add to a file between two checks of its size."""
 _GROUP_ROWS: Final = 122_880
 _GROUP_BYTES: Final = 64 * 1024 * 1024
 _FILE_BYTES: Final = 128 * 1024 * 1024
-"""The target size of a file, measured as the size of its rows in memory.
+"""The target size of a file, measured by the in-memory size of its rows.
 
-Once a file reaches this size, the file ends at the next boundary row. If no boundary row occurs,
-the file ends when it reaches 8 times this size.
+After reaching this size, a file ends at the next boundary row. It always ends at 8 times this size.
 """
 _BOUNDARY_ROWS: Final = 1024
 """The average distance, in rows, between boundary rows. A file can end after a boundary row."""
@@ -47,7 +46,9 @@ class Order:
     """How rows are partitioned and sorted."""
 
     partition_by: str
-    """The partition column, or an empty string for none. Timestamps are truncated to days."""
+    """The partition column, or an empty string if there is none. A timestamp column is partitioned
+    by day.
+    """
     sort_by: tuple[str, ...]
 
 
@@ -128,7 +129,7 @@ class _Rows:
 def _numbered(schema: pa.Schema) -> pa.Schema:
     """Rename the columns to `c0`, `c1` and so on.
 
-    The original names may differ only in case, which DuckDB rejects.
+    DuckDB would reject original names that differ only in case.
     """
     return pa.schema([pa.field(f"c{n}", field.type) for n, field in enumerate(schema)])
 
@@ -190,7 +191,7 @@ class _Stream:
                 yield pa.Table.from_batches(group).drop_columns(["part", "picked"])
 
     def _step(self, partition: str, file_bytes: int) -> tuple[list[pa.RecordBatch], bool]:
-        """Return the next `_STEP_ROWS` rows or fewer, and whether the file ends after them."""
+        """Return up to `_STEP_ROWS` more rows, and whether the file ends after them."""
         parts: list[pa.RecordBatch] = []
         missing = _STEP_ROWS
         while missing:
@@ -208,9 +209,10 @@ class _Stream:
 
 
 def _length(part: pa.RecordBatch, partition: str, file_bytes: int) -> tuple[int, bool]:
-    """Return how many rows of the batch `part` go into the current file.
+    """Return `(count, is_end)` for the batch `part`.
 
-    The second value is true if the file ends after those rows.
+    `count` is the number of its rows that go into the current file. `is_end` is true if the file
+    ends after those rows.
     """
     length, is_end = part.num_rows, False
     if str(part["part"][-1]) != partition:

@@ -1,4 +1,4 @@
-"""Direct access to the files of a Delta Lake log, for valid tables that `deltalake` rejects.
+"""Reads the files of a Delta Lake log directly, because `deltalake` rejects some valid tables.
 
 The library has these limitations:
 
@@ -7,8 +7,8 @@ The library has these limitations:
 - It rejects a whole table if one column has an unknown type.
 - It misreads some escaped characters.
 
-This module therefore reads commit times itself. It also writes a corrected local copy of the log,
-from which the library can open such tables.
+This module therefore reads commit times itself. It also writes a corrected local copy of the log
+for the library to open.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from deltalake.schema import Schema
 from pyarrow.fs import FileSelector, FileSystem
 
 ORIGINAL_TYPE: Final = "accel.originalType"
-"""The metadata key under which a field's original type is recorded.
+"""The metadata key that stores a field's original type.
 
-The corrected copy of a log needs this key, because the copy replaces unknown types with `void`.
+The corrected copy of a log replaces unknown types with `void`, and records them under this key.
 """
 _LOG: Final = "_delta_log"
 _COMMIT: Final = re.compile(r"(\d{20})\.json")
@@ -48,7 +48,7 @@ _SURROGATE: Final = re.compile(rb"\\ud[89ab]", re.IGNORECASE)
 _LAST_MILLISECOND: Final = 2**63 // 10**6
 """The largest valid commit time, in milliseconds.
 
-A larger value is assumed not to be in milliseconds. Converting it to nanoseconds would overflow.
+A larger value would overflow when converted to nanoseconds, and is presumably in another unit.
 """
 _REQUESTS: Final = 8
 
@@ -74,9 +74,10 @@ class DeltaLog:
             return tuple(pool.map(self._commit_time, versions))
 
     def copy(self, directory: Path, version: int | None) -> None:
-        """Write a copy of the log to `directory`, corrected so that `deltalake` can read it.
+        """Write a corrected copy of the log to `directory`, for `deltalake` to read.
 
-        The copy contains the files needed to open `version`, or the latest version if that is None.
+        The copy contains the files that are needed to open `version`. None means the latest
+        version.
         """
         target = directory / _LOG
         (target / "_sidecars").mkdir(parents=True)
@@ -142,7 +143,7 @@ def _segment(names: Iterable[str], version: int | None) -> list[str]:
 def _action(line: bytes) -> dict[str, Any]:
     """Parse one line of a commit file.
 
-    A corrupt line gives an empty dictionary. `deltalake` reports the error when it reads the line.
+    Return an empty dictionary for a corrupt line. `deltalake` reports the error later.
     """
     try:
         action = json.loads(line)
@@ -154,7 +155,7 @@ def _action(line: bytes) -> dict[str, Any]:
 def _corrected_json(content: bytes) -> tuple[bytes, list[str]]:
     """Rewrite a JSON commit or checkpoint file so that `deltalake` can read it.
 
-    Return the new content and the paths of the sidecar files that it refers to.
+    Return the new content and the paths of the referenced sidecar files.
     """
     lines, sidecars = [], []
     for line in content.splitlines():
@@ -178,7 +179,7 @@ def _unescaped(value: Any) -> bytes:
 def _corrected_parquet(content: bytes) -> tuple[bytes, list[str]]:
     """Rewrite a Parquet checkpoint file so that `deltalake` can read it.
 
-    Return the new content and the paths of the sidecar files that it refers to.
+    Return the new content and the paths of the referenced sidecar files.
     """
     table = pq.read_table(pa.BufferReader(content), coerce_int96_timestamp_unit="us")
     for key, fix in _CORRECTIONS.items():
@@ -214,9 +215,9 @@ _CORRECTIONS: Final[Mapping[str, Callable[[dict[str, Any]], dict[str, Any]]]] = 
 
 
 def _corrected_type(kind: Any, replaced: list[str]) -> Any:
-    """Return the Delta Lake type `kind` with every unknown type in it replaced by `void`.
+    """Replace every unknown type within the Delta Lake type `kind` with `void`.
 
-    The name of each unknown type is appended to `replaced`.
+    Return the resulting type. The name of each unknown type is appended to `replaced`.
     """
     if isinstance(kind, str) and _is_known(kind):
         return kind

@@ -65,9 +65,9 @@ _TYPES: Final = MappingProxyType(
 _DECIMAL: Final = re.compile(r"decimal\((\d+),\s*(\d+)\)")
 _PHYSICAL_NAME, _FIELD_ID = "delta.columnMapping.physicalName", "delta.columnMapping.id"
 _MAPPING_VERSION: Final = 2
-"""The Delta Lake reader version that always supports column mapping.
+"""The Delta Lake reader version in which column mapping is implicitly supported.
 
-A table with a later reader version supports column mapping only if it lists the feature explicitly.
+With later reader versions, a table must list the feature explicitly.
 """
 _Z85: Final = string.digits + string.ascii_letters + ".-:+=^!/*?&<>()[]{}@%$#"
 _B85: Final = (
@@ -209,7 +209,7 @@ def _refused_columns(
 
 
 def _refusal(field: Field) -> str:
-    """Return why the field is not supported, or an empty string if it is."""
+    """Explain why the field is unsupported. Return an empty string if it is supported."""
     if original := field.metadata.get(ORIGINAL_TYPE):
         return f"contains values of the type {original}, which is not supported"
     parts = _parts(field.type)
@@ -224,7 +224,8 @@ def _refusal(field: Field) -> str:
 def _parts(kind: object) -> Sequence[Field]:
     """Return the child fields of a struct, list or map type.
 
-    A list has its element as a child, and a map has its key and value. Other types have none.
+    The child of a list is its element. The children of a map are its key and value. Other types
+    have no children.
     """
     match kind:
         case StructType():
@@ -316,9 +317,9 @@ def _partition_values(column: pa.ChunkedArray) -> list[Any]:
 
 
 def _part(actions: pa.Table, of: str, name: str) -> pa.ChunkedArray | None:
-    """Return the field `name` of a struct column in `actions`, or None if it does not exist.
+    """Return the field `name` of the struct column `of` in `actions`.
 
-    `of` is the name of the struct column.
+    Return None if there is no such field.
     """
     index = actions[of].type.get_field_index(name) if of in actions.schema.names else -1
     return None if index < 0 else pc.struct_field(actions[of], [index])

@@ -41,9 +41,9 @@ from accel_dask.object_stores.options import (
 _TIMEOUTS: Final = MappingProxyType(
     {"connect_timeout": "5s", "timeout": "30s", "max_retries": "8", "retry_timeout": "30s"}
 )
-"""Timeouts for object stores. By default the library waits for three minutes."""
+"""Timeouts for object stores. By default, `deltalake` waits for three minutes."""
 _CAUSE: Final = re.compile(r"\s*\x1b\[31m↳\x1b\[0m\s*")
-"""The separator that precedes the cause in the library's error messages."""
+"""The separator that precedes the cause in an error message from `deltalake`."""
 _CORRECTABLE: Final = re.compile(
     r"Unsupported Delta table type|_last_checkpoint|Invalid Checkpoint|Feature '"
 )
@@ -120,8 +120,8 @@ class DeltaSource(SnapshotSource):
     def history(self) -> tuple[SnapshotInfo, ...]:
         """Return the table versions that still have their log files and data files.
 
-        VACUUM removes the oldest files first. Once one version is found to be complete, all later
-        versions are therefore assumed to be complete too.
+        VACUUM removes the oldest files first. If one version is complete, the later versions are
+        assumed to be complete too.
         """
         with self._operation():
             newest, log = self._open(), DeltaLog(self._files())
@@ -148,7 +148,7 @@ class DeltaSource(SnapshotSource):
     def _operation(self) -> Iterator[None]:
         """Wrap one operation on the table.
 
-        Credentials are renewed first, and the library's errors are converted to `AccelError`.
+        Credentials are renewed first, and errors from `deltalake` are converted to `AccelError`.
         Temporary copies of the log are removed at the end.
         """
         with errors_prefixed(self._dataset):
@@ -172,7 +172,7 @@ class DeltaSource(SnapshotSource):
         return self._open_copy(version)
 
     def _open_copy(self, version: int | None) -> DeltaTable:
-        """Open a table version from a local copy of the log that `deltalake` can read."""
+        """Open a table version from a corrected local copy of the log."""
         copy = self._copies.enter_context(tempfile.TemporaryDirectory(prefix="accel-delta-log-"))
         DeltaLog(self._files()).copy(Path(copy), version)
         return DeltaTable(copy, version=version)
@@ -262,7 +262,7 @@ def _storage(path: str, options: Mapping[str, str]) -> dict[str, str] | None:
 def _may_be_misread(snapshot: SourceSnapshot) -> bool:
     """Return whether a column name or a partition value has a character above U+FFFF.
 
-    The log may escape such a character as a surrogate pair. deltalake 1.7 misreads some of these
+    The log can encode such a character as a surrogate pair. deltalake 1.7 misreads some of these
     pairs.
     """
     values = {value for file in snapshot.files for _, value in file.constants if value}
@@ -271,10 +271,9 @@ def _may_be_misread(snapshot: SourceSnapshot) -> bool:
 
 
 def _first_missing(files: FileSystem, table: DeltaTable, newest: DeltaTable) -> str | None:
-    """Return the first data file that is missing from `table`, or None if no file is missing.
+    """Return the first data file of `table` that no longer exists, or None if all files exist.
 
-    Two kinds of files are not checked: files that also belong to `newest`, and files outside the
-    table's directory.
+    A file is not checked if it also belongs to `newest`, or if it is outside the table's directory.
     """
     found = files.get_file_info(sorted(file_paths(table) - file_paths(newest)))
     return next((info.path for info in found if info.type == FileType.NotFound), None)

@@ -1,8 +1,8 @@
-"""Converts the statistics in a Delta Lake log to bounds that are safe to rely on.
+"""Converts the statistics in a Delta Lake log to reliable bounds.
 
 The logged `minValues` and `maxValues` are not always true bounds. Strings and timestamps are
-truncated. Also, if a column's numeric type was widened, the statistics of older files still have
-the precision of the old type.
+truncated. Also, a column's numeric type may have been widened. The statistics of older files then
+have the precision of the old type.
 """
 
 from __future__ import annotations
@@ -28,27 +28,28 @@ _EXACT_DIGITS: Final = 15
 Some writers convert bounds to doubles, and a double cannot store more digits than this.
 """
 _REPLACEMENT: Final = "\ufffd"
-"""The Unicode replacement character. It appears where a writer truncated a string in the middle of
-a multibyte character.
+"""The Unicode replacement character. It appears if a writer's truncation split a multibyte
+character.
 """
 _SUFFIXES: Final = f"{_REPLACEMENT}?\x7f"
-"""Characters that a writer may append when it truncates the maximum of a string column.
+"""Characters that some writers append to a truncated string maximum.
 
 Appending such a character does not always produce an upper bound. For example, U+FFFD sorts before
 every emoji. The characters are therefore removed before the maximum is used.
 """
 _SUPPLEMENTARY: Final = re.compile("[\U00010000-\U0010ffff]")
-"""Matches the characters above U+FFFF, which deltalake 1.7 can misread as lower code points. The
-maximum of a string column is truncated before the first such character.
+"""Matches the characters above U+FFFF, which deltalake 1.7 can misread as lower code points. A
+string column's maximum is cut off at the first such character.
 """
 _LAST_ODD_OFFSET: Final = 1972
-"""The last year in which any time zone had a UTC offset with a seconds part. The log omits the
-seconds part of an offset.
+"""The last year in which a time zone's UTC offset was not a whole number of minutes.
+
+The log omits the seconds of such an offset.
 """
 
 
 def guaranteed_stats(column: Column, logged: ColumnStats, rows: int, deleted: bool) -> ColumnStats:
-    """Convert one file's statistics for `column` to bounds that are safe to rely on.
+    """Convert one file's statistics for `column` to reliable bounds.
 
     Args:
         logged: The statistics as the Delta Lake log records them.
@@ -91,8 +92,8 @@ def _floats(lower: str | None, upper: str | None) -> _Bounds:
 def _doubles(lower: str | None, upper: str | None) -> _Bounds:
     """Round `lower` down and `upper` up to single-precision values.
 
-    The column may have been widened from FLOAT to DOUBLE. In that case, `1.1` in the log stands for
-    1.100000023841858.
+    The column may have been widened from FLOAT to DOUBLE. A logged `1.1` is then the FLOAT value,
+    which equals the DOUBLE 1.100000023841858.
     """
     lower, upper = _floats(lower, upper)
     return (

@@ -75,9 +75,9 @@ class _BoundedRestCatalog(RestCatalog):
         return table
 
     def _signer(self, config: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the URL and headers of the service that signs S3 requests.
+        """Return the URL and headers for calling the S3 request signer.
 
-        This is the catalog itself, unless `config` names a separate signing service.
+        The catalog itself is the signer, unless `config` names a separate service.
         """
         server = config.get("signer.uri") or config.get("s3.signer.uri") or self.uri
         path = config.get("signer.endpoint") or config.get("s3.signer.endpoint") or "v1/aws/s3/sign"
@@ -154,7 +154,7 @@ def open_catalog(dataset: Dataset) -> Catalog:
 
 
 def catalog_of(dataset: Dataset) -> Catalog:
-    """Open the catalog that the options of `dataset` describe."""
+    """Open the catalog that is specified in the dataset's options."""
     options = dict(dataset.source.options)
     properties = {
         name.removeprefix("catalog."): value
@@ -238,10 +238,10 @@ def _names(catalog: Catalog) -> Iterator[str]:
 
 
 def row_in_database(dataset: Dataset, catalog: SqlCatalog, table: str) -> tuple[str, str | None]:
-    """Return the catalog name and metadata location that a SQL catalog stores for `table`.
+    """Look up `table` in a SQL catalog, and return its catalog name and metadata location.
 
-    One database can contain several named catalogs. Users rarely know the catalog name, so it is
-    looked up from the table name.
+    One database can contain several named catalogs. Users rarely know the catalog name, so all
+    catalogs are searched unless `catalog_name` is set.
     """
     wanted = dataset.source.option("catalog_name")
     namespace, _, table_name = table.rpartition(".")

@@ -126,15 +126,15 @@ _BY_TEXT: Final[tuple[tuple[re.Pattern[str], _Kind, str], ...]] = (
         "{where} denied access: {cause}. Give the user permission to read the table.",
     ),
 )
-"""Maps patterns in the message of an exception to an error class and a message template. This
-covers errors from databases and from the AWS library.
+"""Maps each exception message pattern to an error class and a message template. This covers errors
+from databases and from the AWS library.
 """
 
 
 def catalog_error(where: str, error: Exception) -> ConfigError | SourceUnavailable:
     """Convert an exception from a catalog library to an error that suggests a fix.
 
-    `where` names the dataset and the catalog, and is used as the start of the message.
+    The message starts with `where`, which names the dataset and the catalog.
     """
     url = _url_of(error)
     names = {"where": where, "cause": _first_line(error), "url": url, "host": urlsplit(url).netloc}

@@ -36,7 +36,7 @@ def catalog_type(options: Mapping[str, str]) -> str:
 def with_region(
     properties: Mapping[str, Any], environ: Mapping[str, str] = os.environ
 ) -> dict[str, Any]:
-    """Return `properties` with the AWS region from the environment added as a default.
+    """Return a copy of `properties` in which the AWS region defaults to the environment's.
 
     The region must be passed explicitly, because botocore ignores `AWS_REGION`.
     """
@@ -45,7 +45,7 @@ def with_region(
 
 
 def nested(properties: Mapping[str, str]) -> dict[str, Any]:
-    """Convert dotted `auth.*` and `ssl.*` properties to the nested dictionaries of PyIceberg."""
+    """Convert dotted `auth.*` and `ssl.*` properties to nested dictionaries for PyIceberg."""
     found: dict[str, Any] = {}
     for name, value in properties.items():
         *parents, last = name.split(".") if name.startswith(_NESTED) else [name]

@@ -91,7 +91,7 @@ class IcebergConnector(Connector):
 def _uses_vended_credentials(dataset: Dataset) -> bool:
     """Return whether to use the storage credentials that the catalog issues.
 
-    This is the case for a REST catalog if the dataset has no storage credentials of its own.
+    They are used if the catalog is a REST catalog and the dataset has no storage credentials.
     """
     uri = dataset.source.option("catalog_uri") or ""
     names = (base_name(name) for name, _ in storage_options(dataset.source.options))
@@ -128,7 +128,7 @@ def _check_catalog(probe: Probe) -> str:
 
 
 def _describe_credentials(dataset: Dataset) -> str:
-    """Describe where the credentials for logging in to the catalog come from."""
+    """Describe the origin of the catalog's login credentials."""
     from accel_dask.connectors.iceberg.catalog_types import catalog_type
 
     options = dict(dataset.source.options)

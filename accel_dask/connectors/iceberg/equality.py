@@ -63,10 +63,10 @@ def unselected_keys(
 
 
 def without_idle_deletes(live: LiveFile, keys: Mapping[int, NestedField]) -> LiveFile:
-    """Drop the equality deletes that cannot match any row of the data file `live`.
+    """Return a copy of `live` without the equality deletes that cannot match any of its rows.
 
-    Return a copy of `live` with the remaining deletes. Column statistics determine which deletes
-    can match. A new delete file therefore reloads only the shards that it affects.
+    Column statistics show which deletes can match. As a result, a new delete file causes only the
+    affected shards to be reloaded.
     """
     return replace(
         live,
@@ -82,7 +82,7 @@ def without_idle_deletes(live: LiveFile, keys: Mapping[int, NestedField]) -> Liv
 
 
 def _may_overlap(one: ManifestFile, other: ManifestFile, key: NestedField) -> bool:
-    """Return whether the two files may have a value of the column `key` in common."""
+    """Return whether the two files might share a value in the column `key`."""
     if _may_have_nulls(one, key) and _may_have_nulls(other, key):
         return True
     return _may_reach(one, other, key) and _may_reach(other, one, key)
@@ -93,10 +93,7 @@ def _may_have_nulls(file: ManifestFile, key: NestedField) -> bool:
 
 
 def _may_reach(one: ManifestFile, other: ManifestFile, key: NestedField) -> bool:
-    """Return whether the maximum in file `one` may be at or above the minimum in file `other`.
-
-    The maximum and the minimum both refer to the column `key`.
-    """
+    """Return whether `max(key)` in file `one` might be at least `min(key)` in file `other`."""
     greatest, least = _bound(key, one.upper_bounds), _bound(key, other.lower_bounds)
     if greatest is None or least is None:
         return True

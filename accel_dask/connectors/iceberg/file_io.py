@@ -1,8 +1,7 @@
 """A PyIceberg FileIO for table metadata.
 
-It reads metadata with the same library and credentials that are used for data files.
-PyIceberg's own file systems are avoided because they differ from each other in their options,
-dependencies and errors.
+Metadata is read with the same library and credentials as data files. PyIceberg's own file systems
+are not used, because each has different options, dependencies and errors.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ class ObjectsFileIO(FileIO):
         return self._local.new_output(location)
 
     def names_in(self, directory: str) -> Sequence[str]:
-        """Return the names of the files in `directory`, or an empty list if it does not exist."""
+        """Return the names of the files in `directory`. A missing directory has no files."""
         if is_remote(directory):
             return [found.location.rpartition("/")[2] for found in self._objects.list(directory)]
         path = Path(directory.removeprefix("file://"))

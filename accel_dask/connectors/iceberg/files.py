@@ -1,4 +1,4 @@
-"""Reads a snapshot's manifests to find its data files and the deletes that apply to each.
+"""Reads a snapshot's manifests to find the data files and each file's deletes.
 
 PyIceberg's own planner is not used because it rejects tables with equality deletes.
 """
@@ -66,7 +66,8 @@ def live_files(table: Table, snapshot: Snapshot) -> tuple[LiveFile, ...]:
     """Return the data files of `snapshot`.
 
     Raises:
-        ValueError: If a manifest is inconsistent or has a file type that PyIceberg does not know.
+        ValueError: If a manifest is inconsistent, or lists a file type that is unknown to
+            PyIceberg.
     """
     data: list[SequencedFile] = []
     positions = DeleteFileIndex()
@@ -126,12 +127,10 @@ def _entries(table: Table, snapshot: Snapshot) -> Iterator[ManifestEntry]:
 
 
 def _only_path(deletes: DataFile) -> str | None:
-    """Return the data file's path if a position delete file applies to exactly one data file.
+    """Return the path of the only data file that a position delete file applies to.
 
-    Return None if the delete file may apply to several data files.
-
-    Partitions are ignored, because DuckDB can write a delete file and its data file to different
-    partitions.
+    Return None if the deletes might apply to several data files. Partitions are ignored, because
+    DuckDB can write a delete file and its data file to different partitions.
     """
     lower, upper = deletes.lower_bounds or {}, deletes.upper_bounds or {}
     for field_id in _PATH_IDS:
@@ -143,7 +142,7 @@ def _only_path(deletes: DataFile) -> str | None:
 def _match_truncated_paths(
     by_path: defaultdict[str, list[SequencedFile]], paths: Sequence[str]
 ) -> None:
-    """Match delete files to data files when the manifest records only a prefix of the path.
+    """Match delete files to data files if the manifest has truncated the data file paths.
 
     `paths` lists all data files in sorted order. `by_path` maps a data file's path to its delete
     files, and is updated in place. If a key of `by_path` is not in `paths`, the key is treated as a

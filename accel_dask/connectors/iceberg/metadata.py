@@ -36,10 +36,11 @@ _NUMBERED: Final = re.compile(r"v(\d+)(\.gz)?\.metadata\.json")
 
 
 def newest_metadata(location: str, files: Mapping[str, str]) -> str:
-    """Return the path of the latest metadata file of the table in the directory `location`.
+    """Return the path of the table's latest metadata file. `location` is the table's directory.
 
-    If `location` is itself a metadata file, it is returned unchanged. The file `version-hint.text`
-    is used only as a starting point, because ClickHouse and some other writers do not update it.
+    If `location` is itself a metadata file, it is returned unchanged. The search starts at the
+    version in `version-hint.text`. Later versions can exist, because ClickHouse and some other
+    writers do not update that file.
 
     Args:
         files: The FileIO properties.
@@ -90,11 +91,11 @@ def _last_version(io: FileIO, directory: str) -> int | None:
 def load_or_read(
     load: Callable[[], Table], location: str | None, name: str, files: Mapping[str, str]
 ) -> Table:
-    """Call `load` and return its table, working around column types that PyIceberg cannot parse.
+    """Return the table from `load`, with a workaround for unparsable column types.
 
-    If `load` fails on such a type, the metadata file at `location` is read directly and the type is
-    replaced with `unknown`. The table is then read-only, because a commit would lose the original
-    type. `files` contains the FileIO properties.
+    If PyIceberg cannot parse a type, the metadata file at `location` is read directly and the type
+    is replaced with `unknown`. The table is then read-only, because a commit would lose the
+    original type. `files` contains the FileIO properties.
     """
     try:
         return load()
@@ -118,9 +119,9 @@ def load_or_read(
 
 
 def with_known_types(text: str) -> str | None:
-    """Replace unparsable types with `unknown` in table metadata or a catalog's response.
+    """Replace unparsable types with `unknown` in the JSON `text`.
 
-    Return None if all types can be parsed.
+    The text is table metadata or a catalog's response. Return None if all types can be parsed.
     """
     if all(map(_is_known, set(_WORDS.findall(text)) - _OTHER_WORDS)):
         return None  # the common case, and much cheaper than parsing

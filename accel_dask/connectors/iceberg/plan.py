@@ -58,8 +58,8 @@ from accel_dask.model.datasets.snapshot import (
 )
 
 _TRUNCATED: Final = 16
-"""The length to which Iceberg writers truncate string bounds by default. An upper bound of this
-length may be only a prefix of the true maximum.
+"""By default, Iceberg writers truncate string bounds to this length. An upper bound of this length
+may be only a prefix of the true maximum.
 """
 
 
@@ -97,7 +97,7 @@ def _names_in_snapshot(
 ) -> tuple[tuple[str, str | None], ...]:
     """Return the columns that were renamed or added after the snapshot was written.
 
-    Each pair has the current name and the name in the snapshot, which is None for an added column.
+    Each pair is (current name, name in the snapshot). For an added column, the second name is None.
     """
     snapshot = planned.snapshot
     own_id = snapshot.schema_id if snapshot else None
@@ -126,10 +126,10 @@ def _column(field: NestedField) -> Column:
 
 
 def _sort_columns(planned: PlanInputs, selected: dict[int, str]) -> tuple[str, ...]:
-    """Return the table's sort columns, or its partition columns if it has no usable sort order.
+    """Return the table's sort columns. If none is usable, return its partition columns.
 
-    A sort column is usable if it is in `selected` and has no transform. Only the sort columns
-    before the first unusable one are returned.
+    A sort column is usable if it is in `selected` and has no transform. The result ends before the
+    first unusable column.
     """
     names: list[str] = []
     for ordered in planned.table.sort_order().fields:
@@ -215,8 +215,8 @@ def _data_file(
 def _row_count(planned: PlanInputs, file: ManifestFile) -> int:
     """Return the number of rows in a data file.
 
-    If the manifest reports zero rows, the count is read from the file's footer instead. An
-    incorrect zero would otherwise hide the file from queries.
+    If the manifest reports zero rows, the count is read from the file's footer instead. Trusting an
+    incorrect zero would hide the file from queries.
     """
     if file.record_count > 0 or file.file_format != FileFormat.PARQUET:
         return file.record_count
@@ -267,7 +267,7 @@ def _partition_text(spec: PartitionSpec, file: ManifestFile) -> str:
 def _constants(
     spec: PartitionSpec, fields: Sequence[NestedField], file: ManifestFile
 ) -> tuple[tuple[str, str | None], ...]:
-    """Return the name and value of each of the file's identity partition columns.
+    """Return the file's identity partition columns as names and values.
 
     Tables that were migrated from Hive do not store these columns in their data files.
     """
@@ -339,7 +339,7 @@ def _names_in_file(
 def _find_names(
     mapped: Sequence[MappedField], kind: pa.DataType, names: dict[int, str]
 ) -> tuple[str, str] | None:
-    """Record the field names of the Arrow type `kind` in `names`, keyed by field ID.
+    """Add the fields of the Arrow type `kind` to `names`, which maps field IDs to names.
 
     Return None on success. If two names map to one field ID, stop and return those two names.
     """

@@ -18,9 +18,7 @@ TAG_PREFIX = "accel-"
 """The name prefix of the tags that accel-dask creates."""
 
 _SEQUENCED = 2**41
-"""An offset for `history_order`. It is greater than every Unix time in milliseconds before the year
-2039.
-"""
+"""An offset that `history_order` adds. It exceeds every Unix time in milliseconds until 2039."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,7 +26,7 @@ class PlanInputs:
     """The inputs for planning one snapshot.
 
     The latest snapshot of a branch is read with the table's current schema. That schema can change
-    without a new snapshot. Any other snapshot is read with the schema that it was written with.
+    without a new snapshot. Any other snapshot is read with its original schema.
     """
 
     dataset: Dataset
@@ -88,7 +86,7 @@ def newest_snapshot(dataset: Dataset, table: Table) -> PlanInputs:
 
 
 def choose_snapshot(dataset: Dataset, table: Table, wanted: str | None) -> PlanInputs:
-    """Return the snapshot with the ID `wanted`, and the schema with which to read it.
+    """Return the snapshot with the ID `wanted`, together with its schema.
 
     If `wanted` is None, the latest snapshot is returned.
 
@@ -125,10 +123,10 @@ def _planned_by_id(dataset: Dataset, table: Table, wanted: str, *, newest_id: st
 def history_order(planned: PlanInputs) -> int:
     """Return a number that increases over the table's history.
 
-    The number is 2**41 + sequence number * 2**20 + schema ID, so a schema change without a new
-    snapshot also counts as newer. Format v1 tables have no sequence numbers and use the time in
-    milliseconds instead. The time is always less than 2**41, so the number still increases when
-    the table is upgraded to v2.
+    The number is 2**41 + sequence number * 2**20 + schema ID. It increases with each new snapshot
+    and with each schema change. Format v1 tables have no sequence numbers and use the time in
+    milliseconds instead. The time is always less than 2**41, so the number still increases when the
+    table is upgraded to v2.
     """
     snapshot = planned.snapshot
     if snapshot is None:

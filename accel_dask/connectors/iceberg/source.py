@@ -47,7 +47,7 @@ _TAG_ATTEMPTS = 4
 _PIN_MS = 7 * 24 * 3600 * 1000
 """The lifetime of a tag that pins a snapshot.
 
-If the tag is not renewed within this time, Iceberg removes the tag when it next expires snapshots.
+If the tag is not renewed within this time, Iceberg removes it during the next snapshot expiration.
 """
 
 
@@ -238,8 +238,7 @@ class IcebergSource(SnapshotSource):
 def _rows_of(snapshot: Snapshot) -> int | None:
     """Return the row count from the snapshot's summary, or None if it is unknown.
 
-    The count is unknown if the snapshot has delete files, because the summary includes deleted
-    rows.
+    The summary also counts deleted rows, so it cannot be used if the snapshot has delete files.
     """
     summary = snapshot.summary
     if summary is None or summary["total-delete-files"] not in {None, "0"}:

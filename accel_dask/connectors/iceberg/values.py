@@ -75,7 +75,8 @@ def engine_type(iceberg_type: IcebergType) -> str | None:
 def nested_parts(iceberg_type: IcebergType) -> tuple[NestedField, ...]:
     """Return the child fields of a struct, list or map type.
 
-    A list has its element as a child, and a map has its key and value. Other types have none.
+    The child of a list is its element. The children of a map are its key and value. Other types
+    have no children.
     """
     match iceberg_type:
         case StructType():
@@ -106,7 +107,7 @@ def engine_column(field: NestedField) -> Column:
 
 
 def refusal(field: NestedField) -> str:
-    """Return why the field is not supported, or an empty string if it is."""
+    """Explain why the field is unsupported. Return an empty string if it is supported."""
     parts = nested_parts(field.field_type)
     if not parts and engine_type(field.field_type) is None:
         kind = type(field.field_type).__name__.removesuffix("Type").lower()
@@ -176,7 +177,8 @@ def _bound_text(iceberg_type: IcebergType, bound: bytes) -> str | None:
 def value_text(iceberg_type: IcebergType, value: Any) -> str | None:
     """Return a value as a string that DuckDB can cast to the column's type.
 
-    Dates and times may be given as numbers of days, microseconds or nanoseconds, as in manifests.
+    Dates and times can be passed in the manifest format: a number of days, microseconds or
+    nanoseconds.
     """
     if value is None:
         return None
@@ -217,7 +219,7 @@ def _instant(microseconds: int) -> str:
 
 
 def _date(days: int) -> str:
-    """Format a number of days since 1970 as an ISO date, even outside the years 1 to 9999."""
+    """Convert days since 1970 to an ISO date. The year can be outside the range 1 to 9999."""
     cycles, rest = divmod(days, _CYCLE_DAYS)
     day = date.fromordinal(_EPOCH_DAY + rest)
     year = day.year + 400 * cycles

@@ -27,7 +27,10 @@ def decodes_doubles_exactly() -> bool:
 
 
 class _ExactDecoder:
-    """Wraps PyIceberg's decoder, which cannot be subclassed, to decode doubles exactly."""
+    """A wrapper that makes PyIceberg's decoder read doubles exactly.
+
+    The decoder cannot be subclassed.
+    """
 
     def __init__(self, data: bytes) -> None:
         inner: Any = new_decoder(data)
@@ -42,7 +45,8 @@ class _ExactDecoder:
 def reads_all_defaults() -> bool:
     """Return whether PyIceberg can parse column defaults of all types.
 
-    Version 0.12.0 rejects a table that has a default for a nanosecond timestamp or a nested type.
+    Version 0.12.0 rejects a table if a nested column or a nanosecond timestamp column has a
+    default.
     """
     try:
         NestedField(1, "c", TimestampNanoType(), initial_default="2024-01-01T00:00:00.000000001")

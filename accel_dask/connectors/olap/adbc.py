@@ -45,9 +45,8 @@ _POSTGRES_SETTINGS: Final = {
 }
 """The session settings that affect query results.
 
-These settings are applied to every connection, because their defaults can be overridden for a
-server, database or role. `lc_monetary` is deliberately not set, because it defines the meaning of
-stored `money` values.
+A server, database or role can override their defaults, so every connection sets them explicitly.
+`lc_monetary` is deliberately not set, because it defines the meaning of stored `money` values.
 """
 _POSTGRES_SESSION: Final = (
     # Keep the role's search path for finding tables. Built-in functions must still take precedence

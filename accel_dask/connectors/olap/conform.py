@@ -1,6 +1,6 @@
 """Converts a fallback engine's result to exactly the schema that DuckDB would return.
 
-An incompatible type, or a value that cannot be converted without loss, is an error.
+An error is raised if a type is incompatible or a conversion would change a value.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def conform_batch(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
 
     Raises:
         EngineDisagrees: If the batch cannot be converted.
-        UnsupportedQuery: If an integer exceeds 64 bits, which executors also reject.
+        UnsupportedQuery: If an integer exceeds 64 bits. Executors have the same limit.
     """
     _check_count(batch.num_columns, schema)
     columns = [
@@ -96,11 +96,11 @@ _PYTHON: Final[tuple[tuple[Any, frozenset[type]], ...]] = (
 
 
 def conform_rows(rows: Sequence[Sequence[Any]], schema: pa.Schema) -> pa.RecordBatch:
-    """Convert rows of Python values from a MySQL client to a batch with `schema`.
+    """Convert a MySQL client's rows of Python values to an Arrow batch that has `schema`.
 
     Raises:
         EngineDisagrees: If a value cannot be converted.
-        UnsupportedQuery: If an integer exceeds 64 bits, which executors also reject.
+        UnsupportedQuery: If an integer exceeds 64 bits. Executors have the same limit.
     """
     if rows:
         _check_count(len(rows[0]), schema)

@@ -40,7 +40,8 @@ LOGIN_REFUSED: Final = re.compile(
 )
 """Matches the error messages for a rejected login.
 
-Messages must be matched because the PostgreSQL client reports no SQLSTATE when it fails to connect.
+An SQLSTATE cannot be used instead, because the PostgreSQL client reports none for a failed
+connection.
 """
 
 
@@ -98,7 +99,7 @@ class OlapEngine:
         return connection.cursor()
 
     def release_cursor(self, cursor: Any, *, is_good: bool) -> None:  # noqa: ARG002
-        """Release `cursor`. `is_good` means that its result was read completely."""
+        """Release `cursor`. `is_good` is true if the whole result was read."""
         close_quietly(cursor)
 
     def _drop(self, connection: Any) -> None:
@@ -159,7 +160,7 @@ class OlapEngine:
             self._pool.release(connection, is_good=is_good)
 
     def run(self, sql: str, schema: pa.Schema, limits: RunLimits) -> EngineStream:
-        """Start a query. The wait for a connection is bounded by `limits.seconds`.
+        """Start a query. Wait at most `limits.seconds` for a connection.
 
         Raises:
             EngineUnavailable, EngineFailed, DeadlineExceeded: If the query cannot be started.

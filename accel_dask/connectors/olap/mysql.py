@@ -1,6 +1,7 @@
 """A client for MariaDB, MySQL, StarRocks and Doris, over the MySQL protocol.
 
-Rows pass through Python objects at about 20,000 per second, so results should be small.
+This client is suitable only for small results. It converts about 20,000 rows per second, using
+Python objects.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ _COMMON_SESSION: Final = (
 )
 """Statements that reset session settings to known values.
 
-These settings affect query results, and the server may have changed them through `SET GLOBAL` or
+These settings affect query results. Their defaults may have been changed with `SET GLOBAL` or
 `init_connect`.
 """
 _SESSION: Final[dict[str, tuple[str, ...]]] = {
@@ -69,7 +70,7 @@ _SESSION: Final[dict[str, tuple[str, ...]]] = {
     "doris": ("SET time_zone = 'UTC'", f"SET sql_select_limit = {2**63 - 1}"),
     "plain": (),
 }
-"""The session settings that each dialect's generated SQL relies on."""
+"""The session settings for each dialect. The generated SQL relies on them."""
 _TIMEOUTS: Final[dict[str, Callable[[float], str]]] = {
     "mariadb": lambda seconds: f"SET SESSION max_statement_time = {seconds:.3f}",
     "mysql": lambda seconds: f"SET SESSION max_execution_time = {max(int(seconds * 1000), 1)}",
@@ -158,7 +159,7 @@ class MySqlEngine(OlapEngine):
             connection._force_close()  # noqa: SLF001 - close() may block on the server
 
     def _cancel(self, connection: Any, cursor: Any) -> None:  # noqa: ARG002
-        """Kill the statement on the server, then close its socket to unblock any reader."""
+        """Kill the statement on the server, then close the socket to unblock any reader."""
         try:
             other = self._connect(_KILL_SECONDS)
             with other, other.cursor() as killer:

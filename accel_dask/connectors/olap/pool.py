@@ -73,7 +73,7 @@ class Pool(Generic[C]):
         ).start()
 
     def drop_idle(self) -> None:
-        """Close all idle connections, which may be broken if the server has restarted."""
+        """Close all idle connections. They may be broken after a server restart."""
         with self._changed:
             idle, self._idle = self._idle, []
         for connection in idle:

@@ -14,8 +14,9 @@ from accel_dask.model.datasets.fallback import FallbackSpec
 from accel_dask.model.names import did_you_mean
 
 PASSWORD_PREFIX: Final = "ACCEL_ENGINE_"  # noqa: S105 - not a password
-"""A password can be read only from an environment variable whose name has this prefix. This
-prevents a dataset's options from reading unrelated variables.
+"""The required name prefix for an environment variable that holds a password.
+
+The prefix prevents a dataset's options from reading unrelated variables.
 """
 
 _SCHEMES: Final = {

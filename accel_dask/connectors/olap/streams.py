@@ -1,4 +1,4 @@
-"""Streams a fallback engine's result and enforces the limits on it."""
+"""Streams a fallback engine's result and enforces the query's limits."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class RunLimits:
     max_rows: int
     max_bytes: int
     promised_rows: int | None = None
-    """The most rows that a correct result can have, or None if unknown."""
+    """The maximum number of rows in a correct result, or None if unknown."""
 
 
 class EngineStream:
@@ -48,7 +48,8 @@ class EngineStream:
     ) -> None:
         """Wrap `batches` in a stream.
 
-        When the stream is closed, it calls `release` with True if the connection can be reused.
+        When the stream is closed, it calls `release`. The argument is True if the connection can be
+        reused.
         """
         self._batches = batches
         self._limits: Final = limits

@@ -30,7 +30,7 @@ _POLARS_KEYS: Final = (b"_PL_ENUM_VALUES2", b"_PL_ENUM_VALUES")
 def read_categories(
     file: IO[bytes] | io.RawIOBase, names: Collection[str]
 ) -> dict[str, frozenset[Categories]]:
-    """Return the categories that a Parquet file stores for each string column in `names`.
+    """Read the categories of the string columns `names` from a Parquet file.
 
     Each column maps to a set of category lists, because row groups can have different categories.
     """
@@ -61,7 +61,7 @@ def _dictionaries(reader: pq.ParquetFile, name: str) -> Iterator[Categories]:
 
 
 def _polars_labels(encoded: bytes) -> Iterator[str]:
-    """Yield the labels of a Polars enum. Each is preceded by its length, as in `3;low4;high`."""
+    """Yield the labels of a Polars enum. Each label has a length prefix, as in `3;low4;high`."""
     while encoded:
         length, _, rest = encoded.partition(b";")
         yield rest[: int(length)].decode()
@@ -74,7 +74,7 @@ def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
     The result is `(type, "")` if there is such a type, and `("", reason)` if there is not.
 
     Args:
-        found: Maps each distinct list of categories to the path of a file that contains it.
+        found: Each distinct category list, with the path of one file that uses the list.
     """
     if () in found:
         return "", f"is an ordered category, but {found[()]} does not store the order"
@@ -92,9 +92,9 @@ def ordered_type(found: Mapping[Categories, str]) -> tuple[str, str]:
 
 
 def order_remedy(name: str, kind: str) -> str:
-    """Return the remedy to suggest when the order of a column's categories is unknown.
+    """Return advice for a column whose category order is unknown.
 
-    `kind` is the type that the column would have if the order were ignored.
+    `kind` is the column's type if the order is ignored.
     """
     return (
         f"declare the order with the option schema=\"{name} ENUM('low', 'high')\", or ignore it "

@@ -68,8 +68,8 @@ def _sink_files(place: Place, directory: str) -> frozenset[str]:
 def _uncommitted_by_databricks(place: Place, listing: Listing) -> Iterator[tuple[str, str]]:
     """Yield the files that Databricks would not read, each with the reason.
 
-    Such a file is either uncommitted or has been replaced. Its status comes from the
-    `_started_<id>` and `_committed_<id>` files in its directory.
+    Databricks skips uncommitted files and replaced files. The `_started_<id>` and `_committed_<id>`
+    files in each directory identify them.
     """
     markers = map(_DATABRICKS_MARKER.fullmatch, (*listing.others, *listing.empty))
     found = {marker[0]: marker for marker in markers if marker}

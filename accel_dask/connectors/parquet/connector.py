@@ -15,7 +15,7 @@ from accel_dask.model.datasets.dataset import Dataset
 class ParquetConnector(Connector):
     """Reads a directory or glob pattern of Parquet files.
 
-    A snapshot is the current list of files, each identified by its path, its size, and its
+    A snapshot is the current list of files. Each file is identified by its path, size, and
     modification time or ETag.
     """
 

@@ -1,4 +1,4 @@
-"""Finds the tables in the directories below a path."""
+"""Searches a directory tree for tables."""
 
 from __future__ import annotations
 

@@ -37,8 +37,8 @@ from accel_dask.model.type_names import FLOATS
 _FEW_FILES: Final = 32
 """The maximum number of footers to read with the shared DuckDB instance.
 
-The shared instance has no metadata cache, so it parses each footer several times. Above this number
-of files, it is cheaper to start a new instance that has a cache. Starting one costs 12 ms of CPU.
+The shared instance has no metadata cache, so it parses each footer several times. For more files,
+it is cheaper to start a new instance with a cache, which costs 12 ms of CPU time.
 """
 _BATCH: Final = 250
 _READERS: Final = 8
@@ -70,16 +70,16 @@ class FileFacts:
     categories: Mapping[str, frozenset[Categories]] = field(default_factory=dict)
     """The category lists of each ordered categorical column.
 
-    Only string columns store their categories. For any other ordered column the set is empty. The
-    set is also empty for a column that is stored only in directory names.
+    Only string columns store their categories. The set is empty for columns of other types, and for
+    columns that exist only in directory names.
     """
 
 
 def read_facts(files: Sequence[ListedFile], place: Place, source: str) -> Mapping[str, FileFacts]:
     """Return the footer information of `files` by path, using the cache where possible.
 
-    `files` must include all current files of `source`. If the cache has a footer from `source`
-    whose file is not in `files`, that footer is evicted.
+    `files` must include all current files of `source`. The footers of its other files are evicted
+    from the cache.
 
     Raises:
         duckdb.Error: If a file is missing or is not a Parquet file.
@@ -276,5 +276,5 @@ def _statistics(
 
 
 def single_as_double(text: str) -> str:
-    """Convert a FLOAT bound to the equal DOUBLE. For example, 0.1 becomes 0.10000000149011612."""
+    """Convert a FLOAT bound to its exact DOUBLE value, such as 0.1 to 0.10000000149011612."""
     return repr(struct.unpack("<f", struct.pack("<f", float(text)))[0])

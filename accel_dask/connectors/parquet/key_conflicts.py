@@ -48,8 +48,8 @@ def first_conflict(
 ) -> KeyConflict | None:
     """Find the first file in which a partition column disagrees with the directory name.
 
-    Return None if all files agree. Only the columns in `keys` are checked. If a column's footer
-    statistics already match the directory name, its values are not read.
+    Return None if all files agree. Only the columns in `keys` are checked. A column's values are
+    read only if the footer statistics do not already prove a match.
 
     Raises:
         NotAcceleratable: If a column cannot be read.

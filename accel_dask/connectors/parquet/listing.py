@@ -81,7 +81,7 @@ def _walk(
 ) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the `.parquet` files below `directory`.
 
-    Each directory's modification time is appended to `times`. That time changes when a file is
+    Each directory's modification time is appended to `times`. These times reveal that files were
     added or removed.
     """
     try:
@@ -140,7 +140,10 @@ def parents_of(path: str) -> Iterator[str]:
 def _stat(
     path: str, is_wanted: Callable[[int], bool] = stat.S_ISREG
 ) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield `path` with its status, unless it does not exist or has the wrong file type."""
+    """Yield `path` and its `stat` result.
+
+    Yield nothing if the path does not exist or has the wrong file type.
+    """
     try:
         status = os.stat(path)  # noqa: PTH116 - pathlib is too slow here
     except FileNotFoundError:
@@ -150,7 +153,7 @@ def _stat(
 
 
 def is_hidden(name: str) -> bool:
-    """Return whether `name` is a temporary or metadata file, which begins with `.` or `_`.
+    """Return whether `name` begins with `.` or `_`, which marks a temporary or metadata file.
 
     A partition directory such as `_day=5` is not hidden.
     """

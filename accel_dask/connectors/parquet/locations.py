@@ -208,7 +208,7 @@ def _listed(found: ListedObject) -> ListedFile:
 
 
 def fixed_part(pattern: str) -> str:
-    """Return the longest directory prefix of `pattern` that contains no wildcard."""
+    """Return the directory part of `pattern` before the first wildcard."""
     return _PATTERN.split(pattern, maxsplit=1)[0].rpartition("/")[0] or "/"
 
 

@@ -37,7 +37,7 @@ _ALL_NULL_TYPE = "INTEGER"
 
 @dataclass(slots=True)
 class _Column:
-    """What is known about one column from the files that have been examined so far."""
+    """Information about one column, collected from the files examined so far."""
 
     name: str
     kind: str = ""
@@ -48,9 +48,7 @@ class _Column:
     type.
     """
     has_unknown_zone: bool = False
-    """Whether every file so far stores the column as an INT96 timestamp with no time zone
-    information.
-    """
+    """Whether the column has been an INT96 timestamp without a time zone in every file so far."""
     conflict: str = ""
     refused: str = ""
     zones: set[str] = field(default_factory=set)
@@ -68,11 +66,11 @@ class DirectorySchema:
     refused: Mapping[str, str]
     """The unsupported columns, each with the reason."""
     conflicts: Mapping[str, str] = field(default_factory=dict)
-    """The columns whose definitions conflict between files, each with a description of the
-    conflict.
-    """
+    """Maps each column with conflicting definitions to a description of the conflict."""
     zones: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """The time zones that the files use for each timestamp column. An empty string is UTC."""
+    """The time zones of each timestamp column, collected from all files. An empty string means
+    UTC.
+    """
     nullable: Mapping[str, frozenset[bool]] = field(default_factory=dict)
     """For each column, whether the files declare a nullable pandas type such as `Int64`. The set
     has both True and False if the files disagree.
@@ -112,8 +110,8 @@ def common_schema(
 ) -> DirectorySchema:
     """Merge the schemas of `files` into one schema.
 
-    Two column names that differ only in case are treated as one column, unless both names occur in
-    a single file.
+    Names are compared without regard to case, so `id` and `ID` become one column. They stay
+    separate if one file has both.
 
     Args:
         files: The path and footer of each file, oldest first.
@@ -164,7 +162,7 @@ def _keep_order(column: _Column, found: Mapping[Categories, str]) -> None:
 
 
 def _concrete_type(kind: str) -> str:
-    """Return the type `kind` with each NULL type in it replaced by INTEGER.
+    """Replace each NULL type within `kind` with INTEGER, and return the result.
 
     A column or nested field has the NULL type if it contains only NULLs in all files.
     """
@@ -175,7 +173,7 @@ def _concrete_type(kind: str) -> str:
 
 
 def annotations_of(facts: Iterable[FileFacts], names: Iterable[str]) -> Mapping[str, Annotation]:
-    """Return the `Annotation` of each column in `names`, merged from all files that have rows."""
+    """Return the `Annotation` of each column in `names`, merged across the non-empty files."""
     by_folded = {folded(name): name for name in names}
     found = dict.fromkeys(by_folded.values(), Annotation())
     every = tuple(facts)
@@ -190,7 +188,7 @@ def annotations_of(facts: Iterable[FileFacts], names: Iterable[str]) -> Mapping[
 
 
 def index_notices(facts: Iterable[FileFacts], selected: Collection[str]) -> tuple[str, ...]:
-    """Return notices that explain how named pandas indexes in the files are served."""
+    """Return notices that explain how the files' named pandas indexes are served."""
     indexes = {fact.index for fact in facts}
     named = sorted({name for index in indexes for name in index.named if name in selected})
     ranges = sorted({name for index in indexes for name in index.ranges})
@@ -288,13 +286,13 @@ class ColumnMapping:
     """
 
     names: tuple[tuple[str, str], ...] | None
-    """The (name in the dataset, name in the files) pair of each column.
+    """A pair (name in the dataset, name in the files) for each column that the files have.
 
-    A column is omitted if the files lack it. The value is None if no mapping is needed. No mapping
-    is needed if the files use the dataset's column names and store no partition key as a column.
+    The value is None if the files need no mapping. Such files use the dataset's column names, and
+    do not store a partition key as a column.
     """
     columns: tuple[tuple[str, str, FileColumn | None], ...]
-    """The name, type and matching file column of each dataset column.
+    """A tuple (name, type, matching file column) for each column of the dataset.
 
     The file column is None if the files lack the column or have only NULLs in it.
     """
@@ -321,7 +319,7 @@ def map_columns(
 def lost_digits(
     files: Iterable[tuple[str, FileFacts]], selected: Mapping[tuple[FileColumn, ...], ColumnMapping]
 ) -> Mapping[str, str]:
-    """Return the columns that cannot be loaded without losing precision, each with a remedy.
+    """Return the columns that would lose precision when loaded, each with a remedy.
 
     Only each file's minimum and maximum can be checked before loading.
 

@@ -71,8 +71,9 @@ from accel_dask.model.names import did_you_mean, folded
 from accel_dask.model.type_names import FLOATS
 
 _ATTEMPTS: Final = 5
-"""The maximum number of attempts to read all footers. An attempt is repeated if files change during
-it.
+"""The maximum number of attempts to read all footers.
+
+If files change while the footers are being read, a new attempt starts.
 """
 _MAY_BE_PARQUET: Final = re.compile(r"^[^.]*$|\.(parq|pq)", re.IGNORECASE)
 """Matches the names of files that may be Parquet. Hive's files have no extension."""
@@ -126,8 +127,7 @@ class ParquetSource(SnapshotSource):
         """Return a version string that consists of the snapshot ID and a hash.
 
         The hash covers the paths of any empty files. Empty files are not part of the snapshot, but
-        users are warned about them. The hash ensures that the warning is updated when those paths
-        change.
+        a warning lists them. If the paths change, the new version causes the warning to be updated.
         """
         listing = self._list()
         snapshot = _snapshot_of(listing.files)
@@ -218,7 +218,7 @@ class ParquetSource(SnapshotSource):
             )
 
     def _read(self, listing: Listing) -> Mapping[str, FileFacts] | SnapshotGone | NotAcceleratable:
-        """Return the footers of the listed files, or return the error if they cannot be read.
+        """Return the footers of the listed files. If reading fails, return the error.
 
         The error is not raised, because a concurrent write may have caused it. The caller lists the
         files again, and raises the error only if the listing has not changed.
@@ -238,9 +238,9 @@ class ParquetSource(SnapshotSource):
             )
 
     def _refuse_unordered_keys(self, keys: PartitionKeys, unordered: Collection[str]) -> None:
-        """Raise `SchemaUnsupported` if a partition key is an ordered categorical of unknown order.
+        """Raise `SchemaUnsupported` if the category order of a partition key is unknown.
 
-        Directory names do not store the order of the categories.
+        This applies to ordered categoricals. Directory names do not store their order.
         """
         for name, kind in keys.types.items():
             if folded(name) in unordered:
@@ -441,9 +441,9 @@ def _describe_empty(paths: Sequence[str]) -> str:
 
 
 def _unread(others: Sequence[str], root: PurePath) -> tuple[str, ...]:
-    """Return a notice about files that were skipped because their names do not end in `.parquet`.
+    """Return a notice about skipped files that might be Parquet files.
 
-    The notice covers only files that may nevertheless be Parquet files.
+    These files were skipped because their names do not end in `.parquet`.
     """
     unread = [
         path
@@ -475,7 +475,8 @@ def _data_file(
     """Return the `DataFile` for a listed file.
 
     Both `keys` and `defaults` are partition columns. A column in `keys` always takes its value from
-    the directory name. A column in `defaults` does so only if the file lacks that column.
+    the directory name. A column in `defaults` uses the directory name only if the file lacks that
+    column.
     """
     types = dict(keys.types)
     constants = keys.constants(values)
@@ -486,10 +487,9 @@ def _data_file(
             value = None if text is None else value_text(kind, text)
             if value is None and text is not None:
                 raise SchemaUnsupported(
-                    f"{file.path} has no column {name!r}, so the value {text!r} is taken from "
-                    f"the directory name. That value is not a {kind}, which is the column's "
-                    "type in the other files. Set the option hive=false or "
-                    "hive_conflict=directory."
+                    f"{file.path}: The directory value {name}={text} is not a {kind}. It must "
+                    f"match the type of column {name!r} in the other files. Set the option "
+                    "hive=false or hive_conflict=directory."
                 )
             types[name] = kind
             constants += ((name, value),)

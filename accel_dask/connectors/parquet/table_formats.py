@@ -1,8 +1,8 @@
 """Detects Parquet files that belong to a table format such as Delta Lake or Iceberg.
 
 Such files can contain deleted, replaced and uncommitted rows. Only the table's metadata shows which
-rows are current. A table is recognized in one of two ways: by a metadata directory in any ancestor
-of a file, or by the names and footers of the data files.
+rows are current. A table is recognized by a metadata directory in one of a file's parent
+directories. It can also be recognized by the names and footers of its data files.
 """
 
 from __future__ import annotations
@@ -49,7 +49,9 @@ _METADATA: Final = (
     (Format.LANCE, "_versions", r"/\d+\.manifest$"),
     (Format.SPARK_SINK, "_spark_metadata", r"(?:/|$)"),
 )
-"""The name of each format's metadata directory, with a pattern that matches the paths inside it."""
+"""For each format, the name of its metadata directory and a pattern for the paths in that
+directory.
+"""
 _DATA: Final = (
     (Format.DELTA, rf"deletion_vector_{_UUID}\.bin$"),
     (Format.HUDI, r"\.hoodie_partition_metadata[^/]*$"),
@@ -66,8 +68,9 @@ _MARKERS: Final = (*((kind, re.escape(name) + rest) for kind, name, rest in _MET
 _MARKER: Final = re.compile(f"/(?:{'|'.join(f'({pattern})' for _, pattern in _MARKERS)})")
 _METADATA_DIRECTORIES: Final = frozenset(name for _, name, _ in _METADATA)
 _ICEBERG_FILE: Final = re.compile(rf"/(?:\d{{5}}-\d+-|\d{{8}}_\d{{6}}_\w+-)?{_UUID}[^/]*$")
-"""Matches the names that Iceberg libraries, Trino and DuckDB give to data files. A match identifies
-an Iceberg file only if the file also has field IDs.
+"""Matches the data file names used by Iceberg libraries, Trino and DuckDB.
+
+A matching file counts as an Iceberg file only if it also has field IDs.
 """
 _REQUESTS: Final = 8
 
@@ -105,8 +108,8 @@ class Table:
 def find_tables(place: Place, listing: Listing) -> Mapping[str, Table]:
     """Find the listed files that belong to a table in a format such as Delta Lake.
 
-    Return a map from each such file to its table. If the listing has no files but `place` is inside
-    a table, the map has one entry, whose key is the directory of `place`.
+    Return a map from each such file to its table. If the listing is empty but `place` is inside a
+    table, map the directory of `place` to that table.
     """
     above = (place.real_directory, *parents_of(place.real_directory))
     probes = [f"{path}/{name}" for path in above for name in _METADATA_DIRECTORIES]
@@ -144,7 +147,7 @@ def find_tables(place: Place, listing: Listing) -> Mapping[str, Table]:
 
 
 def table_by_footer(path: str, facts: FileFacts) -> Table | None:
-    """Detect from its footer and name whether a file belongs to an Iceberg table.
+    """Detect whether a file belongs to an Iceberg table, using the file's footer and name.
 
     This finds tables whose metadata is stored elsewhere. Return the table, or None if the file is
     not an Iceberg data or delete file.
@@ -163,10 +166,9 @@ def _tables_in(paths: Iterable[str]) -> Iterator[Table]:
 
 
 def _precedence(table: Table) -> tuple[bool, int, int]:
-    """Return a sort key for choosing one table when a file may belong to several.
+    """Return a sort key for choosing among the tables that a file might belong to.
 
-    A table that was detected by its metadata is preferred to one that was detected by file names.
-    The next criterion is the deepest directory. The last criterion is whether the format is
-    supported.
+    Tables that were detected by metadata are preferred to tables that were detected by file names.
+    Ties are broken by the deepest directory, and then by whether the format is supported.
     """
     return not table.has_metadata, -len(table.directory), list(Format).index(table.format)

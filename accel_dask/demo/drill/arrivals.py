@@ -1,4 +1,4 @@
-"""Generate the send times and the SQL of a load test. Its queries follow a fixed schedule."""
+"""Generate the schedule and the SQL for the queries of a load test."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from accel_dask.demo.drill.workload import DAYS, STORES
 from flightsql_gateway.observability.load_statistics import quantile
 
 _LAST_DAY = DAYS - 35
-"""The latest day on which a one-month date range can start and still end within the data."""
+"""The last possible start day for a one-month date range that lies within the data."""
 
 
 def arrivals(rate: float, seconds: float, rng: random.Random) -> Iterator[float]:
-    """Yield Poisson arrival times, in seconds from the start, at `rate` per second on average."""
+    """Yield Poisson arrival times in seconds from the start. `rate` is the average per second."""
     at = 0.0
     while at < seconds:
         yield at

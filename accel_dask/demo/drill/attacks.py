@@ -1,4 +1,4 @@
-"""Run the drill's two workloads: one tenant's dashboard queries and another tenant's overload."""
+"""Run the drill's two workloads: the dashboard queries and the attacks."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _SPARE_SECONDS = 3.0
 
 @dataclass(slots=True)
 class AttackResult:
-    """The work that the noisy tenant completed during one attack. Set when the attack ends."""
+    """The work that the noisy tenant completed in one attack. It is filled in afterward."""
 
     load: LoadResult | None = None
     refreshes: int = 0
@@ -58,8 +58,8 @@ def dashboards(site: DrillSite, seconds: float, rate: float) -> RunningLoad:
 def running_attack(site: DrillSite, attack: Attack, seconds: float) -> Iterator[AttackResult]:
     """Overload the cluster for `seconds` while the `with` block runs.
 
-    On exit, wait for the overload to end. `Attack.REFRESH` ignores `seconds` and ends with the
-    block.
+    On exit, wait for the overload to end. `Attack.REFRESH` ignores `seconds` and stops when the
+    block exits.
     """
     outcome = AttackResult()
     if attack is Attack.PYTHON:
@@ -98,8 +98,8 @@ def running_attack(site: DrillSite, attack: Attack, seconds: float) -> Iterator[
 def _computing(site: DrillSite, seconds: float) -> Iterator[None]:
     """Occupy every thread of the Dask workers with a CPU-bound Python task.
 
-    The tasks end at a fixed time, because a running task cannot be stopped and the drill must not
-    restart workers.
+    Each task stops by itself at a fixed time. The only other way to stop a running task would be to
+    restart its worker.
     """
     until = time.time() + seconds + _SPARE_SECONDS
     try:

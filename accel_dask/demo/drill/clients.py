@@ -3,9 +3,9 @@
 `python -m accel_dask.demo.drill.clients` reads a `Load` as JSON from standard input and prints its
 measurements as one line of JSON.
 
-An open loop sends queries at predetermined times and measures latency from those times, which
-avoids coordinated omission. A closed loop sends the next query when the previous one completes. A
-flood opens a new connection for every query.
+There are three modes. An open loop sends queries on a schedule. It measures latency from the
+scheduled time, so a query that is sent late counts as slow. A closed loop sends the next query when
+the previous one completes. A flood opens a new connection for every query.
 """
 
 from __future__ import annotations
@@ -35,11 +35,10 @@ from accel_dask.system.launch import dying_with_parent
 
 _CALL_MS = 120_000
 _HEADERS = reuse_headers(result_cache=False, rollups=False)
-"""Headers that disable the result cache and rollups, because the drill measures execution."""
+"""Headers that disable the result cache and rollups, so that every query is executed."""
 _HIGH_PRIORITY = -10
-"""The nice value of the measured clients.
-
-It gives the clients a high priority, so other processes on this machine barely delay them.
+"""The nice value of the measured clients. With this high priority, other processes barely delay
+them.
 """
 
 
@@ -69,7 +68,7 @@ class Load:
     has_high_priority: bool = False
     """Whether to raise the clients' CPU priority, if permitted.
 
-    Other processes then barely delay the clients, as if the clients ran on another machine.
+    This approximates running the clients on a separate machine.
     """
 
 
@@ -78,7 +77,7 @@ class LoadResult:
     """The latencies and failures that were measured during a load test."""
 
     started: float = 0.0
-    """Start time on the monotonic clock, which all processes on a machine share."""
+    """Start time according to the monotonic clock. All processes on a machine share this clock."""
     seconds: float = 0.0
     latencies_ms: list[float] = field(default_factory=list)
     """Latencies of the successful queries, in order of completion."""

@@ -17,12 +17,14 @@ from accel_dask.demo.drill.workload import Attack
 _LEAD_SECONDS = 2.0
 """How long the overload runs before the measured queries begin.
 
-This includes about one second in which the measured clients start up.
+This includes about one second for starting the measured clients.
 """
 _WARM_SECONDS = 2.0
 
 OnStep = Callable[[str, float], None]
-"""Called at the start of each step with its description and approximate duration in seconds."""
+"""A function that is called when a step starts. Its arguments are the step's description and its
+approximate duration in seconds.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,7 +39,7 @@ class Plan:
 
 
 def drill(site: DrillSite, plan: Plan, on_step: OnStep = lambda *_: None) -> Iterator[Measurement]:
-    """Yield a measurement without overload, and then one for each kind of overload in `plan`.
+    """Yield a baseline measurement, and then a measurement for each attack in `plan`.
 
     Raises:
         AccelError: If the cluster is unreachable or an attack cannot be run.

@@ -84,7 +84,7 @@ def _queries(axes: Any, measured: Sequence[Measurement]) -> None:
 
 
 def _percentiles(axes: Any, measured: Sequence[Measurement], limits: Limits) -> None:
-    """Draw how much each attack slows down the measured tenant, and draw the permitted limit.
+    """Draw the measured tenant's slowdown for each attack, together with the limit.
 
     The slowdown is the p99 latency during the attack, divided by the p99 latency without overload.
     """

@@ -1,7 +1,7 @@
-"""Measure how long each process of a cluster waited for a CPU core, from scheduler statistics.
+"""Measure how long each cluster process waits for a CPU core, using the kernel's statistics.
 
-The statistics show which processes contribute to latency. Unrelated load on the machine delays
-every process, whereas a process with the wrong CPU weight is delayed only during an attack.
+The waits help to explain high latency. If all processes wait, the machine has unrelated load. If
+one process waits only during an attack, its CPU weight is wrong.
 """
 
 from __future__ import annotations
@@ -19,9 +19,7 @@ import psutil
 from accel_dask.worker_plugin.enforcement.kernel_files import PROC, idle_seconds
 
 _SAMPLE_SECONDS: Final = 0.2
-"""Sampling interval. If a thread exits between two samples, its time since the last sample is not
-counted.
-"""
+"""The sampling interval. A thread's time between its last sample and its exit is not counted."""
 _CLIENTS: Final = "clients"
 _ROLES: Final = (
     ("accel_dask.demo.drill.clients", _CLIENTS),
@@ -72,7 +70,7 @@ def parse_schedstat(text: str) -> CpuWait:
 
 
 def role_of(command: str) -> str | None:
-    """Return a process's role from its command line, or None if it is not part of a cluster."""
+    """Infer a process's role from its command line. Return None if it is not a cluster process."""
     return next((role for mark, role in _ROLES if mark in command), None)
 
 
@@ -85,9 +83,9 @@ class RunDelay:
         """Create a sampler.
 
         Args:
-            roots: Returns the IDs of the processes whose trees are sampled.
-            named: Returns roles by process ID, for processes such as executors that cannot be
-                identified by their command line.
+            roots: Returns process IDs. These processes and their descendants are sampled.
+            named: Returns a map from process ID to role. It covers executors and other processes
+                whose command line does not show their role.
         """
         self._roots = roots
         self._named = named

@@ -23,7 +23,7 @@ _STDOUT = Path("-")
 
 
 class _LiveDisplay:
-    """The live display of completed measurements and the current step's progress."""
+    """A live display that shows the completed measurements and the current step's progress."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits

@@ -52,7 +52,9 @@ class Target:
     dask: TlsFiles = field(default_factory=TlsFiles)
     """Certificates for connecting to the Dask scheduler."""
     roots: tuple[int, ...] = ()
-    """The IDs of the cluster's local root processes. Their descendants belong to the cluster."""
+    """The IDs of the cluster's top-level processes on this machine. Their descendants also belong
+    to the cluster.
+    """
 
     @property
     def gateway(self) -> str:
@@ -193,8 +195,8 @@ class DrillSite:
     def _place(self, tenant: str, generation: int) -> None:
         """Replace the tenant's source file with a hard link to the next version of the data.
 
-        The link has a new name, so the next publish cannot reuse any shard. The data is written in
-        advance, so that generating it does not affect the measurement.
+        The link has a new name, which forces the next publish to reload every shard. The data is
+        written in advance, so that generating it does not affect the measurement.
         """
         assert self._directory is not None
         prepared = self._directory / "prepared" / f"facts-{generation % 2}.parquet"
@@ -215,7 +217,7 @@ class DrillSite:
         admin.wait_published(self.target.mirror, requested, timeout_seconds)
 
     def executors(self) -> Mapping[int, str]:
-        """Map the process ID of every executor in the cluster to its label in the report."""
+        """Map each executor's process ID to its label in the report."""
         names = {VICTIM: "victim's executor", NOISY: "noisy executor"}
         return {
             executor.pid: names.get(executor.tenant, "other executors")

@@ -19,13 +19,14 @@ class Limits:
     """The limits that a drill must meet."""
 
     ratio: float | None = 1.3
-    """Maximum factor by which overload may increase the measured tenant's p99 latency. None means
-    no limit.
+    """The limit on the measured tenant's slowdown, or None for no limit.
+
+    The slowdown is the p99 latency under overload, divided by the p99 latency without overload.
     """
     throughput_ratio: float = 0.8
-    """The minimum throughput that the noisy tenant must keep while both tenants run.
+    """The noisy tenant's minimum throughput while both tenants run.
 
-    The value is a fraction of the throughput that the noisy tenant reaches alone.
+    The value is a fraction of its throughput when it runs alone.
     """
 
 
@@ -74,7 +75,7 @@ class Verdict:
 
 
 def noise_warning(measured: Iterable[Measurement]) -> str:
-    """Return a warning if other processes used too much CPU during the drill, or else ""."""
+    """Return a warning if other processes used too much CPU, and an empty string otherwise."""
     others = max((step.waits.others_cores for step in measured if step.waits), default=0.0)
     if others <= MAX_UNRELATED_CORES:
         return ""

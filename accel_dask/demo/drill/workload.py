@@ -107,7 +107,7 @@ LOOKUPS: Final = ("SELECT count(*) FROM facts WHERE day = {day} AND store = {sto
 
 
 def write_facts(directory: Path, rows: int, seed: int) -> Path:
-    """Write a Parquet file of `rows` rows whose values depend on `seed`, and return its path."""
+    """Write a Parquet file with `rows` rows, and return its path. `seed` determines the values."""
     import duckdb
 
     directory.mkdir(parents=True, exist_ok=True)

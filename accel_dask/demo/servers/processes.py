@@ -23,7 +23,7 @@ class NotInstalled(ConfigError):
 
 
 def program(name: str, *directories: str, how: str) -> str:
-    """Return the path of the executable `name`, also searching `directories`.
+    """Search PATH and `directories` for the executable `name`, and return its path.
 
     Raises:
         NotInstalled: If it is not found. The message ends with the installation hint `how`.
@@ -38,7 +38,7 @@ def program(name: str, *directories: str, how: str) -> str:
 class ServerProcess:
     """A server with its own temporary directory and a free loopback port.
 
-    The server is not restarted if it exits, and it exits with this process.
+    The server exits when this process exits. It is never restarted.
     """
 
     def __init__(self, name: str) -> None:

@@ -1,6 +1,6 @@
-"""Sail (PyPI `pysail`), a Spark SQL engine that reads Iceberg snapshots and serves Flight SQL.
+"""Runs Sail (PyPI `pysail`), a Spark SQL engine that reads Iceberg and serves Flight SQL.
 
-The server has a single session. Use `register` to add an Iceberg table to it by name.
+The server has a single session. Use `register` to add a named Iceberg table to the session.
 """
 
 from __future__ import annotations

@@ -115,13 +115,13 @@ class SeaweedServer:
 
     @property
     def catalog_options(self) -> dict[str, str]:
-        """The source options with which a dataset reads a table from this catalog."""
+        """The source options for reading a table from this catalog."""
         login = {"catalog.credential_env": _LOGIN_VARIABLE} if self.credential else {}
         return {"catalog_uri": self.catalog_uri, "warehouse": self.warehouse} | login
 
     @property
     def environment(self) -> Mapping[str, str]:
-        """The environment variables with which clients access this server's S3 API and catalog."""
+        """The environment variables that clients need for this server's S3 API and catalog."""
         return {
             "AWS_REGION": "us-east-1",
             "AWS_ALLOW_HTTP": "true",  # Required by Sail.
@@ -165,7 +165,7 @@ class SeaweedServer:
         return True
 
     def _wait_for_volumes(self) -> None:
-        """Wait until SeaweedFS can store files, which takes 15 seconds in some versions."""
+        """Wait until SeaweedFS can store files. Some versions need 15 seconds."""
         deadline = time.monotonic() + _VOLUME_SECONDS
         while not all(map(self._has_volume, (BUCKET, _TABLE_BUCKET))):
             if time.monotonic() > deadline:

@@ -40,15 +40,16 @@ _TABLE_FUNCTIONS: Final = re.compile(
     r"(?:duckdb|pragma)_\w+|generate_series|range|unnest|json_each|json_tree|pg_timezone_names"
     r"|icu_calendar_names|seq_scan"
 )
-"""The table functions that catalog queries may call. Other table functions are unsafe: some run SQL
-that does not appear in the query plan, and others change DuckDB's state for the tenant's next user.
+"""The table functions that catalog queries may call. The other table functions are unsafe. Some run
+SQL that the query plan does not show. Others change DuckDB's state, which would affect the next
+user.
 """
 
 
 class CatalogDatabase:
     """A DuckDB database for queries on table metadata. It runs one request at a time.
 
-    The statements in `CatalogRequest.setup` must end with the tenant's schema as the current
+    After the statements in `CatalogRequest.setup` have run, the current schema must be the tenant's
     schema.
     """
 
@@ -144,10 +145,10 @@ class CatalogDatabase:
         return Reply(rows=rows, parameter_count=count)
 
     def _check_sources(self, sql: str, values: list[Any] | None) -> None:
-        """Reject a statement that scans a dataset or calls a table function that is not permitted.
+        """Reject a statement if it scans a dataset or calls a forbidden table function.
 
-        The tables in this database have no rows, so a scan would wrongly find the dataset empty.
-        The check uses the unoptimized plan, because the optimizer removes scans of empty tables.
+        The tables in this database have no rows, so a scan would wrongly return no rows. The check
+        uses the unoptimized plan, because the optimizer removes scans of empty tables.
         """
         plans = dict(self._engine.execute(f"EXPLAIN (FORMAT json) {sql}", values).fetchall())
         for function, table in _scans(json.loads(plans["logical_plan"])):

@@ -2,9 +2,9 @@
 
 Usage: `python -m accel_dask.executor.catalog.main SOCKET LIFE_LINE TENANT`.
 
-BI tools query table metadata with SQL that the gateway does not allow in ordinary queries. That SQL
-runs in this process instead. The process has no access to files, keys or rows. It has a memory
-limit and a lower CPU priority than queries. The gateway kills it if a request takes too long.
+This process runs the metadata queries of BI tools. They use SQL features that are not allowed in
+ordinary queries. The process has no access to files, keys or rows. It has a memory limit and a
+lower CPU priority than queries. The gateway kills the process if a request takes too long.
 """
 
 from __future__ import annotations

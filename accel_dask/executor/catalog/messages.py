@@ -10,10 +10,10 @@ from accel_dask.model.system_tables import Selection
 MAX_RESULT_BYTES: Final = 32 * 1024 * 1024
 """The maximum size of a result's Arrow buffers. The gateway buffers the entire result."""
 VIEW_SOURCE: Final = "repeat_row"
-"""The table function that stands in for the definition of a view in the catalog process.
+"""The table function that replaces each view's definition in the catalog process.
 
-The function appears in the plan of any statement that reads the view, which is then rejected. An
-empty table would serve the same purpose, but catalog queries would list it.
+If this function appears in a statement's plan, the statement reads a view and is rejected. An empty
+table is not used for this purpose, because it would appear in lists of tables.
 """
 SYSTEM_DATABASE: Final = "system_tables"
 """The database that contains the system tables. DuckDB reserves the name `system`."""
@@ -28,20 +28,24 @@ class CatalogRequest:
     """An Arrow IPC stream with one row, or empty if there are no parameters."""
     describe_only: bool = False
     setup: tuple[str, ...] | None = None
-    """If set, the catalog process creates a new database and runs these statements in it before the
-    request. If None, it reuses the current database.
+    """Statements that set up a new database before the request runs. If None, the current database
+    is reused.
     """
     survey: tuple[str, ...] = ()
-    """If not empty, the reply has no rows, but what the statement needs of these system tables."""
+    """The names of system tables. If any are given, the statement is analyzed instead of run.
+
+    For each of these tables, the reply gives the columns and the period that the statement needs.
+    """
     system_rows: dict[str, bytes] | None = None
-    """If set, the statement runs in a database that has only these system tables, and that is
-    discarded afterward. Each table is an Arrow IPC stream.
+    """The contents of system tables by name, each as an Arrow IPC stream.
+
+    If this is set, the statement runs in a temporary database that contains only these tables.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reply:
-    """The result rows of a request, or its error."""
+    """The reply to a request: either result rows or an error."""
 
     rows: bytes = b""
     """An Arrow IPC stream."""

@@ -1,7 +1,8 @@
-"""Determines which columns and which period of a system table a statement can depend on.
+"""Determines which columns and which period a statement needs from a system table.
 
-The analysis uses DuckDB's own syntax tree, and selects everything for any construct that it does
-not know. It only reduces the amount of data. The gateway alone decides what a user may see.
+The analysis uses DuckDB's own syntax tree. If the tree has an unknown construct, the whole table is
+selected. The analysis only reduces the amount of data to read. Access control is enforced
+separately, by the gateway.
 """
 
 from __future__ import annotations
@@ -34,14 +35,14 @@ _BOUNDS: Final = {
     "COMPARE_LESSTHAN": (False, True),
     "COMPARE_LESSTHANOREQUALTO": (False, True),
 }
-"""Whether the right operand of a comparison is a lower and an upper bound of the left operand."""
+"""Maps the operator in `a OP b` to a pair: whether `b` bounds `a` from below, and from above."""
 _ALL_COLUMNS: Final = ("STAR", "POSITIONAL_REFERENCE", "PIVOT")
 
 
 def selections(
     engine: duckdb.DuckDBPyConnection, sql: str, names: Sequence[str]
 ) -> tuple[Selection, ...]:
-    """Return the part of each table in `names` that is sufficient to compute `sql`."""
+    """Return the part of each table in `names` that `sql` needs."""
     try:
         tree = _parse(engine, sql)
     except RecursionError:
@@ -60,7 +61,7 @@ def _parse(engine: duckdb.DuckDBPyConnection, sql: str) -> Node:
 
 
 def _nodes(tree: Any) -> Iterator[Node]:
-    """Yield all nodes of `tree`, except those below DESCRIBE, which reads no rows."""
+    """Yield the nodes of `tree`. Skip the contents of DESCRIBE, which reads no rows."""
     pending = [tree]
     while pending:
         item = pending.pop()
@@ -97,7 +98,7 @@ def _selection(
 def _columns(
     nodes: list[Node], table: SystemTable, references: list[Node]
 ) -> tuple[str, ...] | None:
-    """Return the columns that the statement names, or None if it can also read others."""
+    """Return the columns that the statement names. Return None if it might read others too."""
     paths = [path for path in map(_column_path, nodes) if path]
     names = {name.lower() for path in paths for name in path}
     whole_rows = {path[-1].lower() for path in paths}
@@ -112,7 +113,7 @@ def _columns(
 
 
 def _column_path(node: Node) -> list[str]:
-    """Return the parts of the name with which `node` refers to a column, if it does."""
+    """Return the parts of the column name in `node`, if `node` refers to a column."""
     if node.get("class") == "FUNCTION":  # `route.upper()` means `upper(route)`.
         return list(node["qualified_name"]["path"][:-1])
     return list(node.get("column_names", ()))
@@ -125,7 +126,10 @@ def _alias(reference: Node) -> str:
 def _period(
     engine: duckdb.DuckDBPyConnection, table: SystemTable, reference: Node, where: Node | None
 ) -> tuple[int, int]:
-    """Return a period that contains all rows of a SELECT's only table that satisfy `where`."""
+    """Return a period that covers all rows of `table` for which `where` is true.
+
+    `table` must be the only table that the SELECT reads.
+    """
     everything = Selection(table=table.name)
     first, last = everything.first_ms, everything.last_ms
     if where is None or reference.get("column_name_alias") or reference.get("sample"):
@@ -148,7 +152,10 @@ def _period(
 
 
 def _comparisons(where: Node) -> Iterator[tuple[Node, Node, bool, bool]]:
-    """Yield `(a, b, b is a lower bound of a, b is an upper bound of a)` for each conjunct."""
+    """Yield `(a, b, is_lower, is_upper)` for each comparison that `where` combines with AND.
+
+    The flags say whether `b` is a lower or an upper bound of `a`.
+    """
     pending = [where]
     while pending:
         node = pending.pop()
@@ -164,7 +171,10 @@ def _comparisons(where: Node) -> Iterator[tuple[Node, Node, bool, bool]]:
 
 
 def _evaluate(engine: duckdb.DuckDBPyConnection, value: Node, kind: str) -> int | None:
-    """Return a constant expression, cast to the type `kind`, in Unix milliseconds, or None."""
+    """Cast a constant expression to the type `kind`, and return its value in Unix milliseconds.
+
+    Return None if this is not possible.
+    """
     for node in _nodes(value):
         column = ".".join(_column_path(node)).lower()
         if node.get("class") in {"SUBQUERY", "PARAMETER"} or column not in {

@@ -1,9 +1,9 @@
 """Restrict an executor to reading its own files, and prevent it from running programs.
 
 Landlock (landlock(7), Linux 5.13 or later) permanently restricts a process and its children, and
-requires no privileges. It is applied before DuckDB is opened, so that even a compromised DuckDB
-cannot read another tenant's data. The three system calls are made directly because the Landlock
-packages on PyPI are immature.
+requires no privileges. The restrictions are applied before DuckDB is opened, so that even a
+compromised DuckDB cannot read another tenant's data. The three system calls are made directly
+because the Landlock packages on PyPI are immature.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _SYSTEM: Final = (
     "/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/ssl/openssl.cnf", "/etc/pki/tls/certs",
 )  # fmt: skip
 _OWN: Final = ("/proc/self", "/dev/null")
-"""The paths that a confined process may write as well as read."""
+"""The paths that a confined process is allowed to read and write."""
 
 
 def landlock_version() -> int:
@@ -56,7 +56,7 @@ def landlock_version() -> int:
 
 
 def describe_isolation(version: int) -> str:
-    """Return a human-readable summary of the isolation that a Landlock version provides."""
+    """Describe the isolation that a Landlock version provides."""
     if not version:
         return "DuckDB's settings only: this kernel has no Landlock"
     signals = "; no signals to other processes" if version >= _SCOPE_VERSION else ""
@@ -72,8 +72,8 @@ def restrict_file_access(
     The process must be single-threaded. Paths that do not exist are ignored.
 
     Args:
-        files: The files that may be read.
-        listed: The directories that may be listed.
+        files: The files that the process can read.
+        listed: The directories that the process can list.
         version: The kernel's Landlock version, if already known. Version 0 restricts nothing.
         port: The only port that the process may bind. With 0, the operating system chooses.
 

@@ -1,8 +1,8 @@
-"""Terminate a process when its parent exits, by means of a pipe.
+"""Use a pipe to terminate a process when its parent exits.
 
-Only the parent has the pipe's write end, and the kernel sends SIGKILL to the child when that end
-closes. This works no matter how the parent exited or which of its threads started the child. It
-also works if the child is stopped.
+Only the parent holds the pipe's write end. When that end closes, the kernel sends SIGKILL to the
+child. This works however the parent exits, and whichever thread started the child. It also works if
+the child is stopped.
 
 For an executor, the write end belongs to the host agent, not to the process that forked the
 executor (the zygote). The executor therefore keeps running if the zygote exits.
@@ -23,8 +23,7 @@ def die_with(read_end: int) -> int:
     """Arrange for this process to be killed when the pipe's write end closes.
 
     Return a file descriptor, which the caller must keep open. If the system cannot send the signal,
-    only a warning is logged. The process then exits when it notices that its control socket has
-    closed.
+    only a warning is logged. In that case, the process exits when its control socket closes.
     """
     try:
         # The kernel stores the signal and its recipient with the open file. Forked processes share

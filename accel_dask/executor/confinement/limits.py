@@ -17,15 +17,13 @@ from accel_dask.model.tenant import MIB
 OOM_SCORE_ADJ = 600
 """The OOM score adjustment of an executor.
 
-When memory runs out, the kernel then kills an executor rather than the host agent.
+It makes the kernel kill an executor rather than the host agent when memory runs out.
 """
 ENGINE_STACK_BYTES = 16 * MIB
-"""The stack size of query threads. The most deeply nested plans that DuckDB allows fit in 8 MiB,
-but not in 2 MiB.
-"""
+"""The stack size of query threads. DuckDB's most deeply nested plans need between 2 and 8 MiB."""
 CONNECTION_STACK_BYTES = MIB // 2
-"""The stack size of a connection thread. The stack is small because there can be hundreds of these
-threads, and they do not recurse deeply.
+"""The stack size of a connection thread. There can be hundreds of these threads. They do not
+recurse deeply, so a small stack is enough.
 """
 _PTHREAD_ATTR_BYTES = 256
 
@@ -69,7 +67,7 @@ def apply_limits(memory_bytes: int, slack_bytes: int) -> Limits:
 def allow_more_open_files() -> None:
     """Raise the limit on open files to its maximum.
 
-    Each attached shard or rollup file stays open, and the usual default limit is only 1,024.
+    The usual default of 1,024 is too low, because each attached shard or rollup file stays open.
     """
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(OSError, ValueError):  # A sandbox may forbid the change.
@@ -97,7 +95,7 @@ def virtual_bytes() -> int:
 
 
 def set_stack_size(size: int) -> None:
-    """Set the stack size, in bytes, of threads that Python and DuckDB start from now on."""
+    """Set the stack size in bytes for new Python and DuckDB threads."""
     threading.stack_size(size)
     with contextlib.suppress(OSError, AttributeError):  # Not every C library has this call.
         libc = ctypes.CDLL(None)

@@ -1,7 +1,7 @@
 """Prepare record batches for sending: limit their size and remove dictionary encoding.
 
-DuckDB returns every sum of integers as a 128-bit integer, for which Arrow has no integer type. Such
-values are sent as 64-bit integers, which clients can use in arithmetic. The rare values that do not
+DuckDB returns every sum of integers as a 128-bit integer, but Arrow has no such type. These values
+are sent as 64-bit integers, so that clients can use them in arithmetic. The rare values that do not
 fit are rejected.
 """
 
@@ -21,8 +21,8 @@ READ_ROWS: Final = 4096
 """The number of rows to fetch from DuckDB at a time."""
 READ_ELEMENTS: Final = 256
 """The number of rows to fetch at a time for queries that use `unnest`. Each row of such a query can
-contain an entire list, and DuckDB's memory limit does not cover lists. The value is therefore lower
-than `READ_ROWS`.
+contain an entire list, and DuckDB's memory limit does not cover lists. Fetching fewer rows than
+`READ_ROWS` keeps the memory use low.
 """
 _MAX_ROWS: Final = 64 * 1024
 _MAX_CACHED: Final = 256
@@ -49,8 +49,7 @@ class SentSchema:
 class SentSchemas:
     """A thread-safe cache that converts DuckDB's result schemas to `SentSchema`.
 
-    Converting a schema requires a search for dictionary types. Most queries have the same schema as
-    an earlier query, so the cache usually avoids that search.
+    Most queries have the same result schema as an earlier query, so conversion is rarely needed.
     """
 
     def __init__(self) -> None:
@@ -128,8 +127,8 @@ def _has_interval(kind: pa.DataType) -> bool:
 def _has_overflowed(column: pa.Array) -> bool:
     """Return whether an interval overflowed in the conversion to Arrow's nanoseconds.
 
-    DuckDB stores microseconds, so a correct value is a multiple of 1,000 nanoseconds. A value that
-    has overflowed is not such a multiple. This test works for intervals of up to 72,000 years.
+    DuckDB stores microseconds, so a correct value is divisible by 1,000. An overflowed value is
+    not. This test works for intervals of up to 72,000 years.
     """
     if pa.types.is_interval(column.type):
         valid = column.drop_null()
@@ -152,7 +151,7 @@ def _joined(batches: list[pa.RecordBatch], size: int) -> tuple[pa.RecordBatch | 
 
 
 def slices(batch: pa.RecordBatch, max_bytes: int) -> Iterator[pa.RecordBatch]:
-    """Split `batch` into slices of at most about `max_bytes`. A single row may be larger."""
+    """Split `batch` into slices of roughly `max_bytes` or less. One row can exceed that size."""
     if not batch.num_rows:
         return
     size = batch.nbytes
@@ -174,7 +173,7 @@ def plain_schema(schema: pa.Schema) -> pa.Schema:
 
 
 def plain_batch(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
-    """Cast the columns of `batch` to the types in `schema`, which removes dictionary encoding."""
+    """Remove dictionary encoding by casting the columns of `batch` to the types in `schema`."""
     if batch.schema.equals(schema):
         return batch
     try:

@@ -62,16 +62,17 @@ log = logging.getLogger(__name__)
 
 _LOCK_POLL_SECONDS: Final = 0.02
 _REHEARSAL_SECONDS: Final = 10.0
-"""The time allowed for reading Parquet footers at startup. An executor must be READY within 30
-seconds, so this value must be much lower.
+"""The time limit for reading Parquet footers at startup.
+
+It must be well below 30 seconds, which is the limit for an executor to become READY.
 """
 _SAMPLING_SECONDS: Final = 3.0
 """The time limit for sampling source files to verify their statistics. No further file is opened
 after this time.
 """
 _CHECKING_SECONDS: Final = 8.0
-"""The time limit for comparing the rows of source files with the files' statistics. After this
-time, the statistics are trusted without a check.
+"""The time limit for checking the statistics of source files against their rows. After this time,
+the statistics are trusted without a check.
 """
 _INSPECTION_SECONDS: Final = 25.0
 """The total time limit for inspecting source files at startup. It starts when the `ColdEngine` is
@@ -82,15 +83,15 @@ _MAY_BE_FILE: Final = re.compile(
     r"""(?:'((?:[^']|'')*)'|"((?:[^"]|"")*)")""",
     re.IGNORECASE,
 )
-"""Matches the places where a SQL statement can contain a file name. The pattern ignores SQL
-comments, because `check_select` rejects any statement that has one.
+"""Matches the places where a SQL statement can contain a file name. The pattern need not handle SQL
+comments, because `check_select` rejects them.
 """
 _PYTHON_TRACEBACK: Final = "Traceback"
 _UNRESPONSIVE_STORE: Final = re.compile(
     rf"the object store of (\S.*?) {NOT_RESPONDING} ([^\s\"']+)"
 )
 _LISTED: Final = re.compile(r"([^*?\[]*)/[^/*?\[]*[*?\[]")
-"""Captures the leading directories of a path, before the first component with a glob character."""
+"""Captures the directories before a path's first wildcard, such as `/a/b` in `/a/b/c*/d`."""
 _FILE_SCHEME: Final = re.compile(r"^file:(//(localhost)?)?(?=/)")
 
 
@@ -101,9 +102,7 @@ class ColdEngine(Engine):
     """
 
     _store: LinkedFiles | None = None
-    """The file system through which DuckDB reads from an object store. None if all source files are
-    local.
-    """
+    """The file system that DuckDB uses for object stores. None if all source files are local."""
 
     def _attach_all(self) -> None:
         assert self.spec.cold is not None
@@ -127,7 +126,7 @@ class ColdEngine(Engine):
         self._database.execute("SET GLOBAL parquet_metadata_cache=false")
 
     def _open_store(self) -> None:
-        """Register a file system for the files that are in an object store, if there are any."""
+        """Register a file system for the object store, unless all source files are local."""
         assert self.spec.cold is not None
         urls = [link for shard in self.spec.cold for link in shard.links]
         if not urls:
@@ -149,8 +148,7 @@ class ColdEngine(Engine):
         return read_part(path, start, end)
 
     def rehearse(self) -> int:
-        """Check that the required shards can be read, and return the total row count of their
-        files.
+        """Check that the required shards are readable, and return their files' total row count.
 
         A shard is required if its `is_needed` flag is set. The check reads the Parquet footers of
         the shards' source files.
@@ -211,7 +209,7 @@ class ColdEngine(Engine):
         )
 
     def _watermark(self, inspection: Inspection, column: Column, skip_from: float) -> Watermark:
-        """Measure the watermark, which is the maximum of `column` in the epoch's cold shards.
+        """Measure the watermark: the maximum of `column` across the epoch's cold shards.
 
         If this times out, the epoch fails, but the executor keeps running.
         """
@@ -252,7 +250,7 @@ class ColdEngine(Engine):
     def prepare(
         self, ticket: Ticket, cursor: duckdb.DuckDBPyConnection, check_stopped: Callable[[], None]
     ) -> None:
-        """Check the source files that the query reads, and create any missing views over them.
+        """Check the query's source files, and create any missing views of these files.
 
         Raises:
             ColdReadFailed: If a file is missing, was replaced or cannot be read.
@@ -326,8 +324,8 @@ class ColdEngine(Engine):
     def _exit_if_remounted(self) -> None:
         """Exit the executor if a source file has a new device or inode number.
 
-        This happens when a file system is remounted. The executor's Landlock sandbox allows only
-        the inodes that existed at startup, so only a new executor can read the files again.
+        This happens when a file system is remounted. The Landlock sandbox allows access only to the
+        original inodes. A new executor is therefore needed to read the files.
         """
         if any(_file_id(path) not in (None, original) for path, original in self._file_ids.items()):
             self._on_stuck("the files of its snapshot have new inodes, for example after a remount")
@@ -378,7 +376,7 @@ class ColdEngine(Engine):
             lock.release()
 
     def _make_view(self, task: LoadTask, cursor: duckdb.DuckDBPyConnection) -> None:
-        """Create the shard's view, replacing anything that an interrupted attempt left behind."""
+        """Create the shard's view. Any leftovers of an interrupted attempt are replaced."""
         cursor.execute(f"ATTACH IF NOT EXISTS ':memory:' AS \"{shard_database(task.shard_id)}\"")
         source = open_rows(
             cursor,
@@ -391,7 +389,7 @@ class ColdEngine(Engine):
         cursor.execute(f"CREATE OR REPLACE VIEW {shard_relation(task.shard_id)} AS {rows}")
 
     def _read_error(self, task: LoadTask, error: LoadError) -> ColdReadFailed:
-        """Log `error`, and return an error for the client that omits the file's path."""
+        """Log `error`, and return a client-facing error without the file's path."""
         owners = self._owners(task)
         log.error("Could not read shard %s of %s: %s", task.shard_id, owners, error)
         if (unavailable := self._store_unavailable_error(str(error))) is not None:
@@ -429,8 +427,8 @@ class ColdEngine(Engine):
         """Reject SQL that refers to a source file by name.
 
         A source file can contain rows and columns that the dataset excludes. DuckDB has permission
-        to open the file, so DuckDB itself would not reject such a query. The gateway already
-        rejects these queries. This check is a second line of defense.
+        to open the file, and would return them. The gateway already rejects such SQL, so this check
+        is a second line of defense.
         """
         for match in _MAY_BE_FILE.finditer(sql):
             quoted = match[1] if match[1] is not None else match[2]
@@ -445,7 +443,7 @@ class ColdEngine(Engine):
 
 
 def _reason(text: str) -> str:
-    """Return the reason why a file could not be read, in a form that is safe for clients."""
+    """Explain why a file could not be read, in words that are safe to show to clients."""
     if REPLACED in text:
         return f"it {REPLACED}"
     if _PYTHON_TRACEBACK in text:  # The error came from reading an object store.

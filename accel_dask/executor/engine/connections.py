@@ -1,8 +1,8 @@
-"""A pool of DuckDB connections, with a query's inputs registered as views.
+"""A pool of DuckDB connections. Each connection exposes a query's inputs as views.
 
 A query's *inputs* are the tables that it has fetched from other executors. Opening and closing a
-connection takes about 0.14 ms, and creating a view takes 0.4 ms. That is about half the time of a
-small query, so connections are reused.
+connection takes about 0.14 ms, and creating a view takes 0.4 ms. Together, these steps take about
+half the time of a small query, so connections are reused.
 
 A query can reuse a connection whose views have the right names, columns and types. Only the tables
 behind the views are replaced. Most queries have no inputs, so they can all share connections.
@@ -24,17 +24,15 @@ from accel_dask.errors import InvariantViolated
 from accel_dask.executor.parts.part_types import typed_columns, types_to_cast
 
 SMALL_ROWS: Final = 10_000
-"""A query cannot use a pooled connection if it fetches more rows than this from other executors.
+"""The maximum number of input rows for a query that uses a pooled connection.
 
-To choose a good plan for large tables, DuckDB needs their row counts. The views of a pooled
-connection do not provide row counts.
+Inputs are fetched from other executors. DuckDB needs row counts to plan well for large inputs, but
+the views of a pooled connection do not provide them.
 """
 _MAX_IDLE: Final = 32
 
 _Key = tuple[tuple[str, bytes], ...]
-"""The key of a pooled connection. It lists the name and the serialized schema of each registered
-table.
-"""
+"""The key of a pooled connection: a (name, serialized schema) pair for each registered table."""
 
 
 class _TableSlot:
@@ -58,7 +56,7 @@ class _TableSlot:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PooledConnection:
-    """A DuckDB connection that has one view for each table fetched from other executors."""
+    """A DuckDB connection with views of the tables that were fetched from other executors."""
 
     cursor: duckdb.DuckDBPyConnection
     key: _Key | None
@@ -86,7 +84,7 @@ class ConnectionPool:
     def acquire(self, tables: Mapping[str, pa.Table]) -> PooledConnection:
         """Return a connection in which `tables` are visible by name.
 
-        The caller must either release or close it.
+        The caller must either release or close the connection.
 
         Raises:
             duckdb.Error: If DuckDB cannot read the tables.

@@ -22,7 +22,7 @@ def enable_profiling(cursor: duckdb.DuckDBPyConnection) -> None:
 
 
 def read_profile(cursor: duckdb.DuckDBPyConnection) -> tuple[int | None, int | None]:
-    """Return the number of rows that the last statement scanned, and its peak memory in bytes.
+    """Return two values for the last statement: rows scanned and peak memory in bytes.
 
     Both values are None if DuckDB did not report them.
     """

@@ -1,8 +1,8 @@
-"""Attribute CPU time to individual queries, although they share DuckDB's worker threads.
+"""Divide the process's CPU time among the running queries.
 
-Each query has a dedicated thread that calls DuckDB, and is charged for all CPU time of that thread.
-The rest of the process's CPU time, mostly from DuckDB's worker threads, is divided evenly among the
-running queries. The totals are updated whenever a query starts or stops, and on each watchdog tick.
+Each query has a dedicated thread that calls DuckDB. All CPU time of that thread is charged to the
+query. The remaining CPU time comes mostly from DuckDB's shared worker threads, and is divided
+evenly. The totals are updated whenever a query starts or stops, and on each watchdog tick.
 """
 
 from __future__ import annotations
@@ -37,9 +37,10 @@ class CpuMeter:
         self._open: list[CpuAccount] = []
         self._seen_ns = time.process_time_ns()
         self._ahead_ns = 0
-        """A correction for the next update, as a negative amount of CPU time. The thread clocks are
-        read after the process clock, so they can be slightly ahead of it. Queries are then charged
-        too early, and the next update deducts the difference.
+        """CPU time that was charged early, as a negative number. The next update deducts it.
+
+        The thread clocks are read after the process clock, so they can include time that the
+        process clock has not counted yet.
         """
 
     def begin(self, account: CpuAccount, clock: int | None) -> None:
@@ -60,7 +61,7 @@ class CpuMeter:
             self._open.remove(account)
 
     def settle(self) -> None:
-        """Add the CPU time used since the last update to the totals of the running queries."""
+        """Charge the running queries for the CPU time since the last update."""
         with self._lock:
             self._settle()
 

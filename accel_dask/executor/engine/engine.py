@@ -1,4 +1,4 @@
-"""A tenant's DuckDB instance, with shard files attached read-only and its settings locked."""
+"""A tenant's DuckDB instance. Its shard files are read-only, and its settings are locked."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ class Engine:
         """
 
     def ended(self, ticket: Ticket, error: BaseException | None) -> None:
-        """Record that a query has finished or failed with `error`. Subclasses override this."""
+        """Record the end of a query. `error` is None on success. Subclasses override this."""
 
     def rehearse(self) -> int:
         """Scan every attached table once, as a query would, and return the total row count.
@@ -184,7 +184,7 @@ class Engine:
             QueryError: If the query is invalid or exceeds a limit.
             ResourceExhausted: If no thread is available.
             QueryCancelled: If the query was canceled.
-            ExecutorUnavailable: If the query needs another executor, and that one is unavailable.
+            ExecutorUnavailable: If the query needs another executor, which is unavailable.
             StaleEpoch: If another executor no longer serves an epoch that the query reads.
         """
         started_at = time.monotonic() if started_at is None else started_at

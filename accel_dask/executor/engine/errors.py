@@ -57,8 +57,9 @@ _PATH = re.compile(
     r"(?<![\w)])(?:file://)?(?:\.{0,2}/)+[\w.@+~%-]+(?:/[\w.@+~%-]*)*|\b[\w.-]+\.duckdb\b[.\w]*"
 )
 _COLUMN_PREFIX = re.compile(r"\baccel_c\d+:")
-"""Matches a prefix in column names. The planner adds this prefix when it gathers a column from
-several executors.
+"""Matches the prefix that the planner adds to the names of gathered columns.
+
+A gathered column is fetched from several executors.
 """
 _PART_COLUMN = re.compile(r'"?\baccel_[ckop]\d+(?:_\d+)?\b"?')
 """Matches generated column names. The planner uses such names in the partial results that executors
@@ -78,7 +79,10 @@ def clean_text(text: str) -> str:
 
 
 def kind_of(error: BaseException) -> tuple[str, str]:
-    """Split a DuckDB error message into its lowercase category, such as "binder", and the rest."""
+    """Split a DuckDB error message into a category and the remaining text.
+
+    The category is in lowercase, such as "binder".
+    """
     match = _KIND.match(str(error))
     return (match[1].lower(), match[2]) if match else ("", str(error))
 

@@ -1,7 +1,8 @@
 """Inspect cold shards before their epoch is served.
 
 An inspection compares a sample of the files with their statistics. It also measures the
-*watermark*: the maximum value of a designated column, which indicates how up to date the table is.
+*watermark*, which is the maximum value of a designated column. The watermark shows how recent the
+data is.
 """
 
 # ruff: noqa: S608 - SQL is built from quoted names and literals
@@ -39,8 +40,9 @@ from accel_dask.readers.source_rows import SourceRows, open_rows
 log = logging.getLogger(__name__)
 
 ROWS_READ_REGARDLESS: Final = 20_000_000
-"""The number of rows to read before the search for a column's maximum starts to use statistics.
-After this many rows, a shard is skipped if its statistics rule out a new maximum.
+"""The number of rows after which the search for a column's maximum can skip shards.
+
+From then on, a shard is skipped if its statistics rule out a new maximum.
 """
 _INTERRUPT_SECONDS: Final = 0.05
 _GROUPS_SQL: Final = (
@@ -49,14 +51,14 @@ _GROUPS_SQL: Final = (
     "CASE WHEN NOT contains(stats_max_value, '\\') THEN stats_max_value END "
     "FROM parquet_metadata($1)"
 )
-"""Reads the statistics of each row group. A minimum or maximum that contains a backslash is
-ignored, because DuckDB uses backslashes to escape bytes that are not valid UTF-8.
+"""Reads the statistics of each row group. A bound is ignored if it contains a backslash. DuckDB
+uses backslashes to escape invalid UTF-8, so such a bound might not be the real value.
 """
 
 
 @contextmanager
 def interrupted_from(cursor: duckdb.DuckDBPyConnection, deadline: float) -> Iterator[None]:
-    """Interrupt the statements that run on `cursor`, starting at the monotonic time `deadline`."""
+    """Interrupt any statement that runs on `cursor` after the monotonic time `deadline`."""
     done = threading.Event()
 
     def interrupt() -> None:
@@ -135,8 +137,8 @@ def measure_watermark(
 ) -> Watermark:
     """Return the maximum value of `column` in the given shards.
 
-    Each item of `shards` is a shard and an upper bound on its values. Shards are read in descending
-    order of their upper bounds. At first, no shard is skipped. Skipping starts after
+    Each item of `shards` is a pair: a shard, and an upper bound on its values. Shards are read in
+    descending order of their upper bounds. At first, no shard is skipped. Skipping starts after
     `ROWS_READ_REGARDLESS` rows, or at the monotonic time `skip_from`. From then on, a shard is
     skipped if its upper bound does not exceed the maximum so far.
 

@@ -1,8 +1,8 @@
 """Track the epochs that a cold executor cannot read, for `accel-dask status`.
 
-A failure is cleared when the query that failed is run again and succeeds. The success of any other
-query proves nothing, because that query may have skipped the broken file. A background check (a
-*probe*) also clears the failure once the files are readable again.
+A failure is cleared when the same query later succeeds. The success of any other query proves
+nothing, because that query may have skipped the broken file. A background check (a *probe*) also
+clears the failure once the files are readable again.
 """
 
 from __future__ import annotations
@@ -30,9 +30,10 @@ class _Failure:
     failed_at: float
     is_probed: bool = False
     broken_shard: ShardId | None = None
-    """The shard that the last background check could not open. It is None if no check has run yet,
-    or if the check opened all files. If all files opened, either the problem is gone or a file's
-    contents are damaged.
+    """The shard that the last background check could not open.
+
+    It is None if no check has run yet, or if all files could be opened. A file that can be opened
+    might still be damaged.
     """
 
 
@@ -57,7 +58,8 @@ class ReadFailures:
     def inherit(self, reasons: Mapping[str, str], attachments: Sequence[Attachment]) -> None:
         """Take over the read failures that the previous executor reported.
 
-        Each failure is reported until a background check finds that the files are readable.
+        This executor keeps reporting each failure until a background check finds that the files are
+        readable.
         """
         for key, reason in reasons.items():
             if shards := frozenset(a.shard_id for a in attachments if _key(a) == key):
@@ -74,7 +76,7 @@ class ReadFailures:
     def succeeded(self, token: EpochToken, sql: str) -> None:
         """Record that the query `sql` has succeeded.
 
-        If this query failed earlier while it read the shards in `token`, the failure is cleared.
+        This clears any earlier failure of the same query on the epoch that `token` identifies.
         """
         with self._lock:
             known = self._failures.get(_key(token))
@@ -82,7 +84,7 @@ class ReadFailures:
                 del self._failures[_key(token)]
 
     def probe_in_background(self) -> None:
-        """Start a thread that checks whether the files that failed are readable again.
+        """Start a thread to check whether the unreadable files have become readable.
 
         Do nothing if there are no failures, or if a check is running or ran recently.
         """

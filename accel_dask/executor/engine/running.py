@@ -74,7 +74,10 @@ class QueryEngine(Protocol):
 
 
 class RunningQuery:
-    """An iterator over a query's record batches. One thread reads it; the watchdog can stop it."""
+    """An iterator over a query's record batches.
+
+    Only one thread reads from the iterator. The watchdog can stop the query.
+    """
 
     def __init__(
         self,
@@ -89,8 +92,8 @@ class RunningQuery:
         self._is_cancelled: Final = is_cancelled
         self.deadline = started_at + ticket.timeout_ms / 1000
         """The monotonic time at which the query is stopped. Normally this is the end of the query's
-        timeout. The timeout is paused while a batch waits for the client. During that wait, this is
-        the time by which the client must read the batch.
+        timeout. The timeout is paused while a batch waits for the client. During that wait, the
+        value is the client's deadline for reading the batch.
         """
         self._seconds_left: float | None = None
         """The remaining time of the query's timeout, in seconds. It is set only while the query
@@ -143,7 +146,7 @@ class RunningQuery:
         return self._cpu.ms > self._max_cpu_ms
 
     def stop(self, reason: StopReason) -> None:
-        """Interrupt DuckDB, or release the query's resources if it is waiting for its client."""
+        """Interrupt DuckDB. If the query is waiting for its client, release its resources."""
         self._record_stop(reason)
         if (fetch := self._fetch) is not None:
             fetch.stop()
@@ -242,8 +245,8 @@ class RunningQuery:
     def _gather(self) -> None:
         """Fetch the partial results that this query needs from other executors.
 
-        The caller must already have acquired a query thread. The number of query threads therefore
-        also limits how many queries keep partial results in memory.
+        The caller must already have acquired a query thread. This requirement limits how many
+        queries can hold partial results in memory at once.
         """
         fetch = self._fetch = Fetch(self._engine.peers, self._ticket)
         try:
@@ -286,7 +289,7 @@ class RunningQuery:
             self._seconds_left = None
 
     def close(self) -> None:
-        """Release all resources. This may be called repeatedly and from any thread."""
+        """Release all resources. It is safe to call this repeatedly and from any thread."""
         with self._lock:
             if self._thread is not None:
                 # Marking the query as stopped lets the watchdog notice if closing it hangs.
@@ -397,7 +400,7 @@ class RunningQuery:
         self._compute()
 
     def _sent_schema(self, schema: pa.Schema, types: Sequence[object]) -> SentSchema:
-        """Return the schema to send. `types` are DuckDB's types of the columns."""
+        """Return the schema to send. `types` lists the DuckDB type of each column."""
         if not self._ticket.is_part:
             wide = tuple(at for at, kind in enumerate(types) if kind == HUGEINT)
             return self._engine.sent_schemas.of(schema, wide)
@@ -470,10 +473,10 @@ def _start_thread(work: Callable[[], None]) -> bool:
 
 
 def _max_rows(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """Return the maximum number of rows that the requested query may return.
+    """Return the row limit for the query in `ticket`.
 
-    A final result is limited by the tenant's quota. A partial result for another executor is
-    limited only by the value in the request (`ticket`).
+    The tenant's quota applies to a final result. A partial result for another executor is subject
+    only to the ticket's own limit.
     """
     if ticket.is_part:
         return ticket.max_result_rows
@@ -481,7 +484,7 @@ def _max_rows(ticket: Ticket, spec: ExecutorSpec) -> int:
 
 
 def _max_bytes(ticket: Ticket, spec: ExecutorSpec) -> int:
-    """Return the maximum number of bytes that the ticket's query may return. See `_max_rows`."""
+    """Return the byte limit for the query in `ticket`. See `_max_rows`."""
     if ticket.is_part and ticket.max_result_bytes:
         return ticket.max_result_bytes
     return _lower(ticket.max_result_bytes, spec.quota.max_result_bytes)
@@ -492,7 +495,7 @@ def _max_cpu_ms(ticket: Ticket, spec: ExecutorSpec) -> int:
 
 
 def _lower(requested: int, limit: int) -> int:
-    """Return the lower of the two limits, or `limit` if `requested` is 0."""
+    """Return the lower of the two limits. If `requested` is 0, return `limit`."""
     return min(requested, limit) if requested else limit
 
 

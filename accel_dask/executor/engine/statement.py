@@ -1,4 +1,4 @@
-"""The executor's check of SQL statements, a second line of defense after the gateway's check."""
+"""Checks SQL statements in the executor, as a second line of defense after the gateway."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ _SHARD_FILE: Final = re.compile(
     r"""(?:\bFROM|\bJOIN|,)\s*(?:'[^']*\.duckdb\b|"[^"]*\.duckdb\b)""", re.IGNORECASE
 )
 _STRING: Final = re.compile(r"""("[^"]*")|'[^']*(?:''[^']*)*'""")
-"""Matches a string literal or a quoted name. Group 1 captures the quoted name, because a name may
-contain apostrophes.
+"""Matches a string literal or a quoted name. Quoted names are matched so that an apostrophe in a
+name does not start a literal. Group 1 captures the name.
 """
 _NUMBER: Final = re.compile(r"""("[^"]*")|(?<![\w.#])[0-9]+(?![\w.])""")
 _CHANGES_CONNECTION: Final = re.compile(r"setseed|_profiling", re.IGNORECASE)
@@ -54,12 +54,13 @@ dashboards repeat their statements.
 
 @dataclass(frozen=True, slots=True)
 class Select:
-    """The properties of a SELECT statement that `check_select` has accepted."""
+    """The properties of a SELECT statement, as determined by `check_select`."""
 
     parameters: int
     """The number of parameters to bind."""
     changes_connection: bool
-    """Whether the statement may change the connection's state. If so, the connection is not reused.
+    """Whether the statement might change the connection's state. If so, the connection is not
+    reused.
     """
 
 
@@ -128,7 +129,7 @@ exceptions.
 
 @lru_cache(maxsize=1000)
 def _check_form(sql: bytes) -> Select | None:
-    """Validate a statement whose literals were normalized. Return None if it is not accepted."""
+    """Validate a statement that has normalized literals. Return None if it is not accepted."""
     try:
         return _check(sql.decode())
     except (AccelError, duckdb.Error):

@@ -1,9 +1,9 @@
 """The pools of query threads. All calls into DuckDB run on these threads.
 
-An executor has two pools. Each has one thread for every concurrent query that the tenant may run.
-The first pool runs whole queries, and the second computes partial results for other executors.
-Deeply nested plans need large stacks, but the address space is limited. Therefore only these few
-threads have large stacks, and the many connection threads have small ones.
+An executor has two pools. The size of each pool is the tenant's limit on concurrent queries. The
+first pool runs whole queries, and the second computes partial results for other executors. Deeply
+nested plans need large stacks, but the address space is limited. Therefore only these few threads
+have large stacks, and the many connection threads have small ones.
 
 A free query thread can be *parked* on a connection, which means that it waits for that connection's
 next ticket. It then reads and runs the ticket itself, which saves a switch between threads. Other
@@ -106,10 +106,10 @@ class EngineThread:
 
 
 class Reservation:
-    """A reservation of a query thread for the next request on a connection.
+    """Reserves a query thread for a connection's next request.
 
     The reserved thread reads the request and then calls `EngineThreads.acquire` to run the query.
-    The pool returns the reserved thread itself, which avoids a switch between threads.
+    That call returns the same thread, so no thread switch is needed.
     """
 
     def __init__(self, thread: EngineThread) -> None:
@@ -130,8 +130,8 @@ class EngineThreads:
     def __init__(self, tenant: str, what: str, count: int, queue_length: int | None) -> None:
         """Start `count` threads.
 
-        `what` is a plural noun for the work, used in messages. If `queue_length` is None, the queue
-        is unbounded.
+        `what` is a plural noun that names the work in messages. If `queue_length` is None, the
+        queue is unbounded.
         """
         self._tenant = tenant
         self._what = what
@@ -204,10 +204,10 @@ class EngineThreads:
             self.release(reservation.thread)
 
     def park(self, thread: EngineThread, connection: socket.socket) -> Reservation | None:
-        """Make the idle `thread` wait for data on `connection`. Call this from that thread.
+        """Make the idle `thread` wait for data on `connection`. Call this on `thread` itself.
 
-        Return a reservation of the thread once data has arrived. Return None if another query took
-        the thread in the meantime.
+        When data arrives, reserve the thread and return the reservation. Return None if another
+        query took the thread in the meantime.
         """
         with self._lock:
             if self._is_closed or thread not in self.free:
@@ -277,8 +277,7 @@ def _without_frames(error: BaseException) -> BaseException:
     """Remove the tracebacks from `error` and its causes.
 
     A traceback keeps the query's plan alive, and freeing a deeply nested plan needs a large stack.
-    The plan must therefore be freed now, on the query thread, and not later on a thread with a
-    small stack.
+    Removing the tracebacks frees the plan on the query thread, which has such a stack.
     """
     if not isinstance(error, AccelError):
         log.error("A task on a query thread failed unexpectedly", exc_info=error)

@@ -21,8 +21,8 @@ FROZEN_SECONDS = 5
 
 
 STARVED_TIMES = 10
-"""A multiplier for `stuck_seconds`. If an interrupted query gets little CPU time, the watchdog
-waits this many times longer before it considers the query stuck.
+"""A multiplier for `stuck_seconds`. It gives an interrupted query more time to stop if the query
+gets little CPU time.
 """
 
 
@@ -55,11 +55,11 @@ class Watched(Protocol):
 
 
 def is_stuck(stuck_seconds: float, seconds: float, cpu_seconds: float) -> bool:
-    """Return whether a query is stuck, given that it is still running after an interrupt.
+    """Return whether a query that is still running after an interrupt counts as stuck.
 
-    `seconds` is the elapsed time since the interrupt. `cpu_seconds` is the query's CPU time since
-    the interrupt. CPU time matters because, on a busy machine, the query may simply not have been
-    scheduled.
+    `seconds` is the elapsed time since the interrupt, and `cpu_seconds` is the query's CPU time in
+    that period. Elapsed time alone is misleading, because a query on a busy machine might not have
+    had a chance to run.
     """
     if seconds <= stuck_seconds:
         return False
@@ -82,8 +82,8 @@ class Watchdog:
         Args:
             stuck_seconds: The CPU time that a query may use after being stopped; see `is_stuck`.
             on_stuck: Called with the reason when a query is stuck.
-            die_frozen: Whether the kernel should terminate the process if the GIL is held for so
-                long that the watchdog cannot run.
+            die_frozen: Whether the kernel should terminate a frozen process. A process is frozen if
+                another thread holds the GIL and keeps the watchdog from running.
         """
         self._stuck_seconds = stuck_seconds
         self._on_stuck = on_stuck

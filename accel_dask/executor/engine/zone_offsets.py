@@ -1,8 +1,8 @@
-"""Replaces time zone conversions with additions, where the planner has left a hint.
+"""Speeds up the time zone conversions that the planner has marked with a hint.
 
-DuckDB's `timezone` function takes about 170 ns per row, because it consults a calendar. Between two
-clock changes, adding a constant gives the same result. The constants come from DuckDB itself,
-because another copy of the time zone database could disagree with DuckDB's.
+DuckDB's `timezone` function takes about 170 ns per row, because it consults a calendar. This module
+adds a constant offset instead, which gives the same result between two clock changes. The offsets
+come from DuckDB itself, because other time zone databases can differ.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ from accel_dask.model.serving.zone_hints import HINT, MAX_DAYS, PREFIX
 
 _DAY: Final = 86_400_000_000
 _HINT_OR_QUOTED: Final = re.compile(rf"""{HINT.pattern}|'[^']*'|"[^"]*\"""", re.ASCII)
-"""Matches a hint. It also matches strings and quoted names, whose contents must not be changed."""
+"""Matches a hint. It also matches strings and quoted names, so that their contents can be
+skipped.
+"""
 _OTHER_QUOTES: Final = re.compile(r"\$[^\s$]*\$|\\'")
 _OFFSETS_SQL: Final = (
     "SELECT epoch_us(timezone($1, make_timestamptz(midnight))) - midnight "
@@ -35,7 +37,7 @@ class ZoneOffsets:
         self._cached_spans = lru_cache(maxsize=256)(self._spans)
 
     def expand(self, sql: str) -> str:
-        """Return a statement that has the same result as `sql`, with its hints expanded."""
+        """Expand the hints in `sql`. The returned statement has the same result."""
         if PREFIX not in sql or _OTHER_QUOTES.search(sql):
             return sql
         return _HINT_OR_QUOTED.sub(self._expanded, sql)
@@ -56,8 +58,9 @@ class ZoneOffsets:
     def _spans(self, zone: str, first_day: int, last_day: int) -> list[tuple[int, int, int]]:
         """Return (start, end, offset) for each run of days without a clock change, latest first.
 
-        All values are microseconds. A day has no clock change if it starts with the same offset as
-        the next day, because no zone has ever changed its clocks and changed them back in one day.
+        All values are microseconds. If a day starts with the same UTC offset as the next day, it is
+        assumed to have no clock change. This is safe because no time zone has ever changed its
+        clocks and changed them back within one day.
         """
         if not 0 <= last_day - first_day <= MAX_DAYS:
             return []

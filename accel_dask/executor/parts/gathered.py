@@ -1,4 +1,4 @@
-"""The tables that queries fetch from other executors (*inputs*), and their memory budget."""
+"""Holds the *inputs* of queries within a memory budget. Inputs come from other executors."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from accel_dask.model.tenant import MIB, Quota
 
 
 def input_memory_bytes(quota: Quota) -> int:
-    """Return how many bytes an executor may use for data fetched from other executors.
+    """Return an executor's memory budget, in bytes, for data fetched from other executors.
 
-    All of its queries share this budget. DuckDB's own memory limit does not cover this data.
+    All queries share this budget. DuckDB's own memory limit does not cover this data.
     """
     return quota.executor_memory_bytes // 2
 

@@ -1,4 +1,4 @@
-"""Fetch a query's inputs, in parallel, from the tenant's other executors.
+"""Fetch a query's inputs from the tenant's other executors. Requests run in parallel.
 
 An *input* is a table that the query's SQL refers to. It consists of *pieces*, and each piece is the
 result of a partial query (a *part*) that another executor runs.
@@ -53,8 +53,9 @@ log = logging.getLogger(__name__)
 
 _TICK_SECONDS: Final = 0.1
 _GRACE_SECONDS: Final = 0.02
-"""How long a request to another executor may continue once its result is no longer needed. A
-request that finishes leaves its connection reusable, whereas canceling closes the connection.
+"""How long to wait before canceling an unneeded request to another executor.
+
+Canceling closes the connection. If the request finishes instead, the connection can be reused.
 """
 _THREADS_PER_QUERY: Final = 16
 _SPARE_THREADS: Final = 16
@@ -70,9 +71,7 @@ _RETRYABLE_ERRORS: Final = (
     ResourceExhausted,
     ColdReadFailed,
 )
-"""If a request fails with one of these errors, it is retried on another executor with a copy of the
-data.
-"""
+"""The errors after which a request is retried on another executor that has the same data."""
 
 
 class Peers:
@@ -107,7 +106,7 @@ class Peers:
 
 
 class _PieceFetch:
-    """The state of fetching one partial result: the current request and the rows so far."""
+    """The progress of one partial result: the current request and the rows received so far."""
 
     def __init__(self, target: Input, piece: Piece, connections: Connections) -> None:
         self.target: Final = target
@@ -126,8 +125,9 @@ class _PieceFetch:
         self.attempts = 0
         """The number of executors that have been tried."""
         self.hung_up: Source | None = None
-        """The executor, if any, that closed its connection without responding. The request is sent
-        to this executor again, but only once.
+        """The executor that closed its connection without responding, or None.
+
+        The request is retried once on that executor.
         """
 
     def measured(self, call: PartCall) -> MeasuredPart:
@@ -146,7 +146,7 @@ class _PieceFetch:
 
 @dataclass(frozen=True, slots=True)
 class _Sent:
-    """A helper thread's report of whether it succeeded in sending a request."""
+    """A message from a helper thread that says whether a request was sent successfully."""
 
     piece_fetch: _PieceFetch
     call: PartCall
@@ -401,7 +401,7 @@ class Fetch:
     def _take_schema(self, piece_fetch: _PieceFetch, schema: pa.Schema) -> bool:
         """Check that all partial results of one table have matching schemas.
 
-        `schema` belongs to the partial result that is arriving now. Return True if the query needs
+        `schema` is the schema of the newly arrived partial result. Return True if the query needs
         the rows, and False if it needs only the schema.
         """
         piece_fetch.schema = schema

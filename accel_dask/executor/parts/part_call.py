@@ -31,8 +31,8 @@ from accel_dask.wire.ticket_calls import Connections, TicketCall
 log = logging.getLogger(__name__)
 
 _QUERY_ERRORS: Final = (QueryError, StaleEpoch, ResourceExhausted, NotResident)
-"""If another executor returns one of these errors, the client receives it unchanged. These errors
-are caused by the query or its plan.
+"""The errors from another executor that are passed to the client unchanged. These errors are caused
+by the query or its plan.
 """
 _FRAMES_AT_ONCE: Final = 64
 """The maximum number of frames to read in one call of `advance`. Without this limit, one fast
@@ -43,8 +43,7 @@ executor could delay the responses of the others.
 class PartCall:
     """A request to another executor for a partial result. Only one thread may use the object.
 
-    The exception is `send`, which may be called on another thread. It is the only method that
-    blocks.
+    However, `send` can be called from another thread. `send` is the only method that blocks.
     """
 
     def __init__(
@@ -61,7 +60,7 @@ class PartCall:
         """The monotonic time at which data was last received from the peer."""
         self._connections: Final = connections
         self.has_more = False
-        """Whether the buffer may contain frames that `advance` has not processed yet."""
+        """Whether the buffer might contain frames that `advance` has not processed yet."""
         self._lock = threading.Lock()
         self._call: TicketCall | None = None
         self._is_sending = False
@@ -125,7 +124,7 @@ class PartCall:
         return self._call.fileno()
 
     def admit_by(self, admit: Callable[[int], None]) -> None:
-        """Set the function that checks the size of a large frame before the frame is read.
+        """Set a callback that checks each large frame's size before the frame is read.
 
         Call this only after the request has been sent. See `TicketCall`.
         """
@@ -134,7 +133,7 @@ class PartCall:
 
     @property
     def has_no_response(self) -> bool:
-        """Whether no byte of the response has arrived yet."""
+        """Whether the response has not started to arrive."""
         return self._call is None or not self._call.has_begun
 
     def advance(
@@ -173,7 +172,7 @@ class PartCall:
         return False
 
     def _failed(self, error: AccelError) -> AccelError:
-        """Log `error`, and return an error for the client that omits the executor's address."""
+        """Log `error`, and return a client-facing error without the executor's address."""
         if not self._response.has_error_frame:  # The connection cannot be reused.
             assert self._call is not None
             self._call.cancel()

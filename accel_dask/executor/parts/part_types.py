@@ -25,7 +25,7 @@ _LOST: Final = re.compile(r"\b(?:UHUGEINT|BIT|TIME WITH TIME ZONE)\b")
 
 
 def with_types(schema: pa.Schema, types: Sequence[object]) -> pa.Schema:
-    """Return `schema` with metadata that records the original DuckDB types of the columns.
+    """Record the columns' DuckDB types in the metadata of `schema`, and return the result.
 
     `types` lists these types. The metadata is needed because Arrow only approximates some of them.
 
@@ -52,7 +52,8 @@ def with_types(schema: pa.Schema, types: Sequence[object]) -> pa.Schema:
 def types_to_cast(schema: pa.Schema) -> list[str] | None:
     """Return the original DuckDB type of each column, as recorded in the schema's metadata.
 
-    A column that needs no cast has an empty string. Return None if no column needs a cast.
+    The entry is an empty string for a column that needs no cast. Return None if no column needs a
+    cast.
     """
     original_types = (schema.metadata or {}).get(_KEY)
     return None if original_types is None else decode(original_types, list[str])

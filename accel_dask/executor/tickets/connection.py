@@ -80,17 +80,18 @@ class _Reply:
     query: RunningQuery | None
     """The running query, or None if the response is an error."""
     rest: Iterator[pa.RecordBatch] | None
-    """The batches that follow `pending` and have not been computed yet."""
+    """The batches after `pending`. They have not been computed yet."""
     close: Callable[[], None]
     """Releases the query's resources once everything has been sent."""
     query_in_log: tuple[str, str] | None = field(default_factory=logged_query.get)
-    """The query's ID and tenant for the log, because another thread may send the response."""
+    """The query's ID and tenant, for log messages.
+
+    They are stored with the query because a different thread may send the response.
+    """
 
 
 Threads = Mapping[FrameKind, EngineThreads]
-"""The thread pool for each kind of request. A request is for either a whole query or a partial
-result.
-"""
+"""Maps each kind of request to a thread pool. The kinds are whole queries and partial results."""
 
 
 class TicketConnection:
@@ -167,7 +168,7 @@ class TicketConnection:
             )
 
     def _authenticate_large(self, header: memoryview, size: int) -> None:
-        """Authenticate the connection from the header of a large request.
+        """Authenticate the connection using only the header of a large request.
 
         Waiting for the whole request could exceed the time limit for authentication.
         """
@@ -189,10 +190,10 @@ class TicketConnection:
     def _serve_on_query_thread(
         self, kind: FrameKind, reservation: Reservation, ticket: bytes
     ) -> None:
-        """Run the request `ticket` on this query thread, and continue with the next requests.
+        """Run the request `ticket` on this query thread, and then run the following requests.
 
-        Return in any of three cases: sending a response would block, a request needs the other
-        thread pool, or another query needs this thread.
+        Return if sending a response would block. Also return if a request needs the other thread
+        pool, or if another query needs this thread.
         """
         threads = self._threads[kind]
         following: tuple[Reservation, bytes] | None = (reservation, ticket)
@@ -263,7 +264,7 @@ class TicketConnection:
         return has_ended(self._connection)
 
     def _finish(self, reply: _Reply) -> None:
-        """Compute and send the rest of `reply`, blocking while the caller reads."""
+        """Compute and send the rest of `reply`. This blocks if the caller reads slowly."""
         query = reply.query
         deadline = query.deadline if query is not None else time.monotonic()
         with closing(reply), logging_query(reply.query_in_log):
@@ -281,7 +282,7 @@ class TicketConnection:
         self._tracker.mark_idle(self._connection)
 
     def _send(self, buffers: Sequence[Payload], deadline: float) -> None:
-        """Send `buffers`, with a timeout so that a stalled caller cannot block the thread."""
+        """Send `buffers`. A timeout prevents a stalled caller from blocking the thread."""
         try:
             left = max(deadline - time.monotonic(), 0.0)
             set_send_seconds(self._connection, left + _SPARE_SECONDS)
@@ -307,7 +308,7 @@ def _nothing() -> None:
 
 
 def _client_error(error: Exception) -> AccelError:
-    """Log `error` and return an error for the caller that reveals no internal details."""
+    """Log `error`, and return a client-facing error without internal details."""
     if isinstance(error, AccelError):
         log.info("%s", error.for_logs())
         return error

@@ -27,7 +27,7 @@ class LeaseStatus:
     """Tracks whether this executor may still accept new queries.
 
     The executor stops accepting queries when it is being replaced. It also stops if its host's
-    metastore lease expired more than the grace period ago.
+    metastore lease has expired and the grace period has passed.
     """
 
     def __init__(self, lease_deadline: float, grace_seconds: float) -> None:
@@ -82,7 +82,7 @@ class TicketHandler:
     ) -> tuple[RunningQuery, Callable[[], None]]:
         """Validate a ticket, start its query and compute the first batch.
 
-        Return the query and a function that the caller must call exactly once to close it.
+        Return the query and a function that closes it. Call that function exactly once.
 
         Args:
             is_disconnected: Returns whether the sender has disconnected. Another thread polls it.
@@ -106,7 +106,7 @@ class TicketHandler:
         return query, partial(self._close, query)
 
     def check(self, header: memoryview, size: int) -> None:
-        """Verify the signature of a ticket from its first bytes; see `verify_begun`."""
+        """Verify a ticket's signature using only the ticket's first bytes. See `verify_begun`."""
         verify_begun(header, size, *self._engine.peers.keys)
 
     def _close(self, query: RunningQuery) -> None:

@@ -24,15 +24,15 @@ log = logging.getLogger(__name__)
 
 MAX_CONNECTIONS: Final = 192
 """The maximum number of connections. Each connection has its own thread. A gateway needs one
-connection for each concurrent query. Another executor needs one for each partial result.
+connection for each concurrent query. A peer executor needs one connection for each partial result.
 """
 MAX_UNAUTHENTICATED: Final = 64
 """The maximum number of unauthenticated connections. A connection becomes authenticated when it
 sends a validly signed ticket, or a ping over mutual TLS.
 """
 AUTHENTICATION_SECONDS: Final = 5.0
-"""The time within which a new connection must send a validly signed request. It can be short,
-because gateways connect only when they have a request to send.
+"""The time limit for a new connection to send a validly signed request. It can be short, because
+gateways connect only when they have a request to send.
 """
 _SPARE_SECONDS: Final = 1.0
 _BACKLOG: Final = 128
@@ -68,7 +68,7 @@ class TicketServer:
         self._idle: dict[socket.socket, None] = {}
         """The open connections that are waiting for a ticket, longest idle first."""
         self._unauthenticated: dict[socket.socket, float] = {}
-        """Maps each unauthenticated connection to the monotonic time by which it must authenticate.
+        """Maps each unauthenticated connection to its authentication deadline, in monotonic time.
         The earliest deadline comes first.
         """
         threading.Thread(target=self._accept, name="tickets", daemon=True).start()
@@ -206,7 +206,7 @@ def _check_encryption(connection: socket.socket) -> None:
     """Wait for the caller's first byte, and check that both ends agree on whether to use TLS.
 
     Raises:
-        ClientDisconnected: If they disagree. The caller receives the reason, without encryption.
+        ClientDisconnected: If they disagree. The reason is also sent to the caller, as plain text.
     """
     first = connection.recv(1, socket.MSG_PEEK)
     requires_tls = isinstance(connection, TlsSocket)

@@ -49,8 +49,8 @@ def find_etcd(
     package).
 
     Raises:
-        ConfigError: If none is found, or if its version may lose data and neither `allow_faulty`
-            nor `ACCEL_ETCD_ALLOW_FAULTY=1` is set.
+        ConfigError: If no executable is found, or its version can lose data. To accept such a
+            version, set `allow_faulty` or `ACCEL_ETCD_ALLOW_FAULTY=1`.
     """
     environ = os.environ if environ is None else environ
     path = next(_candidates(environ), None)
@@ -105,7 +105,7 @@ def examine(path: Path) -> EtcdBinary:
 
 
 def clean_environment(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return `environ` without `ETCD_*` variables, which would conflict with etcd's flags."""
+    """Return `environ` without its `ETCD_*` variables. They would conflict with etcd's flags."""
     env = {name: value for name, value in environ.items() if not name.startswith("ETCD_")}
     machine = os.uname().machine
     if machine in ("aarch64", "arm64"):

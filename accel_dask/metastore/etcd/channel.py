@@ -1,4 +1,4 @@
-"""gRPC calls to an etcd cluster, with one channel per member, failover and authentication."""
+"""Makes gRPC calls to etcd, with failover and authentication. Each member has its own channel."""
 
 from __future__ import annotations
 
@@ -47,7 +47,8 @@ _CHANNEL_OPTIONS: Final = (
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 500),
     ("grpc.max_reconnect_backoff_ms", 1000),
-    # A member in a container returns with a new IP address. gRPC would use the old one for 30 s.
+    # A member in a container gets a new IP address when it restarts. By default, gRPC would keep
+    # using the old address for 30 s.
     ("grpc.dns_min_time_between_resolutions_ms", 1000),
     # Detects dead connections. etcd tolerates a ping every 5 s while a call is open.
     ("grpc.keepalive_time_ms", 6000),
@@ -57,7 +58,7 @@ _CHANNEL_OPTIONS: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Deadlines:
-    """Timeouts in seconds, for one attempt on one member and for a whole operation."""
+    """Timeouts in seconds. Some apply to one attempt on one member, others to a whole operation."""
 
     read_attempt: float = 1.0
     read: float = 6.0
@@ -67,9 +68,7 @@ class Deadlines:
     has not been sent yet.
     """
     bar: float = 1.0
-    """After a call to an etcd member fails, the other members are tried first for this many
-    seconds.
-    """
+    """How long an etcd member is tried last after a call to it has failed, in seconds."""
 
 
 class Member:
@@ -78,18 +77,18 @@ class Member:
     def __init__(self, address: str, credentials: Any) -> None:
         self.address = address
         self.verified = False
-        """Whether this etcd member has been verified: it is up to date, and it belongs to the
-        expected cluster. The flag is reset to False when a call to the member fails.
+        """Whether this etcd member is known to be up to date and in the expected cluster. The flag
+        is reset to False when a call to the member fails.
         """
         self.penalized_until = 0.0
         self._channels: list[Any] = []
         self.connect(credentials)
 
     def connect(self, credentials: Any) -> None:
-        """Make new calls use a new channel with `credentials`, or without TLS if they are None.
+        """Open a new channel for all later calls. If `credentials` is None, TLS is not used.
 
-        The previous channel stays open until the next replacement, so running calls and watches
-        are not interrupted.
+        The previous channel stays open until this method is called again, so running calls and
+        watches are not interrupted.
         """
         channel = (
             grpc.secure_channel(self.address, credentials, _CHANNEL_OPTIONS)
@@ -115,8 +114,8 @@ class Member:
     def call(self, method: str, request: Any, timeout: float | None, metadata: Any) -> Any:
         """Make one call and return its response, or raise `grpc.RpcError`.
 
-        For a streaming method, `request` is an iterator and the result is an iterator that has
-        `cancel()` and may also raise `grpc.RpcError`.
+        For a streaming method, both `request` and the result are iterators. The result has a
+        `cancel()` method, and iterating over it can raise `grpc.RpcError`.
         """
         try:
             call = self._calls[method]
@@ -227,7 +226,7 @@ class EtcdChannel:
         raise self._unavailable_error("Watch", failures)
 
     def call(self, member: Member, method: str, request: Any, timeout: float) -> Any:
-        """Make one call to `member`, and repeat it if the authentication token has expired.
+        """Make one call to `member`. If the authentication token has expired, renew it and retry.
 
         Unlike `read` and `write`, this method does not check that the member is up to date.
         """
@@ -255,12 +254,12 @@ class EtcdChannel:
         return self._token
 
     def renew_token(self, rejected: str) -> None:
-        """Log in to etcd again after it has rejected the authentication token `rejected`.
+        """Log in to etcd to replace the authentication token `rejected`.
 
         Do nothing if another thread has already replaced that token.
 
         Raises:
-            ConfigError: If etcd requires a user and none is set, or if it rejects the user.
+            ConfigError: If etcd rejects the user, or a user is required but not configured.
             StoreUnavailable: If no member responded.
         """
         if not self._settings.user:
@@ -344,7 +343,7 @@ class EtcdChannel:
         )
 
     def _in_order(self) -> list[Member]:
-        """Return the members in the order in which to try them.
+        """Return the members in order of preference.
 
         The member that responded most recently comes first, and members that have just failed come
         last.
@@ -388,8 +387,7 @@ class EtcdChannel:
     def _authenticate(self) -> str:
         """Log in to etcd and return a new authentication token.
 
-        The request does not include the old token, because etcd would reject a request with an
-        expired token.
+        The request omits the old token, because etcd would reject it as expired.
         """
         request = pb.AuthenticateRequest(
             name=self._settings.user, password=_password(self._settings)
@@ -413,7 +411,7 @@ class EtcdChannel:
 
 
 def prefix_bytes(prefix: str) -> bytes:
-    """Return the prefix of all of the cluster's keys in etcd."""
+    """Return the etcd key prefix of this cluster."""
     return prefix.rstrip("/").encode() + b"/"
 
 

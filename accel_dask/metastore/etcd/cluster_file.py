@@ -1,6 +1,7 @@
 """The identity, members and ports of an embedded etcd cluster, stored next to its data.
 
-etcd starts without complaint on another cluster's data directory. This file detects that mistake.
+etcd reports no error if it is started on another cluster's data directory. The cluster file lets
+accel-dask detect that mistake.
 """
 
 from __future__ import annotations
@@ -21,9 +22,10 @@ HOST: Final = "127.0.0.1"
 FILE_NAME: Final = "cluster.json"
 
 _PORTS: Final = range(12_000, 32_000)
-"""The range from which the ports of etcd members are chosen. It lies below the ephemeral ports that
-the kernel assigns to outgoing connections. Such a connection therefore cannot take a member's port
-while the member is down.
+"""The ports that etcd members can be given.
+
+The kernel assigns higher ports to outgoing connections, so a connection cannot take the port of a
+member that is down.
 """
 
 
@@ -47,8 +49,10 @@ class ClusterFile:
     etcd_version: str
     members: tuple[EtcdMember, ...]
     has_tls: bool = False
-    """Whether members and clients use mutual TLS. The setting is recorded because etcd stores the
-    URL of each member on disk, including the scheme (http or https).
+    """Whether members and clients use mutual TLS.
+
+    etcd stores each member's URL on disk, and the URL begins with either http or https. Later
+    starts must therefore know the original setting.
     """
 
     @property
@@ -120,9 +124,8 @@ def with_tls(cluster: ClusterFile, *, has_tls: bool) -> ClusterFile:
     """Return `cluster` with TLS enabled or disabled.
 
     Raises:
-        StoreMismatch: If the cluster already exists, has several members, and was created with the
-            opposite TLS setting. The members have stored each other's http or https URLs, so the
-            setting cannot change.
+        StoreMismatch: If this would change the TLS setting of an existing cluster with several
+            members. Those members have already stored each other's http or https URLs.
     """
     if cluster.has_tls != has_tls and cluster.etcd_cluster_id and len(cluster.members) > 1:
         raise StoreMismatch(
@@ -145,7 +148,7 @@ def save_cluster(data_dir: Path, cluster: ClusterFile) -> None:
 
 
 def confirm_identity(cluster: ClusterFile, etcd_cluster_id: int, binary: EtcdBinary) -> ClusterFile:
-    """Return `cluster` updated with the ID and version seen after a successful start.
+    """Return a copy of `cluster` with the ID and version of the etcd that has just started.
 
     Raises:
         StoreMismatch: If etcd reports a different cluster ID.

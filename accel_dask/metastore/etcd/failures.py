@@ -1,4 +1,4 @@
-"""Classifies failed etcd calls by whether they may have taken effect and can be retried."""
+"""Classifies failed etcd calls: could the call have taken effect, and can it be retried?"""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Meaning(StrEnum):
     NOT_DONE = "not done"
     """The etcd member did not accept the call, so the call can safely be sent to another member."""
     UNKNOWN = "unknown"
-    """The call was sent, and may have been applied or may still be applied."""
+    """The call was sent, but its outcome is unknown. etcd might even apply it later."""
     STALE_LOGIN = "stale login"
     """The member rejected the call because the token is not valid."""
     REFUSED = "refused"
@@ -36,7 +36,7 @@ _TOKEN_DETAILS = (
 
 
 def meaning_of(error: grpc.RpcError) -> Meaning:
-    """Classify a failed call. Any failure not known to be harmless is `UNKNOWN`."""
+    """Classify a failed call. The result is `UNKNOWN` unless the failure is known to be safe."""
     code, details = code_of(error), details_of(error)
     if any(text in details for text in _TOKEN_DETAILS) or code is grpc.StatusCode.UNAUTHENTICATED:
         return Meaning.STALE_LOGIN

@@ -33,9 +33,9 @@ class HeaderGuard:
     def floor(self) -> Floor:
         """Return the highest revision and Raft term seen so far.
 
-        Call this method before sending a request. When the response arrives, pass both the response
-        and the saved values to `check`. Reading the values later would reject valid responses,
-        because responses to concurrent requests can arrive out of order.
+        Call this method before sending a request, and later pass the result to `check` together
+        with the response. Responses can arrive out of order, so a floor that is read after sending
+        could be too high for a valid response.
         """
         return self._floor
 
@@ -52,7 +52,7 @@ class HeaderGuard:
             )
 
     def check(self, header: Any, floor: Floor, address: str) -> None:
-        """Check the cluster ID, and that a linearizable response is not older than `floor`."""
+        """Check that a linearizable response is from this cluster and is not older than `floor`."""
         self.check_cluster(header, address)
         if header.revision < floor.revision:
             raise StoreMismatch(

@@ -1,4 +1,4 @@
-"""etcd leases. Each lease has a thread, which renews the lease or lets a helper process do so."""
+"""etcd leases. Each lease is renewed by its own thread or by a helper process."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ class EtcdLease:
     ) -> None:
         """Obtain a lease from etcd and start renewing it.
 
-        If the helper `process` is given, it sends the renewals, so that they are on time even while
-        this process is busy.
+        If `process` is given, that helper process sends the renewals. They are then on time even
+        while the caller is busy.
         """
         self._channel = channel
         self._renewals = Renewals(channel)

@@ -1,4 +1,4 @@
-"""The messages of etcd's v3 gRPC API that the client uses, generated from the table below.
+"""The client's message classes for etcd's v3 gRPC API. They are built from the table below.
 
 The field numbers are from etcd's `api/etcdserverpb/rpc.proto` and `api/mvccpb/kv.proto`.
 """

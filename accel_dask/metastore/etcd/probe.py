@@ -1,4 +1,4 @@
-"""Probes individual etcd members, which also works while etcd has no quorum."""
+"""Probes individual etcd members. Probing works even while etcd has no quorum."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from accel_dask.system.supervisor import ProcessSpec
 
 _MAX_RESTARTS = 5
 RETENTION_VARIABLE = "ACCEL_ETCD_RETENTION"
-"""Environment variable that overrides how long members keep history, such as `1s` in tests."""
+"""The environment variable that overrides how long etcd keeps history. Tests set it to `1s`."""
 
 
 def member_process(
@@ -58,7 +58,7 @@ def _flags(
 
 
 def common_flags(version: Version, members: int, tls: TlsFiles | None) -> dict[str, str]:
-    """Return the flags, without leading dashes, that are the same for all members of a cluster."""
+    """Return the flags that all members of a cluster share. The names have no leading dashes."""
     flags = {
         "initial-cluster-state": "new",
         "strict-reconfig-check": "true",

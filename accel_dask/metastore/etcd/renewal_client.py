@@ -20,8 +20,9 @@ logger = logging.getLogger(__name__)
 
 _MODULE: Final = "accel_dask.metastore.etcd.renewal_process"
 _HEARTBEAT_TIMEOUT_SECONDS: Final = 30.0
-"""The renewal process considers its parent hung if the parent sends no heartbeat for this long. The
-limit is generous, because a low-priority process on a busy machine may not run for ten seconds. A
+"""How long the renewal process waits for a heartbeat before it considers its parent hung.
+
+The limit is generous, because a busy machine can pause a low-priority process for ten seconds. A
 parent that was stopped by a signal is detected immediately.
 """
 _RESTART_SECONDS: Final = 5.0
@@ -66,7 +67,7 @@ class DelegatedLease:
 
 
 class LeaseProcess:
-    """Starts the helper process and restarts it if it exits. It is thread-safe."""
+    """Starts the helper process, and restarts the helper if it exits. This class is thread-safe."""
 
     def __init__(
         self, settings: StoreSettings, hang_seconds: Callable[[], float] | None = None
@@ -89,7 +90,10 @@ class LeaseProcess:
         return self._process.pid if self._process else 0
 
     def healthy_until(self) -> float:
-        """Return the monotonic time until which a heartbeat that is sent now allows renewals."""
+        """Return the expiry time of a heartbeat that is sent now, on the monotonic clock.
+
+        The helper renews the leases until that time.
+        """
         return time.monotonic() + self._hang_seconds()
 
     def keep(self, lease_id: int, ttl_seconds: float) -> DelegatedLease | None:

@@ -29,9 +29,7 @@ from accel_dask.system.logs import configure_logging, inherited_log_settings
 
 _MAX_PAUSE_SECONDS: Final = 0.5
 _RETRY_DIVISOR: Final = 30
-"""Limits the delay before an unanswered lease renewal is retried. The maximum delay is the lease's
-time to live divided by this number.
-"""
+"""A lease's time to live divided by this number is the longest wait before retrying a renewal."""
 _BYTES: Final = 65536
 
 
@@ -43,9 +41,8 @@ class _Renewer:
     ) -> None:
         """Initialize the renewer.
 
-        The function `is_held` returns whether the parent process, which holds the leases, is still
-        alive. The function is called before every renewal, because the parent may have exited while
-        the previous renewal was in progress.
+        `is_held` must return whether the parent process is still alive. The parent holds the leases
+        and can exit at any time, so `is_held` is called before every renewal.
         """
         self._is_held = is_held
         self._memory = slots
@@ -82,7 +79,7 @@ class _Renewer:
 
 
 def _is_stopped(pid: int) -> bool:
-    """Return whether the process was stopped by a signal or a debugger, and so cannot work."""
+    """Return whether the process has been suspended by a signal or a debugger."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
     except OSError:

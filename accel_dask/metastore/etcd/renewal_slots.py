@@ -1,4 +1,4 @@
-"""Lease state in memory that two processes share: the lease holder and its renewal process.
+"""Lease state that the lease holder and its renewal process share in memory.
 
 The memory has one slot per lease. Each value is eight bytes long and is written by only one of the
 processes, so no locking is needed.
@@ -86,7 +86,7 @@ class LeaseSlot:
 
     @property
     def renewed_at(self) -> float:
-        """The send time of the last successful renewal, or 0 if there was none."""
+        """The time at which the last successful renewal was sent, or 0 if there was none."""
         return float(self._floats[self._offset + _RENEWED])
 
     @property

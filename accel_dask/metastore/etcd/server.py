@@ -1,4 +1,4 @@
-"""An embedded etcd, whose one or three members are supervised children of this process."""
+"""An embedded etcd. Its one or three members run as supervised children of this process."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ _LEADER_STOP_SECONDS: Final = 0.5
 class EmbeddedEtcd:
     """A cluster of 1 or 3 members on fixed local ports, with its data in `data_dir`.
 
-    The members exit when this process does, for whatever reason. With `tls`, they require
-    certificates from clients and from each other.
+    The members exit whenever this process exits, even if it crashes. With `tls`, the members
+    require certificates from clients and from each other.
     """
 
     def __init__(

@@ -37,8 +37,9 @@ from accel_dask.system.interruptible import begin
 logger = logging.getLogger(__name__)
 
 _PAGE_KEYS: Final = (500, 5000)
-"""The page sizes for listing keys: one for the first attempt and one for a retry. Both are numbers
-of keys. A listing is retried if etcd compacts its history before the last page has been read.
+"""The number of keys per page of a listing, for the first attempt and for a retry.
+
+A listing is retried if etcd compacts its history before the last page has been read.
 """
 _UNPAGED: Final = 0
 
@@ -56,7 +57,7 @@ class EtcdStore:
     ) -> None:
         """Initialize the client. See `open_store` for the options that concern leases."""
         self.cert_file: Final = settings.cert_file
-        """The certificate with which this client identifies itself, or empty."""
+        """The certificate file that identifies this client. Empty if there is none."""
         self._channel = EtcdChannel(settings, deadlines)
         self._keys = KeySpace(settings.prefix)
         self._lock = threading.Lock()

@@ -1,4 +1,4 @@
-"""etcd watches that survive the loss of members without missing or repeating events."""
+"""etcd watches. A watch neither misses nor repeats events when an etcd member fails."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _Response = Any
 
 
 class KeySpace:
-    """Maps keys to and from etcd by adding and removing the cluster's prefix."""
+    """Adds the cluster's prefix to keys sent to etcd, and removes it from keys received."""
 
     def __init__(self, prefix: str) -> None:
         self._root = prefix_bytes(prefix)
@@ -64,7 +64,7 @@ class KeySpace:
 
 
 class WatchStream:
-    """A watch on one member, which lasts as long as the connection."""
+    """A watch on one etcd member. The watch ends when the connection is lost."""
 
     def __init__(self, channel: EtcdChannel, member: Member, create: Any) -> None:
         self.member = member
@@ -116,7 +116,7 @@ class WatchStream:
 
 
 class EtcdWatch:
-    """Implements `Watch`. A thread keeps a stream open and queues the batches."""
+    """Implements `Watch`. A thread keeps a stream open and queues the events that arrive."""
 
     def __init__(
         self, channel: EtcdChannel, keys: KeySpace, prefix: str, from_revision: int

@@ -1,4 +1,4 @@
-"""Identity providers, whose JSON Web Tokens (JWTs) identify users who have no `User` record."""
+"""Identity providers. Their JSON Web Tokens (JWTs) identify users who have no `User` record."""
 
 from __future__ import annotations
 
@@ -12,9 +12,12 @@ from urllib.parse import urlsplit
 from accel_dask.model.ids import Path, TenantId
 
 JWT_USER: Final = "jwt"
-"""The login name with which a client announces that its password is a JWT."""
+"""The login name that a client uses when its password is a JWT."""
 SEPARATOR: Final = ":"
-"""Separates the provider's name from the subject in a user name. Other users cannot contain it."""
+"""The separator in a JWT user's name, which has the form `provider:subject`.
+
+The name in a `User` record cannot contain this character.
+"""
 MAX_JWT_CHARACTERS: Final = 16 * 1024
 APPLICATION_LIFETIME_SECONDS: Final = 3600.0
 
@@ -22,7 +25,10 @@ _PER_TOKEN_CLAIMS: Final = frozenset([
     "exp", "iat", "nbf", "jti", "nonce", "auth_time", "at_hash", "c_hash", "rt_hash", "s_hash",
     "sid", "session_state", "aio", "rh", "uti", "event_id", "origin_jti",
 ])  # fmt: skip
-"""Claims that differ between two tokens of one user, including those of well-known providers."""
+"""The claims that change from token to token, even for the same user.
+
+Some of them are standard, and others are specific to well-known providers.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,13 +42,17 @@ class IdentityProvider:
     issuer: str
     """The value of the tokens' `iss` claim. For an OIDC provider, this is its issuer URL."""
     audience: str
-    """A value that the tokens' `aud` claim must contain. With the issuer, it selects the tenant."""
+    """A value that each token's `aud` claim must contain.
+
+    The issuer and the audience together determine which tenant a token belongs to.
+    """
     public_keys: tuple[str, ...] = ()
     """An application's public keys in PEM format. Without any, keys are fetched from the issuer."""
     max_lifetime_seconds: float = 0.0
-    """The maximum time from a token's `iat` to its `exp`.
+    """The maximum time between a token's `iat` (issued at) and `exp` (expiry) claims.
 
-    With 0, the limit is one hour for an application, and an OIDC provider has no limit.
+    If this is 0, an application's tokens are limited to one hour, and an OIDC provider's tokens
+    have no limit.
     """
     default_roles: tuple[str, ...] = ()
     """The roles of every user of this provider."""
@@ -81,7 +91,7 @@ class Providers:
     """The identity providers of all tenants."""
 
     by_token: Mapping[tuple[str, str], IdentityProvider] = field(default_factory=dict)
-    """The providers by issuer and audience. A pair that two providers claim selects neither."""
+    """The providers by (issuer, audience). If two providers have the same pair, neither is used."""
     by_name: Mapping[tuple[TenantId, str], IdentityProvider] = field(default_factory=dict)
 
     @classmethod
@@ -94,7 +104,7 @@ class Providers:
         )
 
     def of_user(self, tenant: TenantId, user: str) -> IdentityProvider | None:
-        """Return the provider that identified `user`, or None for a user with a `User` record."""
+        """Return the provider that identified `user`. Return None if `user` is not a JWT user."""
         name, separator, _ = user.partition(SEPARATOR)
         return self.by_name.get((tenant, name)) if separator else None
 
@@ -112,11 +122,11 @@ def is_jwt(token: str) -> bool:
 
 
 def user_claims(payload: Mapping[str, object]) -> tuple[tuple[str, tuple[str, ...]], ...]:
-    """Return the claims of a token's payload that describe its user, as in `Principal.claims`.
+    """Extract the claims about the user from a token's payload, in the form of `Principal.claims`.
 
-    Claims that describe the token are omitted, so that a refreshed token has the same principal
-    and uses the same cache entries. So are claims that are not strings, integers, booleans or lists
-    of those.
+    Claims about the token itself are omitted. A refreshed token therefore has the same principal
+    and uses the same cache entries. A claim is kept only if its value is a string, an integer, a
+    boolean or a list of such values.
 
     Examples:
         >>> user_claims({"sub": "ann", "exp": 1, "ids": [4, 7], "staff": True, "score": 0.5})

@@ -9,15 +9,15 @@ from typing import ClassVar, Final
 from accel_dask.model.ids import Path, TenantId
 
 ADMIN: Final = "admin"
-"""The built-in role that reads all of a tenant's tables, and the queries of all its users."""
+"""The built-in role that can read all of a tenant's tables and see every user's queries."""
 READER: Final = "reader"
-"""The built-in role that reads all of a tenant's tables, but only the user's own queries."""
+"""The built-in role that can read all of a tenant's tables. Users see only their own queries."""
 BUILT_IN_ROLES: Final = (ADMIN, READER)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mask:
-    """An expression whose value a role sees in place of a column's value."""
+    """An expression that hides a column. The role sees the expression's result instead."""
 
     column: str
     expression: str
@@ -29,14 +29,14 @@ class Grant:
     """The permission to read a dataset or view, or some of its rows and columns."""
 
     table: str
-    """The name of a dataset or view of the role's tenant."""
+    """The name of a dataset or view. It belongs to the same tenant as the role."""
     columns: tuple[str, ...] | None = None
-    """The columns that may be read. None includes every column, also those that are added later."""
+    """The columns that the role can read. None means all columns, including any added later."""
     where: str | None = None
     """The row policy, which is an SQL condition on the table's unmasked columns.
 
-    It may call `claim('name')`, and its subqueries may read any of the tenant's datasets. None
-    includes every row.
+    The condition can call `claim('name')`, and can read any of the tenant's datasets in a subquery.
+    None means that all rows are visible.
     """
     masks: tuple[Mask, ...] = ()
 
@@ -63,7 +63,7 @@ class Role:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SqlView:
-    """A named SELECT statement on a tenant's datasets and other views.
+    """A named SELECT statement. It can read the tenant's datasets and other views.
 
     A user needs a grant on the view, but not on the tables that the view reads.
     """

@@ -32,8 +32,8 @@ class _Type(IntEnum):
 Kinds = tuple[tuple[str, "Kinds"], ...]
 """The Arrow type information of a nested column's children.
 
-Each child is described by a pair: its type name, as returned by `arrow_kinds`, and a nested `Kinds`
-value for its own children.
+Each child is a pair. The first item is a type name from `arrow_kinds`, and the second describes the
+child's own children.
 """
 
 _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
@@ -42,7 +42,8 @@ _EXTENSIONS: Final[Mapping[str, str]] = MappingProxyType(
 _NATIVE_EXTENSIONS: Final = frozenset(
     {"arrow.uuid", "arrow.json", "google:sqlType:datetime", "google:sqlType:json"}
 )
-"""The Arrow extension types that can be read as their storage type without changing their meaning.
+"""The Arrow extension types that mean the same when they are read as their storage type.
+
 BigQuery clients write the `google:` types.
 """
 _ZONE: Final = re.compile(r"[A-Za-z][\w+-]*(/[\w+-]+)*")
@@ -57,7 +58,7 @@ T = TypeVar("T")
 
 @lru_cache(maxsize=256)  # files in one directory usually share a schema
 def arrow_kinds(value: bytes) -> Mapping[str, str]:
-    """Return the Arrow type of each top-level column whose Parquet type alone is ambiguous.
+    """Return the Arrow types of the top-level columns that have an ambiguous Parquet type.
 
     The values are `DURATION`, `PERIOD`, `INT128` and `BOOL8`. For timestamps, they are `TZ` (with a
     time zone), `NS` or `US`. Other columns are omitted.
@@ -70,7 +71,7 @@ def arrow_kinds(value: bytes) -> Mapping[str, str]:
 
 @lru_cache(maxsize=256)
 def arrow_parts(value: bytes) -> Mapping[str, Kinds]:
-    """Map each top-level struct, list or map column to the Arrow type information of its children.
+    """Return the Arrow types inside each top-level struct, list or map column.
 
     `value` is the same as for `arrow_kinds`.
     """
@@ -79,7 +80,7 @@ def arrow_parts(value: bytes) -> Mapping[str, Kinds]:
 
 @lru_cache(maxsize=256)
 def arrow_zones(value: bytes) -> Mapping[str, str]:
-    """Return the IANA time zone of each top-level timestamp column whose zone is not UTC.
+    """Return the IANA time zone of each top-level timestamp column. UTC columns are omitted.
 
     Whole-hour offsets are converted to IANA names, and other offsets are omitted. `value` is the
     same as for `arrow_kinds`.
@@ -169,7 +170,7 @@ def _field(field: _Table) -> tuple[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class _Table:
-    """A FlatBuffer table, whose slots are located through a vtable of offsets."""
+    """A FlatBuffer table. Its vtable gives the offset of each slot."""
 
     buffer: bytes
     position: int

@@ -1,4 +1,4 @@
-"""Compares and merges column statistics, whose bounds are stored as strings."""
+"""Compares and merges column statistics. Their bounds are stored as strings."""
 
 from __future__ import annotations
 
@@ -58,9 +58,9 @@ def _number(column_type: str, text: str) -> BoundKey | None:
 
 
 def above_prefix(prefix: str) -> str | None:
-    """Return a string that is greater than every string that begins with `prefix`.
+    """Return an upper bound for all strings that begin with `prefix`.
 
-    Return None if there is no such string.
+    The bound is greater than each of those strings. Return None if there is no such bound.
     """
     while prefix and ord(prefix[-1]) in {0xD7FF, 0x10FFFF}:  # these have no valid successor
         prefix = prefix[:-1]

@@ -33,9 +33,7 @@ AMBIGUOUS: Final = (
     "later, with spark.sql.parquet.datetimeRebaseModeInWrite and int96RebaseModeInWrite set to "
     "CORRECTED)"
 )
-"""The error text for an old date or timestamp, used when `Calendar.sql` cannot convert the value
-reliably.
-"""
+"""The error text for an old date or timestamp that `Calendar.sql` cannot convert reliably."""
 
 _INSTANT: Final = "TIMESTAMP WITH TIME ZONE"
 _UTC: Final = re.compile(r"|(Etc/)?(UTC|UCT|GMT|Zulu|Universal|Greenwich|UT|Z)?([+-]?0+(:00)?)?")
@@ -62,7 +60,7 @@ class Calendar:
     zone: str = ""
     """The writer's time zone. Empty if it is UTC or unknown, or if the column contains dates."""
     is_local: bool = False
-    """Whether values are wall-clock times that the writer converted from `zone` to UTC."""
+    """Whether the values were local times in `zone` before the writer converted them to UTC."""
 
     def sql(self, value: str, kind: str, failure: str) -> str:
         """Return SQL that converts `value` to the standard calendar and time zone.
@@ -90,7 +88,7 @@ class Calendar:
 
 
 def _shift(day: str) -> str:
-    """Return SQL for the number of days to add to `day` to convert it from the Julian calendar.
+    """Return SQL that computes how many days must be added to correct the Julian date `day`.
 
     The number decreases by one for each leap day that the Gregorian calendar omits.
     """
@@ -138,10 +136,10 @@ def _zone(value: bytes | None) -> str:
 
 
 def without_julian_bounds(kind: str, stats: ColumnStats) -> ColumnStats:
-    """Return a copy of `stats` with very old date and timestamp bounds removed.
+    """Return a copy of `stats` that omits any very old date or timestamp bound.
 
-    `Calendar` may correct very old values when they are read. The stored bound would then no longer
-    match the values.
+    Very old values can be shifted by a calendar correction when they are read. The stored bound
+    would then no longer match them.
     """
     if kind != "DATE" and not kind.startswith("TIMESTAMP"):
         return stats

@@ -43,7 +43,7 @@ class Spread(StrEnum):
 
 
 class ColdPolicy(StrEnum):
-    """How queries on shards that are not in memory are handled."""
+    """What happens when a query needs a shard that is not in memory."""
 
     REFUSE = "refuse"
     """Such queries are rejected, and a snapshot that does not fit in memory fails to publish."""
@@ -80,7 +80,7 @@ class Hold:
     because: str = ""
     """The operator's reason for the hold."""
     before: Hold | None = None
-    """The previous hold, which is restored if this snapshot cannot be loaded."""
+    """The previous hold. It is restored if the newly held snapshot cannot be loaded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -201,10 +201,10 @@ class Dataset:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishRequest:
-    """A request that the master check a dataset's source and publish any new snapshot.
+    """Asks the master to check a dataset's source and publish any new snapshot.
 
-    A dataset has at most one such record. Requests that arrive while it is pending are combined
-    into its `next` field.
+    A dataset has at most one such record. Later requests are combined into the record's `next`
+    field.
     """
 
     KIND: ClassVar[str] = "publish"
@@ -218,23 +218,23 @@ class PublishRequest:
     snapshot: str | None = None
     """The snapshot's ID at the source, or None for the latest snapshot."""
     turn: int = 0
-    """The number of requests that ran back to back before this one.
+    """This request's position in an unbroken series of requests for the dataset.
 
-    The number is 0 if no other request for the dataset was pending when this one arrived.
+    The position is 0 if no other request was pending when this one arrived.
     """
     next: PublishRequest | None = None
-    """The request that runs after this one. It arrived while this request was pending.
+    """A request that arrived while this one was pending, and that runs next.
 
-    The two requests cannot be merged. This request may have read the source too early to see the
-    data that the next request is meant to publish.
+    The two cannot be merged, because this request might have read the source before the newer data
+    was written.
     """
 
     def joined_by(self, notice: PublishRequest) -> PublishRequest:
         """Combine this pending request with the new request `notice`, and return the result.
 
         If the two requests name different snapshots, `notice` replaces this request. If they name
-        the same snapshot, `notice` is queued behind this request. At most one request is queued, so
-        `notice` is dropped if the queue is full.
+        the same snapshot, `notice` is queued behind this request. However, `notice` is dropped if
+        another request is already queued.
         """
         if notice.snapshot != self.snapshot:
             return replace(notice, turn=self.turn)
@@ -256,8 +256,7 @@ class PublishRequest:
 def snapshot_to_publish(dataset: Dataset, request: PublishRequest) -> str | None:
     """Return the ID of the snapshot to publish, or None to publish the latest snapshot.
 
-    If the request names a snapshot, that snapshot is used even if the dataset is held at another
-    one.
+    A snapshot named in the request takes precedence over the dataset's hold.
     """
     return request.snapshot or (dataset.hold.snapshot if dataset.hold else None)
 

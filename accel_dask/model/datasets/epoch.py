@@ -25,13 +25,13 @@ class EpochState(StrEnum):
     LOADING = "LOADING"
     """Shards are being built. The epoch is not visible to queries."""
     VALIDATING = "VALIDATING"
-    """All shards are on their hosts, and new executors are running a test query on them."""
+    """All shards are on their hosts. New executors are running a test query on the shards."""
     READY = "READY"
     """The epoch is being served: new queries on the dataset read it."""
     RETAINED = "RETAINED"
     """The epoch was replaced, but stays in memory for `AS OF` queries and rollbacks."""
     RETIRING = "RETIRING"
-    """The epoch was replaced. It is deleted once no gateway routes to it."""
+    """The epoch was replaced. It is deleted when gateways have stopped sending queries to it."""
     FAILED = "FAILED"
     """The epoch was never served. It uses no memory, and its record only preserves the error."""
 
@@ -44,8 +44,9 @@ EPOCH_EDGES: Final[dict[EpochState, frozenset[EpochState]]] = {
     EpochState.RETIRING: frozenset(),
     EpochState.FAILED: frozenset(),
 }
-"""The allowed state transitions. An epoch goes from VALIDATING back to LOADING if a host that
-stores one of its shards is lost.
+"""The allowed state transitions.
+
+A VALIDATING epoch returns to LOADING if one of its hosts is lost.
 """
 
 OPEN_STATES: Final = frozenset({EpochState.LOADING, EpochState.VALIDATING})
@@ -81,7 +82,7 @@ class ShardSummary:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServedSnapshot:
-    """A snapshot that a dataset served earlier, and can be rolled back to."""
+    """A snapshot that the dataset served earlier. A rollback can return to it."""
 
     snapshot_id: SnapshotId
     sequence: int
@@ -98,7 +99,7 @@ class Epoch:
     dataset: str
     number: EpochNumber
     snapshot_id: SnapshotId | None
-    """The snapshot, or None if planning failed before it was identified."""
+    """The snapshot's ID. None if planning failed before the snapshot was identified."""
     sequence: int
     """The snapshot's position in the source's history. See `SourceSnapshot.sequence`."""
     state: EpochState
@@ -121,11 +122,12 @@ class Epoch:
     """
     hot_shards: int | None = None
     notices: tuple[str, ...] = ()
-    """Messages for the dataset's owner, produced when the source was last checked. Only the first
-    few are stored. See `SourceSnapshot.notices`.
+    """Messages for the dataset's owner from the latest check of the source.
+
+    Only the first few messages are stored. See `SourceSnapshot.notices`.
     """
     contradictions: tuple[Contradiction, ...] = ()
-    """Columns whose source statistics are known to be wrong, and are not used."""
+    """The columns whose source statistics are known to be wrong. Those statistics are ignored."""
     idle_deletes: IdleDeletes = IdleDeletes.NONE
     """Whether this epoch skips or applies idle Iceberg delete files.
 
@@ -141,15 +143,16 @@ class Epoch:
     The warning is updated whenever the source is checked.
     """
     source_version: str = ""
-    """The source's version string from the poll that preceded this epoch. Empty if the source was
-    not polled.
+    """The source's version, according to the last poll before this epoch was created.
+
+    Empty if the source was not polled.
     """
     committed_ns: int = 0
     """The Unix time at which the source committed the snapshot, or 0 if unknown."""
     noticed_ns: int = 0
-    """The time at which this epoch's new data was first noticed, or 0 if the epoch has no new data.
+    """When this epoch's new data was first noticed, or 0 if the epoch has no new data.
 
-    If publishing the data took several attempts, the time is taken from the first attempt.
+    Retrying a failed publish does not reset this time.
     """
     served_before: tuple[ServedSnapshot, ...] = ()
     """The snapshots that were served before this epoch's snapshot, most recent first. All of them
@@ -158,9 +161,9 @@ class Epoch:
     publish_nonce: str = ""
     """The unique ID (`nonce`) of the publish request that created this epoch."""
     same_rows_as: EpochNumber | None = None
-    """The number of the published epoch from which this epoch was derived by merging shards.
+    """If a shard merge created this epoch, the number of the original published epoch.
 
-    This epoch has exactly the rows of that epoch. None if this epoch was not created by a merge.
+    Both epochs have exactly the same rows. The value is None for all other epochs.
     """
     merges_between: tuple[EpochNumber, ...] = ()
     """The numbers of the epochs between `same_rows_as` and this epoch.
@@ -168,14 +171,14 @@ class Epoch:
     Earlier shard merges created those epochs, so each of them has exactly this epoch's rows.
     """
     busy_hosts: tuple[WorkerId, ...] = ()
-    """The hosts that cannot start loading this epoch's shards, because their Dask worker is busy
-    with other tasks. Set only while the epoch is LOADING.
+    """The hosts that are too busy with other Dask tasks to start loading this epoch's shards.
+
+    This is set only while the epoch is LOADING.
     """
     is_made_good: bool = False
     """Whether this epoch's failure no longer matters.
 
-    This is set when a later publish has nothing to load, because its snapshot is already being
-    served.
+    This becomes true when a later publish finds that its snapshot is already being served.
     """
     served_from: int = 0
     """The metastore revision at which the master decided to start serving this epoch.
@@ -209,8 +212,7 @@ class Epoch:
     def is_older_than(self, other: Epoch) -> bool:
         """Return whether this epoch's snapshot is older than the snapshot of `other`.
 
-        Return False if the two snapshots come from different tables, because they cannot be
-        ordered.
+        Snapshots of different tables cannot be ordered, so the result for them is False.
         """
         own, others = self.snapshot_id, other.snapshot_id
         is_same_table = own is None or others is None or own.table_uuid == others.table_uuid
@@ -234,8 +236,8 @@ class Epoch:
 class LastEpoch:
     """The highest epoch number of a deleted dataset.
 
-    If a dataset with the same name is created, its epoch numbers continue from this one. Numbers
-    must not be reused, because tickets and users identify an epoch by its number.
+    If the dataset is created again, its epoch numbers continue after this number. Tickets and users
+    identify an epoch by its number, so numbers must not be reused.
     """
 
     KIND: ClassVar[str] = "last_epoch"

@@ -1,4 +1,4 @@
-"""Settings that decide when a query is sent to a fallback engine instead of memory."""
+"""Settings that decide when a query runs on a fallback engine."""
 
 from __future__ import annotations
 
@@ -60,8 +60,9 @@ class FallbackSpec:
     """The engine's protocol: `flightsql`, `mysql` or `postgresql`."""
     policy: FallbackPolicy = FallbackPolicy.ON_ERROR
     options: tuple[tuple[str, str], ...] = ()
-    """Sorted options; see `connectors/olap/settings.py`. A password is never stored here, only the
-    name of the environment variable or file that contains it.
+    """The engine's options, sorted by name. See `connectors/olap/settings.py`.
+
+    The options never contain a password. They name an environment variable or a file instead.
     """
 
     def option(self, key: str, default: str = "") -> str:

@@ -10,7 +10,7 @@ from accel_dask.model.type_names import FLOATS
 
 
 def file_stats(columns: Iterable[Column], file: DataFile) -> dict[str, ColumnStats]:
-    """Return a data file's statistics by column name, including those of its partition columns."""
+    """Return a data file's statistics by column name. Partition columns are included."""
     by_name = {stats.name: stats for stats in file.stats}
     all_columns = tuple(columns)
     types = {column.name: column.type for column in all_columns}

@@ -11,8 +11,9 @@ from accel_dask.model.datasets.snapshot import Column, ColumnStats, DataFile, Sn
 from accel_dask.model.ids import DatasetId, EpochNumber, ShardId, TenantId
 
 SHARD_FORMAT: Final = 3
-"""The version of the shard file format. It is part of every shard ID, so changing it reloads all
-shards.
+"""The version of the shard file format.
+
+The version is part of every shard ID. Changing the version therefore reloads all shards.
 """
 
 
@@ -27,7 +28,7 @@ class ValueRange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadTask:
-    """Everything that a loader needs to build one shard, independent of the host."""
+    """Everything that a loader needs to build one shard. The task is the same on every host."""
 
     shard_id: ShardId
     columns: tuple[Column, ...]
@@ -35,22 +36,20 @@ class LoadTask:
     row_filter: str | None = None
     sort_by: tuple[str, ...] = ()
     rows: int | None = None
-    """The expected row count. None if it is unknown because of a row filter or deleted rows."""
+    """The expected row count. None if a row filter or deleted rows make the count unknown."""
     source_bytes: int = 0
     """The total size of the data files."""
     stats: tuple[ColumnStats, ...] = ()
-    """The merged statistics of the source files. The loader reports any that turn out to be wrong.
-    """
+    """The merged statistics of the source files. The loader checks them against the rows."""
     made_of: tuple[ShardId, ...] = ()
     """The existing shards that already contain the rows of `files`.
 
-    If a host has those shards, it copies the rows from them instead of reading the source.
+    If a host has those shards, it copies their rows and does not read the source.
     """
     without: tuple[ValueRange, ...] = ()
-    """The value ranges to delete when this shard is built by copying an existing shard.
+    """The value ranges to delete after copying the shard in `made_of`.
 
-    The existing shard is the single entry of `made_of`. The rows in these ranges are deleted
-    because the new shard no longer includes their source files.
+    The rows in these ranges came from source files that the new shard no longer includes.
     """
     trimmed_bytes: int = 0
     """The total size of the source files that refreshes have removed from this shard.
@@ -86,7 +85,7 @@ class RollupOrder:
     """One rollup file that a loader must build."""
 
     shard_id: ShardId
-    """The ID of the rollup file, not that of its base shard."""
+    """The ID of the rollup file itself. The base shard has a different ID."""
     rollup: Rollup
     is_automatic: bool = False
 
@@ -101,12 +100,11 @@ class LoadOrder:
     task: LoadTask
     threads: int
     max_file_bytes: int
-    """The maximum size of the shard file. A larger file exceeds the tenant's quota and is
-    discarded.
-    """
+    """The maximum size of the shard file under the tenant's quota. A larger file is discarded."""
     source: SourceSpec | None = None
-    """The dataset's source, which the loader needs to access the object store. It contains only
-    references to secrets, not their values.
+    """The dataset's source. The loader uses it to access the object store.
+
+    It refers to secrets by name and never contains their values.
     """
     is_merge: bool = False
     """Whether the shard is being built for a background merge. If so, no epoch is waiting for it.
@@ -118,13 +116,13 @@ class LoadOrder:
     limits the total size of the rollup files.
     """
     is_resident: bool = False
-    """Whether the loader reads the host's shard file to build `rollups`, instead of the source."""
+    """Whether `rollups` are built from the host's shard file. If not, the source is read."""
 
     # The host fills in the remaining fields.
     shard_dir: str = ""
     """The directory for the shard file, usually on an in-memory file system."""
     spill_dir: str = ""
-    """The directory to which a sort writes temporary files if it does not fit in memory.
+    """The directory for the temporary files of a sort that does not fit in memory.
 
     This is never the shard directory.
     """
@@ -136,7 +134,7 @@ class LoadOrder:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardManifest:
-    """The metadata of a shard file, written next to it as `<shard id>.json`."""
+    """The metadata of a shard file. It is stored in the same directory as `<shard id>.json`."""
 
     format_version: int
     shard_id: ShardId

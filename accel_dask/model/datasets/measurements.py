@@ -1,4 +1,4 @@
-"""Statistics measured from actual rows, and checks of the source's statistics against them."""
+"""Measures statistics from actual rows, and compares them with the source's statistics."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ It is used when the error concerns a whole file, for example a wrong row count.
 """
 _DETAIL_CHARACTERS: Final = 160
 _MAX_COLUMNS: Final = 64
-"""The maximum number of `Contradiction` entries that a replica, executor or epoch record stores."""
+"""The maximum number of `Contradiction` entries in one record."""
 LONG_STRINGS: Final = (
     f"it contains strings longer than {MEASURED_CHARACTERS} characters; use another column"
 )
@@ -40,7 +40,7 @@ class Watermark:
 
     column: str
     value: str | None = None
-    """The measured value, or None if the column has no values or there is a `problem`."""
+    """The measured value. None if the column has no values, or if `problem` is set."""
     problem: str = ""
     """A message that explains why the maximum cannot be determined, and how to fix that."""
 
@@ -57,7 +57,7 @@ class InspectionResult:
     shard_count: int
     """The number of cold shards that the epoch had at the time of the check.
 
-    More shards can become cold before the epoch is served, but the number cannot decrease.
+    The epoch can gain cold shards before it is served, but it cannot lose any.
     """
     contradictions: tuple[Contradiction, ...] = ()
     watermark: Watermark | None = None
@@ -70,7 +70,7 @@ def find_contradictions(
     measured: Iterable[ColumnStats],
     measured_rows: int,
 ) -> Iterator[Contradiction]:
-    """Compare the source's statistics with measured ones, and yield each mismatch.
+    """Compare the source's statistics with the measured statistics, and yield each mismatch.
 
     `claimed` contains the source's statistics. A mismatch means that `claimed` rules out a value
     that actually occurs, so a query could skip matching rows. Bounds that are too wide are not a
@@ -134,7 +134,7 @@ def distrusted_columns(
 
 
 def contradiction_notices(contradictions: Sequence[Contradiction]) -> tuple[str, ...]:
-    """Return a notice that the source's statistics are wrong, or an empty tuple if they are not."""
+    """Return a notice about wrong source statistics. The tuple is empty if none are wrong."""
     if not contradictions:
         return ()
     first, others = contradictions[0], len(contradictions) - 1
@@ -150,7 +150,7 @@ def contradiction_notices(contradictions: Sequence[Contradiction]) -> tuple[str,
 
 
 def greatest(column: Column, values: Iterable[str | None]) -> Watermark:
-    """Return the overall maximum of `column` as a `Watermark`, given several partial maximums.
+    """Combine several partial maximums of `column` into one `Watermark`.
 
     An item of `values` is None if its part of the data has no values.
     """

@@ -1,4 +1,4 @@
-"""Detects the index of a pandas DataFrame, which `to_parquet` stores as extra columns."""
+"""Detects a pandas index in a Parquet file. `to_parquet` stores the index as extra columns."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Reads the original column types that pandas records in a Parquet footer.
 
 pandas has two families of numeric, boolean and string types. In the NumPy types a missing value is
-NaN. In the nullable types (`Int64`, `boolean`, `Float64`, `string`) it is `pd.NA`, and comparing
-with it also gives `pd.NA`. `pandas.read_parquet` restores the type that was written.
+NaN. In the nullable types (`Int64`, `boolean`, `Float64`, `string`) a missing value is `pd.NA`. A
+comparison with `pd.NA` also gives `pd.NA`. `pandas.read_parquet` restores the type that was
+written.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ def nullable_columns(value: bytes) -> frozenset[str]:
     """Return the columns that had a pandas nullable type.
 
     Args:
-        value: The value of the footer key `pandas`. An invalid one gives an empty result.
+        value: The value of the footer key `pandas`. If it is invalid, the result is empty.
     """
     try:
         columns = json.loads(value)["columns"]

@@ -1,7 +1,7 @@
 """Derives the columns of a Parquet file from its footer.
 
 DuckDB's types do not always reflect the stored values: it reads decimals of more than 38 digits as
-DOUBLE, and durations as integers. This module therefore names types according to the footer.
+DOUBLE, and durations as integers. This module therefore takes each column's type from the footer.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class FileColumn:
     name: str
     field_id: int | None
     type: str
-    """DuckDB's name for the type, or a more specific name that `parquet_types` defines."""
+    """The type's name in DuckDB, or a more specific name from the module `parquet_types`."""
     bytes16: bool = False
     """Whether every value is exactly 16 bytes long. Such a column may contain UUIDs."""
     zone: str = ""
@@ -68,7 +68,7 @@ class FileColumn:
     parts: tuple[FileColumn, ...] = ()
     """The fields of a struct, the element of a list, or the key and value of a map."""
     calendar: Calendar | None = None
-    """The correction for dates or timestamps, or None if they need none."""
+    """The calendar correction for the column's dates or timestamps. None if none is needed."""
     annotation: Annotation = _PLAIN
     """Extra information about the column from the writer's metadata. Set only for top-level
     columns.

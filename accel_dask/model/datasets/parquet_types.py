@@ -1,7 +1,7 @@
 """Maps Parquet column types to dataset types, and converts values between them without loss.
 
-Types are named as in `FileColumn`: by DuckDB's name, or by a key of `_REFUSED` or `_NAMED`. The
-same rules apply recursively to the children of nested columns.
+A type name is either DuckDB's name for the type, or a key of `_REFUSED` or `_NAMED`. The same rules
+apply recursively to the children of nested columns.
 """
 
 from __future__ import annotations
@@ -63,8 +63,9 @@ _NAMED: Final = MappingProxyType(
         "BOOL8": "BOOLEAN",
     }
 )
-"""Maps Parquet column types to the dataset types that they are loaded as. Types that are loaded
-unchanged are not listed.
+"""Maps each Parquet column type to its type in a dataset.
+
+Types that are loaded unchanged are not listed.
 """
 _REFUSED: Final = MappingProxyType(
     {
@@ -251,8 +252,8 @@ _TIME_IS_EXACT: Final = "{0}.time::TIME::TIME_NS = {0}.time"
 Find = Callable[[Sequence[FileColumn], Column], FileColumn | None]
 """The type of a function that looks up a struct field in a file.
 
-The function receives the file's fields and the dataset's field. It returns the matching field of
-the file, or None if there is none.
+The function receives the file's fields and the dataset's field. It returns the file's matching
+field, or None.
 """
 
 
@@ -307,7 +308,7 @@ def _convert_scalar(file_column: FileColumn, target: str) -> Conversion | None:
 
 
 def _declared(kind: str, target: str) -> Conversion | None:
-    """Return a conversion from `kind` to `target` for a column whose type the user has declared.
+    """Return a conversion from `kind` to `target`, a type that the user has declared.
 
     These conversions, such as VARCHAR to DATE, are never applied without a declaration. Return None
     if `kind` cannot be converted to `target`.
@@ -374,7 +375,7 @@ def _convert_nested(
 
 
 def _rebuild_sql(shape: str, parts: Sequence[Column], values: Sequence[str]) -> str:
-    """Return SQL that builds a struct, list or map from the SQL expressions in `values`.
+    """Return SQL that assembles the expressions in `values` into a struct, list or map.
 
     In these expressions and in the result, `{0}` stands for the original value.
     """

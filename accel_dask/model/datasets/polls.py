@@ -21,7 +21,7 @@ class Poll:
     error: str = ""
     """The error of the latest poll, or an empty string if it succeeded."""
     failing_since_ns: int = 0
-    """The time at which the current run of failed polls began."""
+    """The time of the first failure in the current series of failed polls."""
 
     @property
     def dataset_id(self) -> DatasetId:

@@ -3,9 +3,9 @@
 A dimension is a column or a truncated time, such as `date_trunc('day', ts)`. A measure is an
 aggregate of an expression over the columns, as described in the package `measures`.
 
-In the rollup table, a dimension keeps the name and type of its column and contains the start of
-each time interval. An expression such as `year(ts)`, which is constant within each interval,
-therefore gives the same result on the rollup as on the dataset.
+In the rollup table, a dimension keeps its column's name and type. A truncated time is stored as the
+start of its interval. For example, `year(ts)` is constant within a day, so it gives the same result
+on a daily rollup as on the dataset.
 """
 
 from __future__ import annotations
@@ -40,11 +40,12 @@ from accel_dask.model.names import did_you_mean, folded, quoted
 from accel_dask.model.type_names import FLOATS
 
 MAX_ROLLUPS: Final = 8
-"""The maximum number of rollups per dataset. There is a limit because each rollup adds one file
-per shard, which every new executor must attach.
+"""The maximum number of rollups per dataset.
+
+Each rollup adds one file per shard, and every new executor must attach all of those files.
 """
 MAX_PARTS: Final = 32
-"""The maximum number of dimensions and measures of one rollup."""
+"""The maximum number of dimensions plus measures in one rollup."""
 _NAME: Final = r'(?:"(?:[^"]|"")+"|[^\W\d]\w*)'
 _DIMENSION: Final = re.compile(
     r"\s*(?:(?:date_trunc\s*\(\s*'(?P<grain>\w+)|time_bucket\s*\(\s*interval\s*'(?P<width>\d+ \w+))"
@@ -69,7 +70,7 @@ class Dimension:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RollupTable:
-    """The schema of a rollup, resolved against the columns of a snapshot."""
+    """The schema of a rollup. Its column types are derived from a snapshot's columns."""
 
     name: str
     dimensions: tuple[tuple[Dimension, Column], ...]
@@ -91,7 +92,7 @@ class RollupTable:
 
     @property
     def value_sql(self) -> tuple[str, ...]:
-        """The SQL that computes each measure from a group of rows, in the type of its column."""
+        """The SQL that computes each measure from a group of rows. Each has its column's type."""
         return tuple(measure.group_sql for measure, _ in self.measures)
 
     @property
@@ -182,7 +183,7 @@ def describe_rollup(rollup: Rollup) -> str:
 
 
 def check_rollups(dataset: DatasetId, rollups: Sequence[Rollup]) -> None:
-    """Run the checks on `rollups` that do not depend on the dataset's columns.
+    """Check `rollups` as far as possible without knowing the dataset's columns.
 
     Raises:
         ConfigError: If a rollup is invalid.
@@ -254,7 +255,8 @@ def rollup_table(dataset: DatasetId, rollup: Rollup, columns: Iterable[Column]) 
     if sum(measure.function == SKETCH for measure in measures.values()) > 1:
         raise ConfigError(
             f"{where}: A rollup can have only one {SKETCH} measure, because each one multiplies "
-            "its rows by up to 1,024. Declare a separate rollup for each counted column."
+            "the rollup's row count by up to 1,024. Declare a separate rollup for each counted "
+            "column."
         )
     names = Counter(folded(c.name) for c in [*(c for _, c in dimensions), *measures])
     if max(names.values()) > 1:
@@ -274,8 +276,8 @@ def resolve_rollups(
 ) -> tuple[Rollup, ...]:
     """Return `rollups` with their dimensions and measures in a canonical spelling.
 
-    The spelling determines the names of a rollup's files, so equivalent rollups must be spelled
-    alike.
+    The names of a rollup's files depend on the spelling. A canonical spelling gives equivalent
+    rollups the same files.
 
     Raises:
         ConfigError, SchemaUnsupported: See `rollup_table`.

@@ -17,9 +17,9 @@ metastore transaction.
 class SetSwitch:
     """A publish in progress for an epoch set.
 
-    The datasets in the set are called members, and the publish covers one request for each member.
-    This record is stored under the name of the first member. The master completes the publish when
-    it processes that member.
+    The datasets in the set are called members, and each member has one publish request. This record
+    is stored under the first member's name. The master completes the publish when it processes the
+    first member.
     """
 
     KIND: ClassVar[str] = "set_switch"

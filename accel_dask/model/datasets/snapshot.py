@@ -29,7 +29,7 @@ class Column:
     """The type as DuckDB prints it, such as `BIGINT` or `STRUCT(a DECIMAL(12,2), b DATE[])`."""
     nullable: bool = True
     source_name: str = ""
-    """The column's name in the data files, or empty if the files use `name`.
+    """The column's name in the data files. Empty if that name is the same as `name`.
 
     This is used only for files that have no field IDs.
     """
@@ -42,8 +42,8 @@ class Column:
     has_na: bool = False
     """Whether the column has a pandas nullable type, such as `Int64`.
 
-    This is true only if every file written by pandas uses a nullable type. The flag affects only
-    how the client compares missing values.
+    If pandas wrote several of the files, all of them must use a nullable type. The flag affects
+    only how the client compares missing values.
     """
     default: str | None = None
     """The default value, which is used for files that lack the column. It is a string that DuckDB
@@ -56,13 +56,12 @@ class Column:
     strings.
     """
     is_padded: bool = False
-    """Whether it is a `char(n)` column at the source. Trailing spaces are removed on reading."""
+    """Whether the source column is a `char(n)`. Its trailing spaces are removed when it is read."""
     parts: tuple[Column, ...] = ()
     """The children of a nested column.
 
-    The children are a struct's fields, a list's `element`, or a map's `key` and `value`. They are
-    listed only if they have field IDs, or if the files and `type` name them differently. If the
-    tuple is empty, the files use the names in `type`.
+    The children are a struct's fields, a list's `element`, or a map's `key` and `value`. The tuple
+    is empty if the children have no field IDs and the files use the same names as `type`.
     """
 
 
@@ -119,8 +118,8 @@ class Matching(StrEnum):
 class EqualityDelete:
     """Describes which rows an Iceberg equality delete file deletes.
 
-    A data row is deleted if it matches a row of the delete file in all the columns in `field_ids`.
-    NULL matches NULL.
+    A data row is deleted if the delete file has a row with the same key. `field_ids` lists the key
+    columns. NULL matches NULL.
     """
 
     field_ids: tuple[int, ...]
@@ -132,7 +131,7 @@ class EqualityDelete:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeleteFile:
-    """A file that lists deleted rows of data files."""
+    """A file that lists the rows that were deleted from data files."""
 
     path: str
     size_bytes: int
@@ -143,12 +142,12 @@ class DeleteFile:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EqualityScope:
-    """The properties of a data file that determine which equality deletes apply to it."""
+    """The properties that determine which equality deletes apply to a data file."""
 
     sequence: int
     partition: str
     columns: tuple[Column, ...] = ()
-    """The key columns of the equality deletes, except for those that the dataset loads.
+    """The key columns that equality deletes need but that the dataset does not load.
 
     Each key column is given a name that no dataset column uses. `DataFile.names` and
     `DataFile.constants` also have entries for these key columns.
@@ -166,7 +165,7 @@ class DeletionVector:
     path: str = ""
     """The file that contains the bitmap, if it is not inline."""
     offset: int = 0
-    """The byte offset in `path` at which the bitmap starts, including its 4-byte length prefix."""
+    """The byte offset of the bitmap in `path`. It points to the bitmap's 4-byte length prefix."""
     size_bytes: int = 0
     """The size of the bitmap, excluding the 4-byte length and the 4-byte checksum."""
 
@@ -184,17 +183,18 @@ class DataFile:
     size_bytes: int
     record_count: int
     version: str = ""
-    """A value that changes when the file's content changes, such as its modification time. Empty
-    for immutable files.
+    """A value that changes with the file's content, such as its modification time.
+
+    Empty for immutable files.
     """
     partition: str = ""
-    """The file's partition values, formatted as a string by which files can be sorted."""
+    """The file's partition values, formatted as a string. Files can be sorted by this string."""
     matching: Matching = Matching.NAME
     names: tuple[tuple[str, str], ...] | None = None
-    """The (name in the dataset, name in this file) pair of each column, for `Matching.NAME`.
+    """Each column's name in the dataset, paired with its name in this file.
 
-    A column is omitted if the file lacks it. None means that the file has every column, stored
-    under the column's `source_name` or `name`.
+    This is used with `Matching.NAME`. A column is omitted if the file lacks it. None means that the
+    file has every column under its usual name (`source_name` or `name`).
     """
     part_names: tuple[tuple[int, str], ...] | None = None
     """The (field ID, name in this file) pair of each nested field. This supplements `names`.
@@ -239,12 +239,12 @@ class SourceSnapshot:
     committed_ns: int = 0
     """The Unix time at which the snapshot was committed, or 0 if unknown."""
     sort_by: tuple[str, ...] = ()
-    """The source's sort order or partition columns, as names from `columns`."""
+    """The names of the columns by which the source is sorted or partitioned."""
     names_in_snapshot: tuple[tuple[str, str | None], ...] = ()
     """The columns that were renamed or added after this snapshot was written.
 
-    Each pair has the column's current name and its name in the snapshot, which is None for an added
-    column. A time travel query on the source table sees the snapshot's names.
+    Each pair contains the column's current name and its name in the snapshot. For an added column,
+    the second name is None. A time travel query on the source table sees the snapshot's names.
     """
     notices: tuple[str, ...] = ()
     """Messages for the dataset's owner, such as which columns were omitted and why."""

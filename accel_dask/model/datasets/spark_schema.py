@@ -1,6 +1,7 @@
-"""Reads column annotations from Spark's JSON schema. They affect the meaning of stored values.
+"""Reads column annotations, such as collations, from Spark's JSON schema.
 
-Delta Lake has such a schema in its log, and Spark writes one into each Parquet footer.
+Annotations affect the meaning of stored values. Delta Lake keeps such a schema in its log, and
+Spark writes one into each Parquet footer.
 """
 
 from __future__ import annotations
@@ -24,10 +25,9 @@ class Annotation:
     """Information from the writer's metadata that affects the meaning of a column's values."""
 
     caveat: str = ""
-    """A warning that reading only the stored values loses part of the column's meaning.
+    """A warning that part of the column's meaning, such as its collation, is lost on loading.
 
-    For example, a collation is lost. The text continues a sentence that begins with "The column".
-    It is empty if there is no warning.
+    The text continues a sentence that begins with "The column". It is empty if there is no warning.
     """
     is_padded: bool = False
     """Whether the column has the type `char(n)`, in which trailing spaces are not significant."""

@@ -1,4 +1,4 @@
-"""Strict parsing of typed values from strings in files and directory names.
+"""Strictly parses the strings in files and directory names into typed values.
 
 DuckDB's casts are too lenient: they turn '1.5' into the INTEGER 2, and drop a TIMESTAMP's zone.
 """
@@ -69,7 +69,9 @@ def known_type(text: str) -> str | None:
 
 
 def pattern_of(kind: str) -> str | None:
-    """Return a regular expression for strings of the type `kind`, or None if it is unsupported.
+    """Return a regular expression for values of the type `kind`, or None if `kind` is unsupported.
+
+    Return None for other types.
 
     The expression checks only the format, so it also matches values that are out of range.
     """

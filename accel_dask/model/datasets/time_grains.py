@@ -25,10 +25,10 @@ GRAIN_SECONDS: Final[Mapping[str, int]] = MappingProxyType(
         "year": 366 * _DAY,
     }
 )
-"""The length of the longest bucket of each grain, from the finest grain to the coarsest."""
+"""The maximum bucket length of each grain, in seconds. The finest grain is first."""
 GRAINS: Final = tuple(GRAIN_SECONDS)
 UNIFORM_GRAINS: Final = GRAINS[: GRAINS.index("week")]
-"""The grains whose buckets start at whole multiples of the bucket length after 1970-01-01."""
+"""The grains whose buckets all have the same length and are aligned to 1970-01-01."""
 
 _ZONED: Final = "TIMESTAMP WITH TIME ZONE"
 _GRAINS_OF: Final = {"DATE": GRAINS[len(UNIFORM_GRAINS) :], "TIMESTAMP": GRAINS, _ZONED: GRAINS}
@@ -37,8 +37,8 @@ _GRAINS_OF: Final = {"DATE": GRAINS[len(UNIFORM_GRAINS) :], "TIMESTAMP": GRAINS,
 def grains_of(kind: str) -> tuple[str, ...]:
     """Return the grains to which a column of type `kind` can be truncated, finest first.
 
-    TIMESTAMP_NS has none, because DuckDB's date functions round it to microseconds, which can move
-    a value into the next bucket.
+    A TIMESTAMP_NS column cannot be truncated. DuckDB's date functions round its values to
+    microseconds, and rounding can move a value into the next bucket.
     """
     return _GRAINS_OF.get(kind, ())
 
@@ -62,7 +62,7 @@ def truncation(grain: str, value: str) -> str:
 
 
 def bucket_start(grain: str, column: str, kind: str) -> str:
-    """Return SQL for the start of the bucket that contains `column`, which has the type `kind`.
+    """Return SQL that truncates `column` to the start of its bucket. `kind` is the column's type.
 
     The result has the same type, and does not depend on the session's time zone.
     """
@@ -74,10 +74,10 @@ def bucket_start(grain: str, column: str, kind: str) -> str:
 
 
 def bucket_bounds(grain: str, value: str, kind: str) -> tuple[str, str]:
-    """Return SQL for the start and the end of the bucket that contains `value`, of type `kind`.
+    """Return SQL for the start and the end of the time bucket that contains `value`.
 
-    Neither expression raises an error. If the start is out of range, it is NULL. Such a bucket has
-    no rows, because `bucket_start` would have failed for them. If only the end is out of range, it
+    `kind` is the type of `value`. Neither expression raises an error. If the start is out of range
+    for the type, it is NULL, and the bucket has no rows. If only the end is out of range, the end
     is infinity.
     """
     is_zoned = kind == _ZONED

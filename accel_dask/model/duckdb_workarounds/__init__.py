@@ -12,7 +12,7 @@ from accel_dask.model.duckdb_workarounds.date_trunc import Truncation, short_tru
 
 
 def rewritten(expression: str) -> str:
-    """Return `expression` rewritten so that DuckDB evaluates it correctly for any column types."""
+    """Rewrite `expression` so that DuckDB evaluates it correctly, whatever the column types."""
     calls: list[Truncation | PartOfTime] = [
         *short_truncations(expression),
         *parts_of_times(expression),
@@ -24,7 +24,7 @@ def rewritten(expression: str) -> str:
 
 
 def refusal(expression: str) -> str:
-    """Return why `expression` cannot be rewritten safely, or an empty string if it can."""
+    """Return the reason why `expression` has no safe rewrite, or an empty string if it has one."""
     if not all(
         short_truncation.is_understood for short_truncation in short_truncations(expression)
     ):

@@ -32,7 +32,7 @@ class FunctionCall(NamedTuple):
 
 
 def calls_of(sql: str, names: Set[str]) -> Iterator[FunctionCall]:
-    """Yield each call in `sql` to one of the functions in `names`, which must be in lower case.
+    """Yield each call in `sql` to a function in `names`. The names must be in lower case.
 
     Calls are ordered by the position of their closing parenthesis.
     """
@@ -77,7 +77,7 @@ def text_of(token: Token) -> str:
 
 
 def column_of(tokens: tuple[Token, ...]) -> str:
-    """Return the lower-case column name that `tokens` refer to, without its table qualifier.
+    """Return the lower-case name of the column in `tokens`. Any table qualifier is dropped.
 
     Return an empty string if the tokens are not a plain column reference.
     """

@@ -1,8 +1,8 @@
-"""Works around `avg(d)` failing on a DATE outside the years 1677 to 2262.
+"""Works around a DuckDB error in `avg(d)` for dates outside the years 1677 to 2262.
 
-DuckDB 2.0 averages dates as TIMESTAMP_NS, which is limited to that range, so a single "valid until
-9999-12-31" causes an error. A cast to TIMESTAMP covers all dates, and gives the average the same
-type as the median.
+DuckDB 2.0 averages dates as TIMESTAMP_NS, which covers only those years. A single date such as
+9999-12-31 therefore causes an error. The workaround casts the dates to TIMESTAMP, which covers all
+years. The average then also has the same type as the median.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ class Average(NamedTuple):
 
 
 def averages_of_columns(sql: str) -> list[Average]:
-    """Return the `avg` calls in `sql` whose argument is a column, ordered by end position."""
+    """Find the `avg` calls in `sql` that have a plain column as their argument.
+
+    The calls are ordered by their end position.
+    """
     if not any(name in sql.lower() for name in _NAMES):
         return []
     averages = []

@@ -1,9 +1,11 @@
 """Works around wrong results of `date_part` and `extract` on TIMESTAMP_S, _MS and _NS columns.
 
-DuckDB 2.0 derives the range of `date_part('year', t)` from the column's minimum and maximum, but
-interprets them in the wrong unit, which gives years around 56,000. Grouping, filters and joins that
-rely on this range return wrong years, no rows or an error. Only parts that increase with time have
-such a range. The equivalent one-argument functions, such as `year(t)`, are not affected.
+DuckDB 2.0 predicts the range of `date_part('year', t)` from the column's minimum and maximum. It
+reads those two values in the wrong unit, and so predicts years around 56,000. Grouping, filters and
+joins rely on the prediction. They can return wrong years, no rows or an error.
+
+The bug affects only parts that increase with time, such as the year. It does not affect the
+equivalent one-argument functions, such as `year(t)`.
 """
 
 from __future__ import annotations
@@ -28,13 +30,14 @@ _SPELLINGS: Final = {
 GROWING_PARTS: Final[Mapping[str, str]] = {
     spelling: part for part, spellings in _SPELLINGS.items() for spelling in spellings.split()
 }
-"""Maps the date parts that trigger the DuckDB bug to the equivalent functions. Every spelling is
-listed, so that `yr` maps to `year`, for example.
+"""Maps each date part that triggers the DuckDB bug to an equivalent function.
+
+Abbreviations are included. For example, `yr` maps to `year`.
 """
 
 
 class PartOfTime(NamedTuple):
-    """A call to `date_part` or `extract` that may trigger the DuckDB bug."""
+    """A call to `date_part` or `extract` that might trigger the DuckDB bug."""
 
     start: int
     end: int
@@ -57,7 +60,7 @@ class PartOfTime(NamedTuple):
 
 
 def parts_of_times(sql: str) -> list[PartOfTime]:
-    """Return the `date_part` and `extract` calls in `sql` that may trigger the DuckDB bug.
+    """Return the `date_part` and `extract` calls in `sql` that might trigger the DuckDB bug.
 
     Calls are ordered by their end position.
     """

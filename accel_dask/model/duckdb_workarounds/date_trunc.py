@@ -1,10 +1,11 @@
-"""Works around wrong comparisons of `date_trunc('hour', d)` with a constant when `d` is a DATE.
+"""Works around a DuckDB bug in comparing `date_trunc('hour', d)` with a constant, for a DATE `d`.
 
 DuckDB 2.0 rewrites the comparison as a range condition on `d`, and casts both ends of the range to
-the type of `d`. For a DATE they become the same day, so midnight does not match. DuckDB applies
-this rewrite only to a plain column, so the equivalent `coalesce(d, NULL)` avoids it.
+the type of `d`. For a DATE, both ends become the same day, so even midnight does not match. DuckDB
+does this only if `d` is a plain column. The workaround therefore replaces `d` with the equivalent
+`coalesce(d, NULL)`.
 
-Truncation to an era is wrong for every type.
+With the unit `era`, the bug affects every column type.
 """
 
 from __future__ import annotations
@@ -40,8 +41,8 @@ class Truncation(NamedTuple):
     column: str
     """The name of the truncated column, in lower case and without a table qualifier.
 
-    The name is empty if the argument is an expression. It is also empty if DuckDB handles the unit
-    incorrectly for every column type.
+    The name is empty if the argument is an expression. It is also empty for the unit `era`, where
+    the bug affects every column type.
     """
 
     @property

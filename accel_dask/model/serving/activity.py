@@ -14,9 +14,9 @@ RECENT_MINUTES: Final = 5
 up to one minute longer.
 """
 FAILURE_SECONDS: Final = 60.0
-"""A query failure is considered resolved after this many seconds without a recurrence.
+"""A failure counts as resolved if it has not happened again for this many seconds.
 
-The exception is a failure whose cause is known to persist.
+This does not apply if its cause is known to persist.
 """
 
 
@@ -46,10 +46,9 @@ class Failures:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatasetFailure:
-    """A group of failed queries that were caused by a problem in the cluster.
+    """A group of queries that failed on one dataset because of a problem in the cluster.
 
-    All queries in the group read one dataset. Failures caused by errors in the SQL are not
-    included.
+    Failures caused by errors in the SQL are not included.
     """
 
     tenant: str
@@ -61,7 +60,10 @@ class DatasetFailure:
     query_id: str
     """The ID of the latest failed query."""
     in_a_row: int = 0
-    """The number of queries that have failed since an executor last ran a query on the dataset."""
+    """The number of consecutive failures.
+
+    The count restarts when an executor runs a query on the dataset.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,7 +88,7 @@ class TenantReuse:
     rollups: int
     scans: int
     saved_cpu_seconds: float
-    """The original CPU time of each cached result, summed over all cache hits."""
+    """The CPU time that cache hits saved. Each hit counts the CPU time of the original query."""
     rollup_saved_cpu_seconds: float = 0.0
     """An estimate of the CPU time that queries saved by reading rollups instead of rows."""
     cache_entries: int

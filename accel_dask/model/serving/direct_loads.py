@@ -1,4 +1,4 @@
-"""Shard loads that reach a host through the metastore instead of as Dask tasks."""
+"""Shard loads that the master sends to a host through the metastore, bypassing Dask."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from accel_dask.model.ids import EpochNumber, Path, ShardId, TenantId, WorkerId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DirectLoad:
-    """One shard to load. The host reads the shard's source files from the epoch's load plan."""
+    """One shard to load. The epoch's load plan lists the shard's source files."""
 
     tenant: TenantId
     dataset: str
@@ -25,10 +25,10 @@ class DirectLoad:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DirectLoads:
-    """The next loads of a host whose Dask worker is not connected to the leader's scheduler.
+    """The pending shard loads of a host, sent through the metastore instead of through Dask.
 
-    The record exists for as long as the Dask worker is disconnected, even if there is nothing to
-    load. Only the master writes it.
+    The record exists whenever the host's Dask worker is disconnected from the leader's scheduler.
+    It can list no loads at all. Only the master writes it.
     """
 
     KIND: ClassVar[str] = "direct_loads"

@@ -120,11 +120,12 @@ class Executor:
     inspected: tuple[InspectionResult, ...] = ()
     """For a cold executor, the results of checking the cold shards of new epochs.
 
-    The executor checks each epoch that was in the state VALIDATING when the executor started.
+    The executor checks the epochs that were VALIDATING at its startup.
     """
     unread: tuple[tuple[str, str], ...] = ()
-    """For a cold executor, the epochs whose source files it cannot read. Each is a pair of
-    `dataset@epoch` and the error message.
+    """For a cold executor, the epochs whose source files it cannot read.
+
+    Each entry is a pair: `dataset@epoch` and the error message.
     """
     key_ids: tuple[str, ...] = ()
     """The `key_id` of each ticket key that the executor accepts."""

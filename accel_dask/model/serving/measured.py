@@ -1,4 +1,4 @@
-"""Measurements that executors return with a query's result, and that appear in its receipt."""
+"""Measurements that executors return with a query's result. They appear in the query's receipt."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ import msgspec
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeasuredPart:
-    """The measurements for one partial result. A remote executor computed it as part of a query."""
+    """The measurements for one part of a query that ran on a remote executor."""
 
     address: str
     """The address of the executor that computed this partial result.
 
-    Receipts do not show the address. They show the executor's host and generation.
+    Receipts show the executor's host and generation instead of this address.
     """
     rows: int
     bytes: int
     ms: float
-    """The time from sending the first request for this part until its last row arrived."""
+    """The time between the first request for this part and the arrival of its last row."""
     cpu_ms: float
     scanned_rows: int | None = None
     alternatives: int = 0
-    """The number of other executors that failed to compute this part before one succeeded."""
+    """How many executors failed to compute this part before another executor succeeded."""
 
 
 # Created and encoded for every query. A dataclass would take twice as long.

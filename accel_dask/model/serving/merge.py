@@ -29,7 +29,7 @@ class Merge:
     """The hosts that build and store the merged shard."""
     max_file_bytes: int
     plan_digest: str
-    """The SHA-256 hash that identifies the stored load plan for building the merged shard."""
+    """The SHA-256 hash of the merged shard's load plan. The plan is stored under this hash."""
 
     @property
     def dataset_id(self) -> DatasetId:

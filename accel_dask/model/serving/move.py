@@ -12,14 +12,14 @@ from accel_dask.model.ids import Path, ShardId, TenantId, WorkerId
 
 
 class DrainCause(StrEnum):
-    """The reason that a host is draining, which also determines how long the mark lasts."""
+    """The reason why a host is draining. The reason determines when the drain ends."""
 
     OPERATOR = "operator"
-    """An operator ran `accel-dask worker drain`. The mark lasts until `worker resume`."""
+    """An operator ran `accel-dask worker drain`. The drain lasts until `worker resume` is run."""
     SHUTDOWN = "shutdown"
-    """The host is shutting down. The mark is attached to the host's lease."""
+    """The host is shutting down. The drain ends when the host's lease ends."""
     RETIREMENT = "retirement"
-    """Dask is retiring the host's worker. The mark is attached to the host's lease."""
+    """Dask is retiring the host's worker. The drain ends when the host's lease ends."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,32 +42,32 @@ class MoveCause(StrEnum):
     DRAIN = "drain"
     """The source host is draining."""
     ZONE = "zone"
-    """The replicas share a zone with other replicas of the same shards."""
+    """The source host is in the same zone as another replica of the same shards."""
     BALANCE = "balance"
     """The source host stores much more than the target host."""
 
 
 class MoveState(StrEnum):
     COPYING = "COPYING"
-    """The targets load the shards, build their rollups and start executors."""
+    """The target hosts are loading the shards, building rollups and starting executors."""
     SWITCHING = "SWITCHING"
-    """The targets serve the shards, and the master waits until every gateway routes to them."""
+    """The target hosts serve the shards. The master waits until every gateway uses those hosts."""
     DROPPING = "DROPPING"
-    """The source is being removed from placements that were too many for one transaction."""
+    """The master is removing the source host from the placements, in several transactions."""
     CANCELING = "CANCELING"
-    """The targets are being removed from placements that were too many for one transaction."""
+    """The master is removing the target hosts from the placements, in several transactions."""
     BLOCKED = "BLOCKED"
     """The source is draining, but its replicas fit on no other host."""
     FAILED = "FAILED"
-    """A target could not serve the shards. The record delays the next attempt."""
+    """A target host could not serve the shards. This record is kept to delay the next attempt."""
 
 
 ACTIVE_STATES: Final = frozenset(MoveState) - {MoveState.BLOCKED, MoveState.FAILED}
-"""The states in which placements may name both the source and a target of a move."""
+"""The states of a move in progress. A placement can then list both the source and the target."""
 
 
 class ShardMove(NamedTuple):
-    """The new host of one shard of a dataset with `spread=spread`."""
+    """The new host of one shard. This is used for datasets with `spread=spread`."""
 
     dataset: str
     shard_id: ShardId
@@ -76,10 +76,10 @@ class ShardMove(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Move:
-    """The transfer of a tenant's replicas from one host to others. Only the master writes it.
+    """The transfer of a tenant's replicas from one host to others.
 
-    A move names no epoch, so it also applies to the epochs that are published while it runs. A
-    tenant has at most one active move.
+    A move is not tied to an epoch. It also applies to any epoch that is published during the move.
+    A tenant has at most one active move, and only the master writes the record.
     """
 
     KIND: ClassVar[str] = "move"
@@ -89,7 +89,7 @@ class Move:
     cause: MoveCause
     state: MoveState = MoveState.COPYING
     group_target: WorkerId | None = None
-    """The host that replaces the source for all datasets with `spread=together`, if they move."""
+    """The new host of all datasets with `spread=together`, or None if they do not move."""
     shards: tuple[ShardMove, ...] = ()
     empties_source: bool = False
     """Whether the source also gives up the tenant's datasets with `spread=everywhere`."""
@@ -98,7 +98,7 @@ class Move:
 
     @cached_property
     def shard_targets(self) -> Mapping[tuple[str, ShardId], WorkerId]:
-        """The targets in `shards`, by dataset name and shard."""
+        """The target host of each entry in `shards`, keyed by dataset name and shard ID."""
         return {(one.dataset, one.shard_id): one.target for one in self.shards}
 
     @cached_property
@@ -108,9 +108,11 @@ class Move:
         return tuple(sorted({*group, *self.shard_targets.values()}))
 
     def surplus(self, target: WorkerId | None) -> WorkerId | None:
-        """Return the host whose replica does not count while the move to `target` is active.
+        """Return the host that has the extra replica while a shard moves to `target`.
 
-        This is the target until the master has decided to drop the source.
+        During a move, both the source and the target have the shard. The target's copy is the extra
+        one until the master decides to drop the source. After that, the source's copy is the extra
+        one.
         """
         return self.source if target is not None and self.state is MoveState.DROPPING else target
 

@@ -1,4 +1,4 @@
-"""The placement of an epoch's shards on hosts, and the pointer to a dataset's serving epoch."""
+"""Records of which hosts store an epoch's shards, and of which epoch a dataset serves."""
 
 from __future__ import annotations
 
@@ -44,8 +44,7 @@ class Placement:
     dataset: str
     epoch: EpochNumber
     hosts: tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
-    """The hosts of each shard. A shard without hosts is cold, and is read from the source's files.
-    """
+    """The hosts of each shard. A shard with no hosts is cold: queries read it from the source."""
     cold_because: str = ""
     """A message that explains why some shards are cold."""
     warming: tuple[ShardId, ...] = ()

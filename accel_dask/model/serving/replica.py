@@ -50,7 +50,7 @@ class Replica:
     worker: WorkerId
     shard_id: ShardId
     worker_incarnation: Revision
-    """The metastore revision at which the host had last registered when it reported this replica.
+    """The host's incarnation (its registration revision) at the time of this report.
 
     If the host has registered again since then, the replica does not count as ready.
     """
@@ -65,17 +65,19 @@ class Replica:
     fields: tuple[ColumnStats, ...] = ()
     """The exact statistics of the first few struct fields, copied from the `ShardManifest`."""
     distinct_values: tuple[int, ...] = ()
-    """The estimated number of distinct values of each column, in the order of the epoch's columns.
-    The number is 0 if it is unknown. The master uses it to predict the size of a rollup.
+    """The estimated number of distinct values in each column, or 0 if the number is unknown.
+
+    The numbers are in the same order as the epoch's columns. The master uses them to predict the
+    size of a rollup.
     """
     error_code: str = ""
     retryable: bool = False
     reason: str = ""
     load_ms: int = 0
     fetched_bytes: int = 0
-    """While LOADING, the bytes fetched from the object store so far. Updated periodically."""
+    """The number of bytes that the load has fetched so far. It is updated periodically."""
     waits_for: str = ""
-    """While LOADING, what the load is waiting for, such as a throttled object store."""
+    """What the load is waiting for, such as a throttled object store. Set only while LOADING."""
 
     @property
     def path(self) -> Path:

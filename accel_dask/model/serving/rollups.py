@@ -1,7 +1,7 @@
 """The rollup files of each epoch: their hosts, their sizes, and why any of them is missing.
 
-A rollup has one file for each shard, which is called the file's base shard. Hosts and executors
-treat the file like a shard file: it has a shard ID, replicas and attachments.
+A rollup has one file for each shard. That shard is the file's base shard. Hosts and executors treat
+a rollup file like a shard file, so it has its own shard ID, replicas and attachments.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from accel_dask.model.ids import (
 from accel_dask.model.serving.replica import Replica, ReplicaState
 
 _ATTEMPTS: Final = 3
-"""The number of times that a host tries to build a rollup file after transient errors."""
+"""The maximum number of attempts to build a rollup file. Only transient errors are retried."""
 
 
 class RollupState(StrEnum):
@@ -46,7 +46,7 @@ class MissingCause(StrEnum):
     NOT_SMALLER = "NOT_SMALLER"
     """An automatic rollup has more than half as many rows as its shards."""
     TOO_MANY_FILES = "TOO_MANY_FILES"
-    """The tenant's other rollups already have as many files as an executor can attach."""
+    """The tenant's other rollups already use up the number of files that an executor can attach."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,17 +85,17 @@ class StoredRollup:
     rollup: Rollup
     """The rollup's definition. It has the canonical spelling if `key` is set."""
     declared: str = ""
-    """A hash of the definition as it is spelled in the dataset's record."""
+    """A hash of the rollup's definition, exactly as it is written in the dataset's record."""
     key: str = ""
-    """The result of `rollup_key`, or an empty string if no attempt is made to build files."""
+    """The result of `rollup_key`. Empty if the rollup's files will not be built."""
     is_automatic: bool = False
     files: tuple[RollupFile, ...] = ()
-    """One file for each of the epoch's shards, or none if the whole rollup is left out."""
+    """One file for each of the epoch's shards. Empty if the epoch omits this rollup."""
     failure: RollupFailure | None = None
 
     @cached_property
     def by_id(self) -> Mapping[ShardId, RollupFile]:
-        """The rollup's files, keyed by the ID of the file itself rather than of its base shard."""
+        """The rollup's files. The key is each file's own ID, not the ID of its base shard."""
         return {rollup_shard_id(file.base, self.key): file for file in self.files}
 
     @property
@@ -121,7 +121,7 @@ class StoredRollup:
 
     @property
     def file_bytes(self) -> int:
-        """The total size of one replica of each file that is ready."""
+        """The total size of the files that are ready, not counting additional replicas."""
         return sum(file.file_bytes for file in self.files if file.ready)
 
 
@@ -140,7 +140,7 @@ class EpochRollups:
     epoch: EpochNumber
     rollups: tuple[StoredRollup, ...]
     is_loaded: bool = False
-    """Whether the epoch's shards are loaded. The timeout for building rollups starts then."""
+    """Whether the epoch's shards are loaded. The rollups' build timeout starts after loading."""
 
     @cached_property
     def by_host(self) -> Mapping[WorkerId, frozenset[ShardId]]:

@@ -5,7 +5,7 @@ with its size and hash, and the signature covers only that header. The receiver 
 authenticate the sender before it allocates memory for the payload.
 
 Each tenant has its own ticket key, derived from the cluster's key. An executor has only its own
-tenant's key, so it cannot sign anything that a gateway or another tenant's executor accepts.
+tenant's key. Gateways and other tenants' executors therefore reject anything that it signs.
 """
 
 from __future__ import annotations
@@ -43,9 +43,7 @@ _INPUT_NAME = re.compile(r"input_[0-9]{1,6}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EpochToken:
-    """Identifies the data that a ticket's SQL reads from one dataset: an epoch and a list of
-    shards.
-    """
+    """Identifies the epoch and the shards that a ticket reads from one dataset."""
 
     dataset: str
     epoch: EpochNumber
@@ -105,16 +103,16 @@ class Ticket:
     query_id: str
     tenant: TenantId
     sql: str
-    """The SQL to run. Each table in it is either one of `inputs` or a shard (see `shard_relation`).
-    """
+    """The SQL to run. It can read only `inputs` and shards (see `shard_relation`)."""
     parameters: bytes = b""
     """An Arrow IPC stream with one row and one column per parameter. Empty if there are none."""
     tokens: tuple[EpochToken, ...]
     expires_at_ms: int
     """The wall-clock time after which the ticket is rejected."""
     timeout_ms: int
-    """The query's timeout, counted from when the executor accepts the ticket. Time spent waiting
-    for the client to read is not counted.
+    """The query's timeout, counted from when the executor accepts the ticket.
+
+    Time spent waiting for the client to read the result is not counted.
     """
     client_idle_ms: int = 60_000
     """How long the executor waits for the client to read more of the result."""
@@ -127,7 +125,7 @@ class Ticket:
     """Whether DuckDB measures scanned rows and peak memory, which costs about 0.3 ms."""
     max_batch_bytes: int = 2 * 1024 * 1024
     describe_only: bool = False
-    """Whether to only bind the query and return its schema without rows."""
+    """Whether the executor only binds the query and returns its schema, with no rows."""
     inputs: tuple[Input, ...] = ()
     """The inputs that the executor fetches from its peers before it runs the SQL."""
     is_part: bool = False
@@ -135,15 +133,15 @@ class Ticket:
     inputs of its own, and does not count toward the concurrency limit of ordinary queries.
     """
     executors: tuple[str, ...] = ()
-    """The incarnations of the executors that may run the ticket, or empty if any executor may.
+    """The incarnations of the executors that are allowed to run the ticket. Empty allows all.
 
-    An address does not identify an executor, because a later executor can reuse the port.
+    An address would not be specific enough, because a later executor can reuse the port.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class _AnyTicket:
-    """The only field that the tickets of all protocol versions are certain to have."""
+    """The one field that tickets have in every protocol version."""
 
     version: int
 
@@ -186,8 +184,8 @@ def shard_relation(shard_id: ShardId, table: str = DATA_TABLE) -> str:
 def purpose_key(cluster_key: bytes, purpose: str) -> bytes:
     """Derive a separate key for one purpose.
 
-    A signature for one purpose is invalid for any other, and a derived key reveals neither the
-    cluster's key nor any other derived key.
+    A signature made for one purpose is invalid for every other purpose. A derived key does not
+    reveal the cluster's key or any other derived key.
     """
     return hmac.digest(cluster_key, purpose.encode(), hashlib.sha256)
 
@@ -202,7 +200,7 @@ def tenant_key(cluster_key: bytes, tenant: TenantId) -> bytes:
 
 
 def key_id(key: bytes) -> str:
-    """Return a short name for `key` that does not reveal it."""
+    """Return a short ID for `key`. The key cannot be recovered from the ID."""
     return purpose_key(key, "id")[:4].hex()
 
 
@@ -263,7 +261,7 @@ def _digest(payload: bytes | memoryview, key: bytes) -> bytes:
 
 @lru_cache(maxsize=_MAX_CACHED_KEYS)
 def _keyed(key: bytes) -> hmac.HMAC:
-    """Return a cached HMAC object for `key`. Callers must copy it before updating it."""
+    """Return a cached HMAC object for `key`. Callers must copy the object before updating it."""
     return hmac.new(key, digestmod=hashlib.sha256)
 
 
@@ -289,7 +287,7 @@ def check_inputs(ticket: Ticket) -> None:
     """Check that the inputs of `ticket` are well formed.
 
     Raises:
-        InvariantViolated: If they are not, which indicates a bug in the ticket's sender.
+        InvariantViolated: If an input is malformed. This indicates a bug in the sender.
     """
     if not ticket.inputs:
         return

@@ -1,4 +1,4 @@
-"""Views of the cluster's records that are updated incrementally.
+"""Incrementally updated views of the cluster's records.
 
 The cost of an update does not depend on the size of the cluster. Start with `view`.
 """

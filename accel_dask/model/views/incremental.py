@@ -1,7 +1,7 @@
-"""Caches a function's result for each of many subjects, such as datasets, as the view changes.
+"""Caches a function's results across changes to the view.
 
-The cached function is called a decision. It runs again only for the subjects whose inputs have
-changed.
+There is one result per subject, such as one per dataset. The cached function is called a decision.
+It runs again only for the subjects whose inputs have changed.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Incremental(Generic[V]):
         self._sources = tuple(map(head_of, sources))
         self._depth = depth
         self.results: Final[dict[Path, V]] = {}
-        """The results that are not None, in the order in which they were first computed."""
+        """The results, in the order in which they were first computed. None results are omitted."""
         self.decided = 0
         """The number of times that a result has been computed."""
         self._roots: dict[object, Any] = {}
@@ -42,11 +42,11 @@ class Incremental(Generic[V]):
         new view's root nodes shows what has changed.
         """
         self._own = set(self._sources)
-        """The record kinds and indexes from which any subject has read its own records.
+        """The record kinds and indexes in which a subject has read records that belong to it.
 
-        A record belongs to a subject if the record's path begins with the subject's path. When such
-        a record changes, its path identifies the affected subject, so no entry in `_readers` is
-        needed. Most reads are of this kind.
+        A record belongs to a subject if the record's path begins with the subject's path. Such
+        reads need no entry in `_readers`, because the path of a changed record already identifies
+        the subject.
         """
         self._read: dict[Path, tuple[Address, ...]] = {}
         self._readers: dict[Address, set[Path]] = {}
@@ -58,7 +58,7 @@ class Incremental(Generic[V]):
     def update(
         self, view: W, decide: Callable[..., V | None], now: float = 0.0
     ) -> dict[Path, V | None]:
-        """Recompute the stale results, and return those that changed, keyed by subject.
+        """Recompute the stale results. Return the results that changed, keyed by subject.
 
         `decide(view, *subject)` is called for each stale subject in sorted order. If it raises an
         exception, all of these subjects remain stale.
@@ -91,7 +91,7 @@ class Incremental(Generic[V]):
         return [self.results[subject] for subject in sorted(self.results)]
 
     def follow(self, view: View, now: float = 0.0) -> bool:
-        """Mark each result as outdated if its inputs have changed in `view` or it has expired.
+        """Mark a result as outdated if it has expired, or if `view` has changed its inputs.
 
         `now` is the current time. Return whether any result must be recomputed.
         """

@@ -19,8 +19,8 @@ _BUCKETS: Final = tuple(map(str, range(512)))
 def bucket_of(shard_id: ShardId) -> Path:
     """Return the hash bucket of a shard in the index `REPLICAS_BY_SHARD`.
 
-    Updating the index copies every tree node on the path to the change. Buckets keep those nodes
-    small, and therefore cheap to copy.
+    An update copies every tree node on the path to the changed entry. Buckets keep those nodes
+    small, so copying is cheap.
     """
     number = hash(shard_id)
     return _BUCKETS[number & 511], _BUCKETS[number >> 9 & 511]
@@ -53,5 +53,6 @@ EXECUTORS_BY_TENANT: Final = Index(
 )
 """Executors by tenant, host and generation.
 
-`resident_bytes` is set to 0 here, so that its frequent changes do not invalidate cached results.
+The index sets `resident_bytes` to 0. That field changes often, and each change would invalidate
+cached results.
 """

@@ -70,7 +70,7 @@ class ByDataset(Mapping[DatasetId, V]):
         return after
 
     def with_entries_of(self, other: ByDataset[V], tenant: TenantId) -> ByDataset[V]:
-        """Return a copy of this mapping in which the entries of `tenant` come from `other`."""
+        """Return a copy of this mapping that takes one tenant's entries from `other`."""
         after = ByDataset[V]()
         after._tenants = self._tenants | {tenant: other._tenants.get(tenant, {})}
         if not after._tenants[tenant]:
@@ -78,7 +78,7 @@ class ByDataset(Mapping[DatasetId, V]):
         return after
 
     def tenants_changed_since(self, earlier: ByDataset[V]) -> list[TenantId]:
-        """Return the tenants of `earlier` whose entries have since been replaced or removed."""
+        """Return the tenants whose entries were replaced or removed since `earlier`."""
         if earlier is self:
             return []
         now = self._tenants

@@ -17,9 +17,10 @@ _MAX_TOUCHED: Final = 32
 
 
 class Node:
-    """An inner node of the tree. Each child is either a value or another non-empty node.
+    """An inner node of the tree.
 
-    Values are stored only at the leaves, so the path of one value is never a prefix of another's.
+    Values are stored only at the leaves. For example, `("a",)` and `("a", "b")` cannot both have a
+    value.
     """
 
     __slots__ = ("_base", "_names", "_touched", "_values", "children", "stamp")
@@ -77,7 +78,7 @@ class Node:
         return node
 
     def differing(self, old: Node) -> Collection[str]:
-        """Return the names of the children that differ from those of `old`."""
+        """Return the names of the children that differ between this node and `old`."""
         if self._base is old.stamp:
             return self._touched
         now, was = self.children, old.children
@@ -112,7 +113,7 @@ def differences(old: Any, new: Any, path: Path = ()) -> Iterator[tuple[Path, Any
 
 
 def prefixes(node: Any, depth: int) -> list[Path]:
-    """Return the distinct prefixes of length `depth` of the paths below `node`."""
+    """Truncate each path below `node` to `depth` segments, and return the distinct results."""
     level: list[tuple[Path, Any]] = [((), node or EMPTY)]
     for _ in range(depth):
         level = [((*at, name), child) for at, up in level for name, child in up.children.items()]

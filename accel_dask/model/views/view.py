@@ -1,7 +1,7 @@
 """Stores, indexes and reads records of any kind at one metastore revision.
 
-Every read goes through `View.read`, which can record what was read. The dependencies of a cached
-result are therefore found automatically, and none can be missed.
+Every read goes through `View.read`, which can track what was read. The dependencies of a cached
+result are therefore found automatically.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ P = ParamSpec("P")
 W = TypeVar("W", bound="View")
 
 Address = tuple[Any, ...]
-"""A location in a view: a record kind or an `Index`, followed by a path prefix within it."""
+"""A location in a view. It consists of a record kind or an `Index`, and then a path prefix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +43,9 @@ class Index(Generic[R, V]):
 
     record_type: type[R]
     entries: Callable[[R], Mapping[Path, V]]
-    """A function that returns the index entries of a record. The paths of all entries must be
-    unique and have the same length.
+    """A function that returns a record's index entries.
+
+    Every entry in the index must have a unique path, and all paths must have the same length.
     """
 
     def changes(self, old: Node | None, new: Node | None) -> Iterator[tuple[Path, V | None]]:
@@ -66,9 +67,7 @@ class Reads:
 
     seen: dict[Address, object] = field(default_factory=dict)
     until: float = math.inf
-    """The monotonic time, in seconds, at which the result must be recomputed even if no record has
-    changed.
-    """
+    """The monotonic time at which the result expires, even if no record has changed."""
 
 
 @dataclass(slots=True)
@@ -76,7 +75,7 @@ class _Derived:
     value: object
     reads: Reads
     checked: object
-    """The `stamp` of the last view in which this cached result was found to be valid.
+    """The `stamp` of the view against which this cached result was last validated.
 
     If the next view has this stamp too, the result is reused without another check.
     """
@@ -84,10 +83,10 @@ class _Derived:
 
 @dataclass(slots=True)
 class _Caches:
-    """The cached indexes and results that are shared by a view and its later versions.
+    """The cached indexes and results that a view shares with its later versions.
 
-    An entry is always checked against the view that reads it. Threads can therefore use views of
-    different revisions without a lock.
+    Each entry is validated against the view that reads it. Threads therefore need no lock, even if
+    their views have different revisions.
     """
 
     indexes: dict[Index[Any, Any], tuple[Node | None, Node]] = field(default_factory=dict)
@@ -184,7 +183,7 @@ class View:
         return values_of(self.read((kind_of(record_type), *under)))
 
     def records(self, record_type: type[R], *under: str) -> Iterator[R]:
-        """Return the records of one type whose paths have the prefix `under`, in path order."""
+        """Return the records of one type below the path `under`, in path order."""
         return (entry.record for entry in self.of(record_type, *under))
 
     def find(self, record_type: type[R], path: Path) -> R | None:
@@ -193,7 +192,7 @@ class View:
         return record if isinstance(record, record_type) else None
 
     def indexed(self, index: Index[Any, V], *under: str) -> tuple[V, ...]:
-        """Return the values of `index` whose paths have the prefix `under`, in path order."""
+        """Return the values in `index` below the path `under`, in path order."""
         return values_of(self.read((index, *under)))
 
     def names(self, source: type | Index[Any, Any], *under: str) -> tuple[str, ...]:
@@ -243,9 +242,11 @@ def derived(
 ) -> Callable[[Callable[Concatenate[W, P], V]], Callable[Concatenate[W, P], V]]:
     """Return a decorator that caches the result of a pure function of a view.
 
-    The result is reused until a record that the function read has changed. If `owner` is given, the
-    function also takes the name of a host or tenant, and its result is dropped when that host or
-    tenant is deleted. The result must not refer to a view, and callers must not modify it.
+    The result is reused until one of the records that the function read has changed. The result
+    must not refer to a view, and callers must not modify it.
+
+    If `owner` is given, the function also takes the name of a host or tenant. The result is dropped
+    when that host or tenant is deleted.
     """
     kind = (kind_of(owner),) if owner else ()
 
@@ -265,5 +266,5 @@ def kind_of(record_type: Any) -> str:
 
 
 def head_of(source: type | Index[Any, Any]) -> object:
-    """Return the value that identifies a record type or an index at the start of an `Address`."""
+    """Return the first element of an `Address` in the given record type or index."""
     return source if isinstance(source, Index) else kind_of(source)

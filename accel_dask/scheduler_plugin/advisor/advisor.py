@@ -1,4 +1,4 @@
-"""The part of the master that collects the needs of queries and maintains automatic rollups.
+"""The part of the master that maintains automatic rollups, based on what queries need.
 
 A decision is first stored in the dataset's ledger, and then copied to `Dataset.automatic_rollups`.
 A new leader continues from the stored ledgers. Only the control loop may use this module.
@@ -26,9 +26,9 @@ _COLLECT_SECONDS: Final = 2.0
 _IDLE_SECONDS: Final = 60.0
 """The interval at which a dataset is evaluated if it has no queries and no changes."""
 _WRITE_SECONDS: Final = 30.0
-"""The minimum interval between writes of a ledger in which only the counts have changed."""
+"""The minimum time between two writes of a ledger if only its counts have changed."""
 _CPU_SHARE: Final = 0.02
-"""The fraction of time that the control loop may spend on choosing automatic rollups."""
+"""The maximum fraction of the control loop's time that is spent choosing automatic rollups."""
 _BURST_SECONDS: Final = 0.2
 _SLICE_SECONDS: Final = 0.02
 """The time limit for evaluating datasets in one round of the control loop. The remaining datasets
@@ -40,7 +40,7 @@ _MAX_REPORTS: Final = 64
 
 @dataclass(slots=True)
 class _Tracked:
-    """A dataset's ledger, and the state of its evaluation and storage."""
+    """A dataset's ledger, with the times at which it was last evaluated and stored."""
 
     ledger: RollupLedger
     stored: RollupLedger | None = None
@@ -59,7 +59,7 @@ class Advisor:
         self._tracked: dict[DatasetId, _Tracked] = {}
         self._due: dict[DatasetId, None] = {}
         self._unapplied: set[DatasetId] = set()
-        """The datasets whose records may differ from their ledgers."""
+        """The datasets whose `automatic_rollups` might not match their ledger yet."""
         self._collected_at = self._paid_at = float("-inf")
 
     def commits(self, round_: Round) -> Iterator[Commit]:
@@ -181,7 +181,7 @@ class Advisor:
 
 
 def _outcome(ledger: RollupLedger | None) -> object:
-    """Return the parts of a ledger that must be stored as soon as they change."""
+    """Return the ledger fields whose changes must be written to the metastore immediately."""
     if ledger is None:
         return None
     chosen = [(one.rollup, one.is_built, one.is_read) for one in ledger.chosen]

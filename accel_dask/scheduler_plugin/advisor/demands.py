@@ -1,4 +1,6 @@
-"""Adds up the needs that gateways report, and forecasts the queries with each need.
+"""Totals the needs that gateways report, and forecasts how many queries will have each need.
+
+A need describes the dimensions and measures that a rollup must have to answer a query.
 
 The functions in this module have no side effects.
 """
@@ -14,21 +16,24 @@ from accel_dask.model.rollup_needs import Demand, NeedCount, RollupLedger
 HALF_LIFE_NS: Final = 3600 * 1_000_000_000
 MAX_DEMANDS: Final = 512
 _RECENT_DEMANDS: Final = 128
-"""The number of most recent needs that a full ledger keeps, regardless of their cost."""
+"""A full ledger always keeps this many of its most recent needs, regardless of their cost."""
 _MIN_DEMAND: Final = 0.05
-"""The decayed query count below which a need is forgotten."""
+"""A need is forgotten when its decaying query count falls below this value."""
 _MAX_FORECAST: Final = 20
-"""A need is expected to have at most this many times as many queries as it has had so far."""
+"""A need's forecast query count is at most this many times its count so far."""
 _MAX_TILES: Final = 20
-"""The number of different statements with one need that a single view of a dashboard may have."""
+"""One dashboard is assumed to have at most this many tiles with the same need.
+
+Each tile sends a different statement when the dashboard is opened.
+"""
 _SCAN_MS_PER_ROW: Final = 3e-6
-"""The assumed cost of a scan if none has been reported."""
+"""The assumed cost of scanning one row. It is used if no scan cost has been reported."""
 
 
 def with_counts(
     ledger: RollupLedger, counts: Sequence[NeedCount], rows: int, now_ns: int
 ) -> tuple[Demand, ...]:
-    """Return the ledger's demands, decayed to `now_ns`, with `counts` added.
+    """Decay the ledger's demands to the time `now_ns`, add `counts`, and return the result.
 
     `rows` is the number of rows in the dataset.
     """
@@ -46,8 +51,8 @@ def with_counts(
     for count in counts:
         known = demands.pop(count.need, None) or Demand(count.need, 0.0, 0.0, since_ns=now_ns)
         scan_ms = known.scan_ms
-        # If a rollup serves most of these queries, ignore the cost of the remaining scans. They are
-        # untypical, for example because they cover short periods.
+        # If a rollup serves most of these queries, ignore the cost of the remaining scans. Those
+        # scans are atypical, for example because they cover short periods.
         if count.scans and (count.scans >= count.queries or not scan_ms):
             weight = known.queries if scan_ms else 0.0
             scan_ms = (scan_ms * weight + count.scan_cpu_ms) / (weight + count.scans)
@@ -81,15 +86,15 @@ def priced(demands: Sequence[Demand], rows: int) -> list[Demand]:
 
 
 def first_queries(demand: Demand) -> float:
-    """Return how many of the demand's queries may have come from a single view of a dashboard."""
+    """Estimate how many of the demand's queries a single dashboard visit could explain."""
     return min(_MAX_TILES, max(1.0, demand.firsts))
 
 
 def expected(demand: Demand, now_ns: int, ignored: float) -> Demand:
-    """Return `demand` with the number of queries that are expected within the next half-life.
+    """Return `demand` with its query count replaced by a forecast for the next half-life.
 
-    `ignored` is the number of past queries that do not count, because they may never be repeated.
-    The count of a need that is younger than the half-life is extrapolated.
+    The forecast excludes `ignored` past queries, which might never be repeated. If the need first
+    appeared less than a half-life ago, its count is extrapolated.
     """
     factor = min(_MAX_FORECAST, max(1.0, HALF_LIFE_NS / max(1, now_ns - demand.since_ns)))
     repeats = max(0.0, demand.queries + demand.assumed - ignored)

@@ -1,8 +1,8 @@
-"""Merges the needs of many queries into the one rollup that is most worth adding.
+"""Designs the most valuable new rollup by merging the needs of many queries.
 
-Both the master and `accel-dask suggest` call `propose` repeatedly. The cost of a query is assumed
-to be a constant plus a part that is proportional to the rows that it reads. A query on a period
-reads the rollup's rows for that period, and the dataset's rows in the two buckets at its edges.
+Both the master and `accel-dask suggest` call `propose` repeatedly. A query is assumed to have a
+fixed cost plus a cost for each row read. If a query filters on a period, it reads the rollup's rows
+for that period. For the partly covered bucket at each end, it reads the dataset's rows.
 
 The functions in this module have no side effects.
 """
@@ -19,15 +19,16 @@ from accel_dask.model.rollup_needs import Demand, Need, merged, serves, serves_a
 from accel_dask.scheduler_plugin.advisor.sizes import Sizes, is_time
 
 CONSTANT_MS: Final = 1.0
-"""The part of a query's cost that no rollup can save. A query gets no rollup if the rest of its
-cost is below this value.
+"""The fixed part of a query's cost, which no rollup can save.
+
+A query that costs less than twice this amount gets no rollup.
 """
 _MIN_SAVED_MS: Final = 0.3
-"""A new rollup helps a query only if it saves at least this much time."""
+"""A new rollup counts as useful for a query only if it saves at least this much time."""
 _EDGE_MS_PER_ROW: Final = 1e-5
-"""The assumed cost of each row in a time bucket that a period covers only in part."""
+"""The assumed cost of reading one row of an edge (a partly covered time bucket)."""
 _MIN_SPEEDUP: Final = 2
-"""A new rollup helps a query only if it reduces the row-dependent cost by this factor."""
+"""The minimum factor by which a new rollup must reduce a query's row-dependent cost."""
 _SEEDS: Final = 6
 _MAX_GROUPS: Final = 128
 
@@ -48,11 +49,13 @@ class Limits:
     """The maximum number of rows, as a fraction of the dataset's rows."""
     bytes: float
     slot_bytes: float
-    """The cost, in bytes, of using up one of the few rollups that a dataset may have. It is added
-    to the size of each candidate, so that one wide rollup is preferred to many tiny ones.
+    """A penalty in bytes that is added to the size of each candidate rollup.
+
+    A dataset can have only a few rollups, so the penalty favors one wide rollup over many tiny
+    ones.
     """
     spare_bytes: float = 0.0
-    """The size up to which a rollup also gets measures that no query needs from it yet."""
+    """A rollup up to this size may also store extra measures that future queries might need."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,7 +75,7 @@ class Proposal:
 
 
 class _Open(NamedTuple):
-    """Queries that need the same dimensions, with the total row-dependent part of their cost."""
+    """A group of queries that need the same dimensions, and their total row-dependent cost."""
 
     need: Need
     queries: float
@@ -82,11 +85,18 @@ class _Open(NamedTuple):
     """The cost with the best available rollup."""
 
     def cost_ms(self, fraction: float, edge_ms: float) -> float:
-        """Return the cost with a rollup of the size `fraction`, whose edges cost `edge_ms`."""
+        """Return the cost of these queries if they read a rollup.
+
+        `fraction` is the rollup's size relative to the dataset. `edge_ms` is the cost of reading
+        the edges of one query.
+        """
         return min(self.full_ms, self.full_ms * fraction + self.queries * edge_ms)
 
     def saved_ms(self, fraction: float, edge_ms: float) -> float:
-        """Return the time that such a rollup would save, or 0 if the gain is too small."""
+        """Return the time that a rollup would save, or 0 if the saving is too small to matter.
+
+        The arguments are the same as for `cost_ms`.
+        """
         after = self.full_ms * fraction + self.queries * edge_ms
         saved = self.now_ms - after
         is_enough = after * _MIN_SPEEDUP <= self.now_ms and saved >= self.queries * _MIN_SAVED_MS
@@ -101,7 +111,7 @@ def covers(content: Need, need: Need) -> bool:
 def contributions(
     demands: Iterable[Demand], rollups: Sequence[Available], sizes: Sizes
 ) -> list[float]:
-    """Return the CPU time that each rollup saves for `demands`, given the other rollups."""
+    """Return the CPU time that each rollup saves for `demands`, beyond what the others save."""
     saved = [0.0] * len(rollups)
     for one in map(_unserved, demands):
         if usable := _usable(one, rollups, sizes):
@@ -151,7 +161,8 @@ def propose(
 def in_order(dimensions: Iterable[Dimension], sizes: Sizes) -> tuple[str, ...]:
     """Return `dimensions` as SQL, with time first.
 
-    A rollup is sorted by its dimensions, so a query on a period then skips most of its rows.
+    A rollup is sorted by its dimensions. With time first, a query on a short period can skip most
+    of the rollup's rows.
     """
     times = {column.name for column in sizes.columns if is_time(column)}
     return tuple(map(str, sorted(dimensions, key=lambda d: (d.column not in times, d.column))))
@@ -172,13 +183,16 @@ def _usable(one: _Open, rollups: Sequence[Available], sizes: Sizes) -> list[tupl
 
 
 def _edge_ms(dimensions: frozenset[Dimension], periods: frozenset[str], sizes: Sizes) -> float:
-    """Return the cost of the edges of one query that has periods on the columns `periods`."""
+    """Return the cost of reading the partly covered time buckets of one query.
+
+    `periods` names the time columns that the query filters on.
+    """
     rows = sum(sizes.bucket_rows(one) for one in dimensions if one.column in periods)
     return 2 * rows * _EDGE_MS_PER_ROW
 
 
 def _groups(pending: Iterable[_Open]) -> list[_Open]:
-    """Add up the queries that differ only in their measures, and return the costliest groups."""
+    """Group the queries that differ only in their measures, and return the costliest groups."""
     groups: dict[object, _Open] = {}
     for one in pending:
         key = one.need.dimensions, one.need.periods, one.now_ms == one.full_ms
@@ -197,10 +211,12 @@ def _dimension_sets(
 ) -> Iterator[frozenset[Dimension]]:
     """Yield the dimensions of the candidate rollups.
 
-    A candidate starts with the dimensions of one of the most expensive needs. Adding the dimensions
-    of another need makes the rollup larger. They are added if the queries with that need gain more
-    time than the candidate's other queries lose. The same rule decides whether time buckets become
-    smaller than any query requires, which makes the edges cheaper.
+    A candidate starts with the dimensions of an expensive need. More dimensions let it serve more
+    queries, but also make it larger and slower. Dimensions are added as long as the total time
+    saved increases.
+
+    The same rule decides whether to use smaller time buckets than any query requires. Smaller
+    buckets make the edges cheaper to read.
     """
     groups = _groups(pending)
     wanted = list(dict.fromkeys(group.need.dimensions for group in groups))
@@ -262,9 +278,10 @@ def _filled(
                 measures |= need.measures
                 helped.append(demand)
                 saved_ms += saved
-    # Include the measures of needs that are already met by a rollup of about the same size. That
-    # rollup then becomes redundant and is dropped. While there is memory to spare, also include
-    # the measures of needs with fewer dimensions, because users add filters to existing queries.
+    # If an existing rollup of about the same size already meets a need, include that need's
+    # measures. The existing rollup then becomes redundant and is dropped. While there is memory to
+    # spare, also include the measures of needs with fewer dimensions, because users add filters to
+    # existing queries.
     for demand in demands:
         need, wider = demand.need, measures | demand.need.measures
         if measures < wider and len(wider) <= room and serves_all(dimensions, need.dimensions):

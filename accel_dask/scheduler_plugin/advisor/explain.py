@@ -1,6 +1,6 @@
 """Explains to operators which automatic rollups exist, and why.
 
-The rows contain no measures, because a measure can contain constants from a user's query. The
+The report omits measures, because a measure can contain constants from a user's query. The
 functions in this module have no side effects.
 """
 
@@ -24,8 +24,9 @@ class AutomaticRollupRow:
     """The number of stored measures."""
     is_built: bool
     fraction: float
-    """The rollup's rows divided by the dataset's rows. Like `bytes`, it is an estimate until the
-    rollup is built.
+    """The rollup's row count divided by the dataset's row count.
+
+    `fraction` and `bytes` are estimates until the rollup is built.
     """
     bytes: int
     saved_seconds: float
@@ -49,7 +50,7 @@ class RollupReport:
     automatic_rollups: tuple[AutomaticRollupRow, ...]
     rollup_decisions: tuple[RollupDecisionRow, ...]
     rollup_notes: dict[str, str]
-    """For each dataset, why no further rollup is being created."""
+    """For each dataset, the reason why no more rollups are being created."""
 
 
 def explain_rollups(ledgers: Iterable[RollupLedger], now_ns: int) -> RollupReport:

@@ -1,10 +1,12 @@
 """Decides which automatic rollups a dataset has, and explains each decision.
 
-A rollup is created once it is expected to save more CPU time within an hour than building it costs.
-The surplus of a dataset's other rollups can pay for the build, because a small rollup that halves
-the latency of fast queries saves little CPU time. A rollup is dropped only when the savings fall
-far below the cost, so that a steady load causes no changes. The number of builds is limited
-regardless of the load.
+A rollup is created if it is expected to repay its build cost within an hour, in saved CPU time. If
+the dataset's other rollups save more than they cost, their surplus counts toward the new build.
+Without this rule, fast queries would get no rollup: a small rollup may halve their latency and
+still save little CPU time.
+
+A rollup is dropped only when its savings fall far below its cost, so that a steady load causes no
+changes. The number of builds is limited regardless of the load.
 
 The functions in this module have no side effects.
 """
@@ -51,32 +53,33 @@ _SECOND: Final = 1_000_000_000
 MAX_BUILDS: Final = 12
 """The number of rollups that can be created for one dataset in quick succession."""
 BUILD_INTERVAL_NS: Final = 600 * _SECOND
-"""The time after which one more rollup can be created, once `MAX_BUILDS` is reached."""
+"""After `MAX_BUILDS` is reached, one more rollup can be created per interval of this length."""
 _MAX_ESTIMATED_FRACTION: Final = 0.3
 _MAX_BUILT_FRACTION: Final = 0.35
 _BUILD_MS_PER_ROW: Final = 1e-4
 _MIN_BUILD_MS: Final = 1000.0
-"""The fixed cost of changing a dataset's rollups, which starts loaders and replaces executors."""
+"""The fixed cost of any change to a dataset's rollups: starting loaders and replacing executors."""
 _MIN_GAIN_MS: Final = 100.0
-"""The time that a rollup must save even if it is built together with others that pay for it."""
+"""The minimum time that a rollup must save, even if other rollups cover the cost of its build."""
 _MIN_MEASURE_QUERIES: Final = 2.5
-"""A measure over an expression is stored only if more queries than this use it. This excludes
-measures whose constants differ from query to query.
+"""A measure of an expression is stored only if its query count exceeds this value.
+
+This excludes expressions whose constants differ from query to query.
 """
 _KEEP_RATIO: Final = 1 / 8
 """A rollup is dropped when its recent savings fall below this fraction of its build cost."""
 _UNUSED_MS: Final = 1.0
-"""If a dataset's rollups together save enough, one is dropped only if it saves less than this."""
+"""A rollup that saves less than this is dropped, even if other rollups make up for its cost."""
 _REPLACE_RATIO: Final = 2
 _MIN_AGE_NS: Final = 60 * _SECOND
 _BUILD_TIMEOUT_NS: Final = 1800 * _SECOND
 _MAX_MISSED: Final = 100
 _REJECTION_NS: Final = 6 * 3600 * _SECOND
 _MAX_STEPS: Final = 8
-"""The maximum number of rollups that one decision designs."""
+"""The maximum number of rollups that are designed in one decision."""
 _MAX_DECISIONS: Final = 20
 WATCHING: Final = "the first queries are still being observed"
-"""The note of a ledger whose decision is postponed by a few seconds."""
+"""The note that a ledger shows while its decision is postponed for a few seconds."""
 _MAX_WATCH_MS: Final = 30_000
 
 _content_of = lru_cache(maxsize=1024)(content_of)
@@ -90,9 +93,9 @@ class Facts:
     is_enabled: bool
     sizes: Sizes
     budget_bytes: int
-    """The memory that one copy of all of the dataset's automatic rollups may use."""
+    """The memory budget for all automatic rollups of the dataset, not counting extra replicas."""
     built: Mapping[str, tuple[float, int]] = field(default_factory=dict)
-    """For each built rollup's name, its rows as a fraction of the dataset's, and its bytes."""
+    """Maps the name of each built rollup to (fraction of the dataset's rows, size in bytes)."""
     missing: Mapping[str, MissingCause] = field(default_factory=dict)
     """The names of the rollups that are not being built, each with the reason."""
     is_changing: bool = False
@@ -104,7 +107,7 @@ class Facts:
         return _MIN_BUILD_MS + self.sizes.rows * _BUILD_MS_PER_ROW
 
     def content(self, rollup: Rollup) -> Need | None:
-        """Return what `rollup` contains, or None if it does not fit the dataset's columns."""
+        """Return the dimensions and measures of `rollup`, or None if the rollup is invalid."""
         try:
             return _content_of(self.dataset.dataset_id, rollup, self.sizes.columns)
         except AccelError:
@@ -114,7 +117,7 @@ class Facts:
 def with_reports(
     ledger: RollupLedger, reports: Sequence[NeedsReport], facts: Facts, now_ns: int
 ) -> RollupLedger:
-    """Return `ledger` with its counts decayed to `now_ns` and the gateways' reports added."""
+    """Decay the ledger's counts to `now_ns`, add the gateways' reports, and return the result."""
     elapsed = max(0, now_ns - ledger.at_ns)
     counts = [count for report in reports for count in report.counts]
     read = frozenset[str]().union(*(report.read for report in reports))
@@ -135,7 +138,10 @@ def with_reports(
 
 
 def decide(ledger: RollupLedger, facts: Facts) -> RollupLedger:
-    """Return `ledger` with rollups dropped and created. `with_reports` must be called first."""
+    """Decide which rollups to drop and create, and return the updated ledger.
+
+    Call `with_reports` first.
+    """
     choice = _Choice(ledger, facts)
     choice.drop_unusable()
     choice.drop_unprofitable()
@@ -176,7 +182,7 @@ class _Choice:
         self._new: list[Rollup] = []
         self._plain_arguments = {"*", *(column.name for column in facts.sizes.columns)}
         self._worth: dict[str, float] = {}
-        """For each rollup's name, the greater of its recent and its expected savings."""
+        """Maps each rollup's name to its recent or expected savings, whichever is greater."""
 
     def drop_unusable(self) -> None:
         """Drop the rollups that are not allowed, are invalid or have been unsuccessful."""
@@ -227,7 +233,7 @@ class _Choice:
                 return
 
     def create(self) -> str:
-        """Create the rollups that are worth building, and return why no more are created."""
+        """Create the rollups that are worth building, and return the reason for stopping."""
         if not self._facts.is_enabled:
             return "automatic rollups are turned off"
         if self._sizes.rows < MIN_ROWS:
@@ -237,8 +243,8 @@ class _Choice:
             watched_ms = (self._now_ns - min(one.since_ns for one in self._demands)) / 1e6
             if watched_ms < min(self._facts.build_ms, _MAX_WATCH_MS):
                 return WATCHING
-            # Once some needs repeat, the others probably belong to the same dashboards. Waiting for
-            # them to repeat as well would take long if scans are slow.
+            # Once some needs repeat, the other needs probably come from the same dashboards, so
+            # count them too. Waiting for them to repeat would take a long time if scans are slow.
             self._expected = [expected(d, self._now_ns, 0) for d in self._demands]
         if all(one.is_built for one in self.ledger.chosen):
             for _ in range(_MAX_STEPS):
@@ -248,7 +254,7 @@ class _Choice:
         return "rollups are being built"
 
     def _withdraw_redundant(self) -> None:
-        """Undo the creation of a rollup if later rollups of this decision have taken its place."""
+        """Cancel each new rollup that a later rollup of the same decision has made redundant."""
         for rollup in self._new[:-1]:
             if self._worth[rollup.name] < _MIN_GAIN_MS:
                 self._new.remove(rollup)
@@ -307,8 +313,8 @@ class _Choice:
     def _proposal(self, kept: Sequence[Chosen], more_ms: float = 0.0) -> Proposal | None:
         """Return the best rollup to add to `kept`, or None if no rollup is worth adding.
 
-        The rollup must save `more_ms` in addition to the part of its build cost that the surplus of
-        `kept` does not cover.
+        The new rollup must save at least its build cost plus `more_ms`. If the rollups in `kept`
+        save more than they cost, their surplus is deducted from that build cost.
         """
         if len(kept) >= self._slots:
             return None
@@ -343,7 +349,7 @@ class _Choice:
         return _UNUSED_MS if is_paid else min_ms
 
     def _total_saved_ms(self, chosen: Sequence[Chosen]) -> float:
-        """Return the CPU time that `chosen` is expected to save, given the declared rollups."""
+        """Return the CPU time that `chosen` is expected to save beyond the declared rollups."""
         both = [*self._declared, *self._available(chosen)]
         saved_ms = total_saved_ms(self._expected, both, self._sizes)
         return saved_ms - total_saved_ms(self._expected, self._declared, self._sizes)
@@ -355,7 +361,7 @@ class _Choice:
         )
 
     def _forget_invalid(self, proposal: Proposal) -> None:
-        """Forget the needs that made `proposal` invalid, which refer to outdated columns."""
+        """Forget the needs that refer to outdated columns and have made `proposal` invalid."""
         invalid = {
             demand.need
             for demand in self._demands
@@ -419,9 +425,9 @@ class _Choice:
     def _suspects(self, rollup: Rollup) -> frozenset[str]:
         """Return the measures to leave out after the build of `rollup` has failed.
 
-        Any expression that no built rollup contains may have caused the failure, for example by an
-        overflow. Return the less frequently used half of these expressions. After a few attempts,
-        the failing expression is then excluded.
+        An expression can make a build fail, for example by overflowing. An expression is suspect
+        unless it is already in a built rollup. Return the less frequently used half of the
+        suspects. Repeating this step excludes the failing expression after a few attempts.
         """
         proven = {measure for other in self._built for measure in other.measures}
         unproven = [one for one in rollup.measures if one not in proven and not self._is_plain(one)]

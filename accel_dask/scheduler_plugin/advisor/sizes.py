@@ -1,4 +1,4 @@
-"""Predicts the size of a rollup from shard statistics and from the rollups that were built.
+"""Predicts the size of a rollup, using shard statistics and the sizes of existing rollups.
 
 The functions in this module have no side effects.
 """
@@ -32,7 +32,7 @@ class ShardProfile:
 
     rows: int
     distinct: Mapping[str, int]
-    """The number of distinct values of each column for which it is known."""
+    """Maps each column to its number of distinct values, if that number is known."""
     seconds: Mapping[str, float]
     """For each time column, the time between its earliest and its latest value."""
 
@@ -48,8 +48,9 @@ class ShardProfile:
 class Sizes:
     """Estimates the size of any rollup of one dataset.
 
-    Dimensions are assumed to be independent and uniformly distributed, which overestimates the
-    size. The measured size of a built rollup corrects the estimates for similar rollups.
+    Dimensions are assumed to be independent and uniformly distributed. This assumption gives too
+    large a size. Once a rollup is built, its measured size is used to correct the estimates for
+    similar rollups.
     """
 
     def __init__(
@@ -85,13 +86,13 @@ class Sizes:
         )
 
     def fraction(self, dimensions: frozenset[Dimension]) -> float:
-        """Return the rows of a rollup with `dimensions`, divided by the dataset's rows."""
+        """Estimate the row count of a rollup with `dimensions`, as a fraction of the dataset's."""
         if dimensions not in self._fractions:
             self._fractions[dimensions] = self._corrected(dimensions) if self.profiles else 1.0
         return self._fractions[dimensions]
 
     def bucket_rows(self, dimension: Dimension) -> float:
-        """Estimate the dataset's rows in one bucket of a time dimension. Return 0 if unknown."""
+        """Estimate the number of dataset rows per bucket of a time dimension, or 0 if unknown."""
         seconds = self.spans.get(dimension.column)
         if not dimension.grain or not seconds:
             return 0.0
@@ -120,7 +121,7 @@ class Sizes:
 
 
 def sizes_of(view: ClusterView, epoch: Epoch) -> Sizes:
-    """Return an estimator that uses the statistics of the epoch's shards that are in memory."""
+    """Return a `Sizes` estimator, based on the statistics of the epoch's in-memory shards."""
     loaded = [found[0] for s in epoch.shards if (found := view.ready_replicas(s.shard_id))]
     sample = loaded[:: max(1, math.ceil(len(loaded) / _SAMPLED_SHARDS))]
     return Sizes(

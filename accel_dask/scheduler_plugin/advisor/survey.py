@@ -19,14 +19,20 @@ from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import Round
 
 _MEMORY_SHARE: Final = 0.25
-"""Automatic rollups may use this fraction of the memory that a tenant's shards leave free."""
+"""The fraction of a tenant's free memory that automatic rollups are allowed to use.
+
+Free memory is the memory that the tenant's shards do not occupy.
+"""
 _EVICTABLE_SHARE: Final = 0.05
-"""If shards can be evicted, automatic rollups may use at least this fraction of the tenant's quota.
-This minimum is needed because such shards fill all free memory.
+"""The minimum memory budget for automatic rollups, as a fraction of the tenant's quota.
+
+It applies only if shards can be evicted. Such shards fill all free memory and would otherwise leave
+none for rollups.
 """
 _MEMORY_ATTEMPTS: Final = 4
-"""The number of build attempts after which a rollup is considered too large for the memory. Shards
-can be evicted between the attempts.
+"""A rollup is considered too large for memory after this many attempts to build it.
+
+Shards can be evicted between the attempts.
 """
 
 
@@ -61,10 +67,10 @@ def facts_of(round_: Round, dataset: Dataset, other_bytes: int) -> Facts | None:
 
 
 def _measured(stored: StoredRollup, epoch: Epoch, placement: Placement) -> tuple[float, int] | None:
-    """Return a built rollup's rows, as a fraction of the dataset's rows, and its size in bytes.
+    """Return the size of a built rollup as (fraction of the dataset's rows, bytes).
 
-    Return None if the rollup is not built yet. The files of cold shards can take much longer to
-    build, so their size is extrapolated.
+    Return None if the rollup is not built yet. The rollup files for cold shards can take much
+    longer to build. Their size is extrapolated from the finished files.
     """
     ready = {file.base for file in stored.files if file.ready}
     rows = {shard.shard_id: shard.rows or 0 for shard in epoch.shards}
@@ -75,7 +81,7 @@ def _measured(stored: StoredRollup, epoch: Epoch, placement: Placement) -> tuple
 
 
 def _budget_bytes(view: ClusterView, epoch: Epoch, placement: Placement) -> int:
-    """Return the memory that one copy of all automatic rollups may use on the epoch's hosts."""
+    """Return the memory budget for one copy of all automatic rollups on the epoch's hosts."""
     ledger = Ledger(view, epoch.tenant)
     hosts = [host for host in placement.by_host if host in view.workers]
     free = min(min(map(ledger.room, hosts), default=0) * len(hosts), ledger.room_in_all)

@@ -1,6 +1,7 @@
-"""Tracks one tenant's shard statistics (ledgers) and its shard loads and evictions (moves).
+"""Tracks one tenant's shard statistics, and the shard loads and evictions in progress.
 
-This module does no I/O and reads no clock.
+The statistics are called ledgers. Loads and evictions are called moves. This module does no I/O and
+reads no clock.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ from accel_dask.scheduler_plugin.benefit.worth import with_reports
 from accel_dask.scheduler_plugin.round import Round
 
 _BATCH_TIMEOUT_SECONDS: Final = 120.0
-"""The timeout for a batch of shard loads and evictions. After it, the batch is abandoned and the
-master decides again.
+"""The timeout for a batch of shard loads and evictions.
+
+If a batch times out, the master abandons it and makes a new decision.
 """
 
 
@@ -39,7 +41,7 @@ class Batch:
     admitted: dict[DatasetId, list[Shard]] = field(default_factory=dict)
     decided_on: dict[DatasetId, Served] = field(default_factory=dict)
     is_checked: bool = False
-    """Whether the source has been checked and still has the files of every shard in the batch."""
+    """Whether a check has confirmed that all files of the batch's shards still exist."""
 
     def shards(self, dataset: DatasetId) -> frozenset[ShardId]:
         both = (*self.evicted.get(dataset, ()), *self.admitted.get(dataset, ()))
@@ -51,7 +53,7 @@ def _without_time(ledger: DatasetLedger | None) -> DatasetLedger | None:
 
 
 class Account:
-    """The state from which the master decides which of one tenant's shards stay in memory.
+    """The state that the master uses to decide which of one tenant's shards stay in memory.
 
     First call `follow` to update the statistics, and then call `decide` or `make_room`. Either may
     start a batch of loads and evictions. In that case, call `checked` once with the result of the
@@ -76,9 +78,9 @@ class Account:
     def follow(self, round_: Round) -> list[DatasetId]:
         """Update the tenant's shard statistics, which are stored in one ledger per dataset.
 
-        The inputs are the cluster view and the reads that gateways have reported. Return a list of
-        datasets. A dataset is listed if its ledger has changed or was removed. The normal decay of
-        read counts over time does not count as a change.
+        The inputs are the cluster view and the reads that gateways have reported. Return the
+        datasets whose ledger was changed or removed. The normal decay of read counts does not count
+        as a change.
         """
         view, ledgers = round_.view, {}
         for dataset in view.records(Dataset, self.tenant):
@@ -105,7 +107,7 @@ class Account:
         return changed
 
     def decide(self, round_: Round) -> None:
-        """Decide which shards are worth loading or evicting, and start a batch if any are."""
+        """Decide which shards to load or evict. If there are any, start a batch."""
         chosen, self._turnover = policy.decide(
             survey.shards_of(round_.view, self.tenant, self.ledgers.values()),
             survey.room_of(round_.view, self.tenant),
@@ -187,8 +189,8 @@ class Account:
     def _as_decided(self, round_: Round, batch: Batch) -> dict[DatasetId, Served] | None:
         """Return the current state of each dataset in a batch of shard loads and evictions.
 
-        Return None if the batch must be abandoned. That is the case if it has timed out, or if one
-        of its datasets has changed or been paused since the batch began.
+        Return None if the batch must be abandoned. This happens when the batch times out, or when
+        one of its datasets is changed or paused.
         """
         datasets = {}
         for name, previous in batch.decided_on.items():
@@ -204,7 +206,7 @@ class Account:
         return datasets if round_.ages.now - batch.started < _BATCH_TIMEOUT_SECONDS else None
 
     def _loads_may_grow(self, round_: Round) -> bool:
-        """Return whether the tenant has running loads that may still need its free memory."""
+        """Return whether the tenant's running loads might still use more memory."""
         view = round_.view
         return any(placement.warming for placement in view.records(Placement, self.tenant)) or any(
             epoch.state is EpochState.LOADING and epoch.cold is ColdPolicy.REFUSE

@@ -1,8 +1,8 @@
-"""The part of the master that collects read statistics and loads or evicts shards accordingly.
+"""The part of the master that loads and evicts shards according to how often they are read.
 
 A tenant is evaluated when its shards have been read or its records have changed. A new leader
-continues from the statistics (ledgers) in the metastore. Any thread may call `Balancer.report`, but
-only the control loop may call the other methods.
+continues from the statistics (ledgers) in the metastore. `Balancer.report` is thread-safe. The
+other methods must be called from the control loop.
 """
 
 from __future__ import annotations
@@ -45,8 +45,9 @@ tenants wait for the next round, so that publishes are not delayed.
 _MIN_INTERVAL_SECONDS: Final = 1.0
 """The minimum time between two evaluations of one tenant."""
 _IDLE_INTERVALS: Final = 20
-"""Sets how often an idle tenant is evaluated: the interval is the `residency_seconds` setting
-multiplied by this number. A tenant is idle if it has no reads or changes.
+"""The interval between evaluations of an idle tenant, as a multiple of `residency_seconds`.
+
+A tenant is idle if it has no reads or changes.
 """
 _CHECK_SECONDS: Final = 60.0
 _WRITES_PER_SECOND: Final = 5
@@ -67,14 +68,14 @@ class Balancer:
         self._accounts: dict[TenantId, Account] = {}
         self._explanations: dict[TenantId, tuple[int, ResidencyReport]] = {}
         self._due: dict[TenantId, float] = {}
-        """The tenants that are due for evaluation, each with the time at which it became due."""
+        """Maps each tenant that is due for evaluation to the time when it became due."""
         self._evaluated_at: dict[TenantId, float] = {}
         self._moving: set[TenantId] = set()
         self._unwritten: dict[DatasetId, None] = {}
         self._collected_at = self._written_at = float("-inf")
 
     def report(self, now_ns: int) -> ResidencyReport:
-        """Return a report of which shards are in memory and which were recently loaded or evicted.
+        """Return a report of the shards in memory and of recent loads and evictions.
 
         The report reflects the last evaluation of each tenant.
         """
@@ -141,8 +142,8 @@ class Balancer:
     ) -> bool:
         """Return whether evictions would make room for `shards` in a hypothetical cluster state.
 
-        `view` is the hypothetical state. It has more free memory than the real cluster. Call this
-        method only after `makes_room` has returned False for the real cluster.
+        `view` describes a cluster with more free memory than the real one. Call this method only
+        after `makes_room` has returned False for the real cluster.
         """
         account = self._accounts.get(dataset.tenant)
         if account is None or dataset.cold is ColdPolicy.ALLOW:

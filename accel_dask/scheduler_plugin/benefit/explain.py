@@ -1,4 +1,4 @@
-"""Explains to operators why each shard is hot or cold, and what more memory would save.
+"""Explains to operators why each shard is hot or cold, and how much more memory would help.
 
 The functions in this module have no side effects.
 """
@@ -25,7 +25,7 @@ from accel_dask.scheduler_plugin.status_records import (
 
 GIB: Final = 1024 * MIB
 SHORT_ID: Final = 8
-"""The number of characters of a shard ID that are displayed."""
+"""The displayed length of a shard ID, in characters."""
 _RECENT_MOVES: Final = 10
 """The number of recent shard loads and evictions that are reported per tenant."""
 
@@ -60,8 +60,8 @@ def explain(
 ) -> ResidencyReport:
     """Return a report that explains why each shard in `ledgers` is or is not in memory.
 
-    The report also predicts the effect of giving each tenant `more_bytes` of additional memory
-    across all of its hosts.
+    The report also predicts the effect of giving each tenant more memory. `more_bytes` is the
+    additional amount, summed over all of the tenant's hosts.
     """
     by_tenant: dict[TenantId, list[DatasetLedger]] = {}
     for ledger in sorted(ledgers, key=lambda ledger: ledger.dataset_id):
@@ -85,7 +85,7 @@ def explain(
 
 
 def _mark_fitting(ranked: Iterable[ShardRow], free_bytes: int) -> Iterator[ShardRow]:
-    """Yield the shard rows, marking the cold shards that would be loaded with more memory.
+    """Yield the report rows, and mark the cold shards that more memory would allow to be loaded.
 
     `free_bytes` is the additional memory. It is assigned to pinned or recently read shards in the
     given order. Each shard that fits has its `fits_in_more` field set to True.
@@ -143,8 +143,8 @@ def _with_guarantee(ledger: DatasetLedger) -> Iterator[tuple[LedgerEntry, Worth,
     """Yield a tuple `(entry, worth, is_guaranteed)` for each shard in the ledger.
 
     Pinned shards come first, and the other shards follow in descending order of benefit.
-    `is_guaranteed` is True at first. It becomes False once the total size of the preceding hot
-    shards reaches the dataset's `guaranteed_bytes`.
+    `is_guaranteed` is True until the hot shards yielded so far add up to the dataset's
+    `guaranteed_bytes`.
     """
     hot_total = 0
     shards = zip(ledger.entries, worths(ledger), strict=True)

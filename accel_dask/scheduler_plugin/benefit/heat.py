@@ -1,8 +1,8 @@
-"""Estimates a shard's future reads per hour from its counted reads.
+"""Predicts how often a shard will be read, from the counts of its past reads.
 
-No single decay rate works well. A fast rate mistakes noise and one-off scans for heat, and a slow
-rate lags behind real changes. Reads are therefore counted at several rates, and the slowest count
-is used unless a faster one differs from it significantly.
+Read counts decay over time, and no single decay rate works well. Fast decay overreacts to noise and
+one-off scans. Slow decay lags behind real changes. Each shard therefore has several counts with
+different rates. The slowest count is used unless a faster one differs from it significantly.
 
 The functions in this module have no side effects.
 """
@@ -16,25 +16,24 @@ from typing import Final
 from accel_dask.model.heat import Heat
 
 WINDOW_HOURS: Final = (24.0, 4.0, 1.0, 0.25, 0.05)
-"""The time constants, in hours, of a shard's exponentially decaying read counts. In each count, the
-weight of a read falls to 1/e after that time.
+"""The time constants of a shard's read counts, in hours.
+
+Each count decays exponentially. A read's weight falls to 1/e after one time constant.
 """
 NO_HEAT: Final[Heat] = (0.0,) * (len(WINDOW_HOURS) + 1)
 
 _DEVIATIONS: Final = 3.0
-"""Two estimates of a read rate are considered equal if they differ by at most this many standard
-deviations.
-"""
+"""The number of standard deviations by which two read rates must differ to count as different."""
 _DEVIATIONS_AFTER_CHANGE: Final = 1.5
-"""The threshold that is used instead of `_DEVIATIONS` once a change in read rate has been detected.
+"""The threshold that replaces `_DEVIATIONS` once a change in read rate has been detected.
 
-The unit is standard deviations. This threshold is lower than `_DEVIATIONS`, so the estimate
-switches more readily to a shorter time window. A shorter window contains fewer reads from before
-the change.
+The lower threshold makes the estimate switch to a shorter time window sooner. A shorter window
+contains fewer reads from before the change.
 """
 _DEVIATION: Final = math.sqrt(1 / 8)
-"""The standard deviation of `sqrt(count)`. Here, `count` is an exponentially decaying read count,
-and the reads are assumed to arrive at random times.
+"""The standard deviation of the square root of a read count.
+
+The value assumes that the count decays exponentially and that reads arrive at random times.
 """
 _MIN_HOURS: Final = 0.25
 """The minimum observation period for computing a read rate. Without it, a single read in the first

@@ -30,7 +30,7 @@ _UNDERESTIMATED: Final = 1.5
 class Served(NamedTuple):
     """A dataset with its serving epoch and that epoch's placement.
 
-    This is used only for datasets whose shards the master loads and evicts automatically.
+    This class is used only if the master loads and evicts the dataset's shards automatically.
     """
 
     dataset: Dataset
@@ -59,7 +59,7 @@ def served(view: ClusterView, name: DatasetId) -> Served | None:
 def pins_of(
     dataset: Dataset, columns: tuple[Column, ...], shards: tuple[ShardSummary, ...]
 ) -> tuple[frozenset[ShardId], str]:
-    """Return the IDs of the shards that `pin_where` keeps in memory, and an error message.
+    """Return (the IDs of the shards that `pin_where` keeps in memory, an error message).
 
     The message is empty unless `pin_where` is invalid.
     """
@@ -120,8 +120,8 @@ def followed(
 def inherited(ledger: DatasetLedger, epoch: Epoch, now_ns: int) -> DatasetLedger:
     """Return a copy of the shard statistics in `ledger` with one entry per shard of `epoch`.
 
-    If a new shard replaces several old shards, it inherits the read counts of the most frequently
-    read old shard.
+    A new shard inherits the read counts of the shard that it replaces. If it replaces several
+    shards, the counts come from the one with the most reads.
     """
     positions = {entry.shard_id: index for index, entry in enumerate(ledger.entries)}
     staying = {shard.shard_id for shard in epoch.shards}

@@ -31,9 +31,8 @@ def bounds_of(shard: ShardSummary, column: Column | None) -> Bounds:
 def key_column(columns: Iterable[Column], shards: Sequence[ShardSummary]) -> Column | None:
     """Return the column that best separates the shards, or None if no column has statistics.
 
-    Each shard has a range of values in each column. The best column has the most non-overlapping
-    ranges. To count them, the ranges are sorted. A range counts if it begins at or after the end of
-    all earlier ranges.
+    Each shard has a range of values in each column. The best column is the one with the most ranges
+    that do not overlap.
     """
     bounds: dict[str, set[Bounds]] = {}
     for shard in shards:
@@ -53,7 +52,7 @@ def key_column(columns: Iterable[Column], shards: Sequence[ShardSummary]) -> Col
 def predecessors(
     column: Column | None, old: Sequence[Bounds], new: Sequence[Bounds]
 ) -> list[Sequence[int]]:
-    """Return, for each new shard, the indexes of the old shards that it replaces.
+    """Return the indexes of the old shards that each new shard replaces.
 
     `old` and `new` contain each shard's bounds in `column`. The first matching rule applies:
 

@@ -1,8 +1,8 @@
 """Builds the commits that load (admit) and evict shards of a serving epoch.
 
 Only the epoch's placement changes. Cold executors can read every shard of the epoch, so all shards
-stay queryable throughout. Evictions come first, and new shards are admitted only after the evicted
-shards' files are gone, so no budget is ever exceeded.
+stay queryable throughout. To stay within the memory budget, new shards are loaded only after the
+files of evicted shards have been deleted.
 
 The functions in this module have no side effects.
 """
@@ -47,7 +47,7 @@ def evict(round_: Round, current: Served, shards: Iterable[Shard]) -> Commit | N
 def are_released(view: ClusterView, evicted: Iterable[Shard]) -> bool:
     """Return whether the hosts have deleted the files of the `evicted` shards.
 
-    A file does not have to be deleted if its host still needs it, for example for another epoch.
+    Files that a host still needs are ignored. For example, another epoch may use them.
     """
     return not any(
         replica.worker in shard.hosts
@@ -58,7 +58,7 @@ def are_released(view: ClusterView, evicted: Iterable[Shard]) -> bool:
 
 
 def admit(round_: Round, current: Served, shards: Sequence[Shard]) -> Commit | None:
-    """Return a commit that starts loading as many of `shards` as fit in memory at the same time.
+    """Return a commit that starts loading `shards`, or as many of them as fit in memory.
 
     Return None if none of them can be loaded now.
     """

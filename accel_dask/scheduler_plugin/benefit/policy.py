@@ -1,8 +1,8 @@
 """Decides which of a tenant's shards to admit to memory and which to evict.
 
-Pinned shards come first, then shards within their dataset's guarantee, then all others by benefit.
-Free memory goes to any shard that is being read. A cold shard displaces shards in memory only if
-three conditions hold:
+Pinned shards have the highest priority. Next come the shards covered by their dataset's
+`guaranteed_bytes`. All others are ranked by benefit. Free memory goes to any shard that is being
+read. A cold shard displaces shards in memory only if three conditions hold:
 
 - The cold shard saves clearly more query time than the displaced shards together.
 - The additional savings soon repay the time needed to load the cold shard.
@@ -23,17 +23,17 @@ from accel_dask.model.ids import ShardId, WorkerId
 from accel_dask.scheduler_plugin.benefit.worth import Worth
 
 MARGIN: Final = 1.25
-"""The factor by which a cold shard must outperform the shards that it would replace in memory.
+"""A cold shard must save this many times as much query time as the shards that it replaces.
 
-The comparison is by query time saved. The margin keeps similar shards from repeatedly replacing
-each other.
+The margin keeps similar shards from repeatedly replacing each other.
 """
 PAYBACK_HOURS: Final = 2.0
 MIN_READS_PER_HOUR: Final = 0.01
 """A shard with fewer reads per hour than this is treated as never read."""
 _MAX_SEARCHES: Final = 50
-"""The maximum number of unsuccessful searches for shards to evict. The limit applies to each
-decision. It is needed because each search may scan all shards.
+"""The maximum number of failed searches for shards to evict, per decision.
+
+The limit is needed because each search may scan all shards.
 """
 
 
@@ -45,8 +45,9 @@ class Shard(NamedTuple):
     worth: Worth
     is_hot: bool
     hosts: tuple[WorkerId, ...]
-    """For a hot shard, the hosts that store it. For a cold shard, the hosts that could load it. The
-    tuple is empty if the shard may not be loaded or evicted at present.
+    """The hosts that store a hot shard, or that could load a cold shard.
+
+    The tuple is empty if the shard must not be loaded or evicted at present.
     """
     replicas: int = 1
     reserved_bytes: int = 0
@@ -58,7 +59,7 @@ class Shard(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Room:
-    """The bytes that a tenant may still use. A negative value means that it exceeds its quota."""
+    """The memory that a tenant has left, in bytes. It is negative if the quota is exceeded."""
 
     by_host: Mapping[WorkerId, int]
     in_all: int
@@ -83,7 +84,7 @@ class Move:
 
 @dataclass(frozen=True, slots=True)
 class Turnover:
-    """The state of a token bucket that limits how many bytes of shards are replaced per hour.
+    """A token bucket that limits the rate at which shards are replaced, in bytes per hour.
 
     The limit keeps shards from being loaded and evicted constantly, whatever the workload.
     """
@@ -180,7 +181,7 @@ class _Memory:
         return total <= self._guarantees.get(cold.dataset, 0)
 
     def shed(self) -> list[Move]:
-        """Evict shards until the tenant is within its memory quota, which may have been lowered."""
+        """Evict shards until the tenant is within its memory quota."""
         evicted = []
         for shard in tuple(self._evictable):
             is_above = self._free_in_all < 0 or any(self._free[host] < 0 for host in shard.hosts)

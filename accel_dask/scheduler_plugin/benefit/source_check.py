@@ -1,4 +1,4 @@
-"""Checks that a shard's files still exist at the source before the shard is loaded or evicted.
+"""Checks that a shard's source files still exist before the shard is loaded or evicted.
 
 If the files are gone, the shard in memory is the only copy of its rows and must not be evicted.
 """
@@ -20,7 +20,7 @@ from accel_dask.scheduler_plugin.benefit.ledgers import Served
 
 
 def check_source(store: StateStore, current: Served, shards: Collection[ShardId]) -> None:
-    """Check every file of `shards` at the source, which may be slow.
+    """Check that the source still has every file of `shards`. This check can be slow.
 
     Raises:
         AccelError: If a file is missing or was replaced, or the source does not respond.

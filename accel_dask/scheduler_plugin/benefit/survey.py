@@ -27,7 +27,7 @@ from accel_dask.scheduler_plugin.placement.hosts import place
 from accel_dask.scheduler_plugin.round import cold_plans_of, is_up
 
 PAUSE_SECONDS: Final = 600.0
-"""How long a dataset's shard loads and evictions are paused after its source could not be read."""
+"""How long to pause a dataset's shard loads and evictions after a failure to read its source."""
 _PROBE: Final = ShardSummary(shard_id=ShardId("probe"), rows=0, source_bytes=0)
 _FILE_OVERHEAD_BYTES: Final = 512 * 1024
 _SAFETY: Final = 1.25
@@ -36,9 +36,9 @@ _MAX_ROLLUP_SHARE: Final = 0.25
 
 
 def pause_reason(view: ClusterView, current: Served, now_ns: int) -> str:
-    """Return the reason that loads and evictions of the dataset's shards are paused.
+    """Return the reason why the dataset's shards are not being loaded or evicted.
 
-    Return an empty string if they are not paused.
+    Return an empty string if loads and evictions are not paused.
     """
     dataset, epoch, placement = current
     if view.open_epoch(dataset.dataset_id) is not None:
@@ -80,10 +80,11 @@ def room_of(view: ClusterView, tenant: TenantId, *, keeps_rollups: bool = True) 
 
 
 def _rollup_share(view: ClusterView, tenant: TenantId) -> float:
-    """Return the fraction of the tenant's quota to keep free for rollups that did not fit.
+    """Return the fraction of the tenant's quota to reserve for rollups that lacked memory.
 
-    Evictable shards would otherwise fill the whole quota, although a byte of memory saves far more
-    time in a rollup than in a shard. The fraction grows with each failed attempt to build a rollup.
+    Without a reserve, evictable shards would fill the whole quota. Rollups save far more time per
+    byte, so they should have priority. The fraction grows with each failed attempt to build a
+    rollup.
     """
     failures = (
         stored.failure.count
@@ -97,7 +98,7 @@ def _rollup_share(view: ClusterView, tenant: TenantId) -> float:
 
 
 def shards_of(view: ClusterView, tenant: TenantId, ledgers: Iterable[DatasetLedger]) -> list[Shard]:
-    """Return all shards in the given ledgers, in the form that the eviction policy takes as input.
+    """Return all shards in `ledgers`, converted to the input format of the eviction policy.
 
     The ledgers must already have been updated to match `view`.
     """
@@ -134,7 +135,7 @@ def shards_of(view: ClusterView, tenant: TenantId, ledgers: Iterable[DatasetLedg
 
 
 def eligible_hosts(view: ClusterView, current: Served) -> tuple[WorkerId, ...]:
-    """Return the hosts on which a cold shard of the dataset's serving epoch may be loaded."""
+    """Return the hosts that are eligible to load the dataset's cold shards."""
     if current.dataset.spread is Spread.TOGETHER:
         named = {host for _, hosts in current.placement.hosts for host in hosts}
         if named:
@@ -154,11 +155,10 @@ def _new_hosts(view: ClusterView, dataset: Dataset) -> tuple[WorkerId, ...]:
 def incoming_shards(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary]
 ) -> Iterator[list[Shard]]:
-    """Yield the shards that a publish must load, several times with different size estimates.
+    """Yield lists of the shards that a publish must load. Each list has different size estimates.
 
-    Each yielded value is a complete list of the shards. Estimates are needed because a shard file's
-    size is unknown until the file is built. The sizes in the first list include a safety margin.
-    The last list has the smallest sizes with which the publish can start.
+    The size of a shard file is unknown until the file is built. The sizes in the first list include
+    a safety margin. The last list has the smallest sizes with which the publish can start.
     """
     loaded = {
         shard_id

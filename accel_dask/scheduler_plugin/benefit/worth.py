@@ -16,19 +16,20 @@ from accel_dask.model.tenant import MIB
 from accel_dask.scheduler_plugin.benefit.heat import decayed, heated, reads_per_hour
 
 _GUESSED_COLD_FACTOR: Final = 3.0
-"""How many times slower a cold read is assumed to be than a read from memory. The assumption is
-used until a cold read has been measured.
+"""How many times slower a cold read is assumed to be than a read from memory.
+
+The assumption is used until a cold read has been measured.
 """
 _GUESSED_COLD_MS_PER_BYTE: Final = 2.0 / MIB
 _GUESSED_LOAD_MS_PER_BYTE: Final = 30.0 / MIB
 _MIN_SAVED_FRACTION: Final = 0.25
-"""The minimum time that a read from memory is assumed to save, as a fraction of a cold read's time.
+"""Keeping a shard in memory is assumed to save at least this fraction of a cold read's time.
 
 A minimum is needed because measurements can understate the savings. For example, the expensive
 queries may happen to read from memory while the cheap queries read cold shards.
 """
 _OLDER_WEIGHT: Final = 0.9
-"""The factor by which earlier read timings are weighted when new timings are added."""
+"""Older read timings are multiplied by this weight whenever new timings are added."""
 
 
 class Worth(NamedTuple):
@@ -41,7 +42,7 @@ class Worth(NamedTuple):
     load_ms: float
     """Time to load all replicas."""
     benefit: float
-    """The query time saved, in seconds per hour, divided by the GiB that all replicas use."""
+    """The seconds of query time saved per hour, for each GiB that the shard's replicas use."""
 
 
 def with_reports(
@@ -73,8 +74,8 @@ def with_reports(
 def _blended(older: Scanned, newer: Scanned) -> Scanned:
     """Combine older read timings with newer ones, giving the older ones less weight.
 
-    Timings lose weight only when newer ones arrive, and not with time. While shards are in memory
-    there are no cold reads to measure, so the old timings of cold reads must be preserved.
+    Timings do not decay over time. They lose weight only when newer timings arrive. This preserves
+    the timings of cold reads, which cannot be measured while all shards are in memory.
     """
     if not newer.source_bytes:
         return older
@@ -82,7 +83,7 @@ def _blended(older: Scanned, newer: Scanned) -> Scanned:
 
 
 def growth_of(ledger: DatasetLedger) -> float:
-    """Return the total size of the dataset's shard files divided by the size of their sources."""
+    """Return the size ratio of the dataset's shard files to their source files."""
     built = [entry for entry in ledger.entries if entry.file_bytes and entry.source_bytes]
     if not built:
         return ledger.growth

@@ -19,9 +19,9 @@ from accel_dask.scheduler_plugin.round import Round, is_loaded
 _MIN_BATCH: Final = 4
 """The minimum number of concurrent publishes for batching.
 
-A loaded epoch waits only if at least this many other datasets of its tenant are being published.
-The new epochs can then share one new executor. The minimum keeps a small refresh from waiting for a
-single large refresh.
+A loaded epoch waits for a batch only if its tenant is publishing at least this many other datasets.
+The batch then shares one new executor. Without this minimum, a single large refresh could delay a
+small one.
 """
 _SECONDS_EACH: Final = 1.0
 _MAX_BATCH: Final = 30

@@ -1,7 +1,7 @@
 """Tracks the snapshot pins and stored load plans that must be cleaned up after epochs end.
 
-The pins and plans that are still needed can be derived from the cluster view alone, so a new leader
-can finish the previous leader's cleanup.
+The cluster view alone shows which pins and plans are still needed. A new leader can therefore
+finish the previous leader's cleanup.
 """
 
 from __future__ import annotations
@@ -22,15 +22,14 @@ from accel_dask.model.views.view import Index, derived
 
 _SWEEP_SECONDS: Final = 24 * 3600.0
 _SWEEPS_AT_ONCE: Final = 32
-"""The maximum number of datasets for which one round of the control loop checks and renews snapshot
-pins. Without a limit, a new leader might check thousands of datasets at once.
+"""The maximum number of datasets whose snapshot pins are checked in one round.
+
+Without a limit, a new leader might check thousands of datasets at once.
 """
 _NEEDS_SOURCE: Final = frozenset(
     {EpochState.LOADING, EpochState.VALIDATING, EpochState.READY, EpochState.RETAINED}
 )
-"""The states in which an epoch still needs its source files. In these states, the epoch's shards
-must be reloaded if a host is lost.
-"""
+"""The states in which an epoch needs its source files, to reload shards if a host is lost."""
 
 
 class Pin(NamedTuple):
@@ -49,10 +48,10 @@ def pin_label(cluster_id: str, dataset: DatasetId, snapshot: str) -> str:
 
 
 def pin_prefix(cluster_id: str, dataset: DatasetId) -> str:
-    """Return the prefix of all labels under which this cluster pins snapshots of the dataset.
+    """Return the prefix that this cluster uses in the labels of the dataset's snapshot pins.
 
-    The parts are separated by hyphens. Tenant and dataset names cannot contain hyphens, so no other
-    dataset has the same prefix.
+    The prefix consists of names separated by hyphens. Tenant and dataset names cannot contain
+    hyphens, so no other dataset has the same prefix.
     """
     return f"accel-{cluster_id[:8]}-{dataset.tenant}-{dataset.name}-"
 
@@ -86,7 +85,7 @@ def _needs_source(epoch: Epoch) -> bool:
 
 @dataclass(slots=True)
 class _PinState:
-    """Tracks one dataset's existing and released snapshot pins, as far as this master knows."""
+    """This master's record of one dataset's snapshot pins, both existing and released."""
 
     dataset: Dataset | None = None
     """The dataset as it was last declared."""
@@ -106,9 +105,7 @@ class Pins:
         self._unsettled: set[DatasetId] = set()
         """The datasets that have changed or have pins to release."""
         self._sweep_at: OrderedDict[DatasetId, float] = OrderedDict()
-        """The time at which each dataset's snapshot pins are next checked and renewed, earliest
-        first.
-        """
+        """Maps each dataset to the time of its next snapshot pin check, earliest first."""
 
     def _follow(self, view: ClusterView) -> None:
         changes = (
@@ -130,9 +127,9 @@ class Pins:
         """Yield the datasets that are due for a sweep at the monotonic time `now`.
 
         A sweep renews the snapshot pins that are still needed, and finds unused pins to release.
-        Each dataset is swept once a day, because pins expire. It is also swept after an election,
-        because the previous leader may have died between pinning a snapshot and creating the epoch.
-        Datasets without epochs are skipped.
+        Each dataset is swept once a day, because pins expire. Datasets are also swept after an
+        election, in case the previous leader left an unused pin behind. Datasets without epochs are
+        skipped.
         """
         self._follow(view)
         due = takewhile(lambda key: self._sweep_at[key] <= now, self._sweep_at)
@@ -150,7 +147,7 @@ class Pins:
         """Yield each snapshot pin that is no longer needed, with the declaration of its dataset.
 
         If the dataset has been deleted, its last known declaration is used. The datasets in
-        `planning` are skipped, because a publish in progress may be about to use one of their pins.
+        `planning` are skipped, because their publishes might still need the pins.
         """
         meta = view.meta
         if meta is None:

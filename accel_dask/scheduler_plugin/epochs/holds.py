@@ -15,7 +15,7 @@ from accel_dask.model.ids import DatasetId
 def without_failed_hold(
     view: ClusterView, dataset: DatasetId, failed: str | None
 ) -> tuple[Dataset | None, str]:
-    """Remove a dataset's hold on a snapshot that could not be loaded.
+    """Remove a dataset's hold if the held snapshot could not be loaded.
 
     `failed` is the ID of that snapshot. Return the updated dataset and a note for operators. Return
     `(None, "")` if the dataset is not held at that snapshot or already serves it.
@@ -38,8 +38,7 @@ def without_failed_hold(
 def describe_lost_hold(view: ClusterView, dataset: DatasetId, gone: str | None) -> str:
     """Return advice for operators if a dataset is held at a snapshot that no longer exists.
 
-    `gone` is the ID of the missing snapshot. The master notices that the source has lost a snapshot
-    when changed settings require a reload. Return an empty string unless the dataset is both held
+    `gone` is the ID of the missing snapshot. Return an empty string unless the dataset is both held
     at the missing snapshot and serving it.
     """
     declared, serving = view.dataset(dataset), view.serving_epoch(dataset)

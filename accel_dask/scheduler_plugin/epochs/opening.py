@@ -1,12 +1,12 @@
-"""Resolves a publish request into an open epoch, or a FAILED one with a reason.
+"""Handles a publish request by opening an epoch, or by recording a FAILED epoch with the reason.
 
 The commit that resolves a request also removes it (`complete_request`). To wait for a request, wait
 until it is gone and then look for the epoch whose `publish_nonce` is the request's nonce. If there
 is no such epoch, the dataset already serves that snapshot or a later request replaced this one.
 
-An epoch's number is one more than the highest number in any record of its dataset. The highest
-epoch's record is retained while the dataset is declared, and `LastEpoch` preserves the number after
-the dataset is deleted, so numbers are never reused.
+An epoch's number is one more than the highest number in any record of its dataset. Numbers are
+never reused. The highest epoch's record is kept as long as the dataset exists. After the dataset is
+deleted, `LastEpoch` preserves the number.
 
 The functions in this module have no side effects.
 """
@@ -91,7 +91,7 @@ adding a field to `Dataset` does not change existing hashes.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActiveRequest:
-    """A publish request, with the state of its dataset when planning began."""
+    """A publish request, and the state that its dataset had at the start of planning."""
 
     request: PublishRequest
     dataset: Dataset
@@ -116,7 +116,7 @@ class PlannedPublish(ActiveRequest):
     source_version: str = ""
     """See `Epoch.source_version`."""
     refusal: AccelError | None = None
-    """The reason why the snapshot must not be served, if planning has found one."""
+    """An error that prevents the snapshot from being served, if planning found one."""
 
     @property
     def shards(self) -> tuple[ShardSummary, ...]:
@@ -141,8 +141,8 @@ def next_number(view: ClusterView, dataset: DatasetId) -> EpochNumber:
 def can_start(view: ClusterView, request: PublishRequest) -> bool:
     """Return whether the publish request can start now.
 
-    It can start if the dataset exists, no earlier publish of the dataset or its epoch set is in
-    progress, and at least one host is alive.
+    Three conditions must hold. The dataset exists, and at least one host is alive. No earlier
+    publish of the dataset or its epoch set is in progress.
     """
     return (
         is_declared(view, request.dataset_id)
@@ -156,8 +156,10 @@ def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
     """Return a commit that completes a publish request without loading anything, if possible.
 
     This is possible if the requested snapshot is already being served and a reload would change
-    nothing. The snapshot must be named explicitly, by the request or by a hold. The source is not
-    contacted, so the snapshot need not exist there any longer. Return None in all other cases.
+    nothing. The snapshot must be named explicitly, by the request or by a hold. Return None in all
+    other cases.
+
+    The source is not contacted, so this works even if the source has deleted the snapshot.
     """
     view = round_.view
     dataset, serving = view.dataset(request.dataset_id), view.serving_epoch(request.dataset_id)
@@ -172,8 +174,9 @@ def resolve_if_served(round_: Round, request: PublishRequest) -> Commit | None:
 def declaration_digest(dataset: Dataset) -> str:
     """Return a hash of the dataset settings that determine an epoch's contents and placement.
 
-    The hash must stay the same when a new version of accel-dask adds a setting. A changed hash
-    makes a held dataset reload its snapshot, which the source may no longer have.
+    The hash must stay the same when a new version of accel-dask adds a setting. If the hash
+    changed, a held dataset would reload its snapshot. That would fail if the source had deleted the
+    snapshot.
     """
     dataset = replace(dataset, rollups=())  # Rollups change without a new epoch.
     return digest(
@@ -284,7 +287,7 @@ def open_epoch(round_: Round, planned: PlannedPublish) -> Commit:
 
 
 def _with_reason(epoch: Epoch, more: str) -> Epoch:
-    """Return `epoch` with the string `more` appended to the reason for its current state."""
+    """Return a copy of `epoch` with the text `more` appended to its reason."""
     line = epoch.story[-1]
     line = replace(line, because=f"{line.because}; {more}")
     return replace(epoch, story=(*epoch.story[:-1], line))
@@ -302,9 +305,9 @@ def is_short_of_memory(view: ClusterView, planned: PlannedPublish) -> bool:
 
 
 def make_room(round_: Round, planned: PlannedPublish, could_evict: CouldEvict) -> Commit | None:
-    """Return a commit that drops a retained older epoch to free memory for the planned publish.
+    """Return a commit that frees memory for the planned publish by dropping a retained epoch.
 
-    Return None if the publish would still not fit, even if other shards were evicted as well.
+    Return None if the publish would still not fit, even after evicting other shards.
     """
     dataset, shards = planned.dataset, planned.shards
 
@@ -415,9 +418,9 @@ def _inherited(
 ) -> tuple[Contradiction, ...]:
     """Return the known errors in the source's statistics, so that a new epoch can inherit them.
 
-    These errors were found while earlier epochs of the table were loaded. The new epoch might not
-    detect them again, because the contradicting rows may now be in cold shards. Cold shards are not
-    loaded.
+    These errors were found while earlier epochs of the table were loaded. The rows that revealed
+    the errors may now be in cold shards, which are not loaded. The new epoch would then miss the
+    errors.
     """
     table = snapshot.snapshot_id.table_uuid
     return one_per_column(
@@ -429,7 +432,7 @@ def _inherited(
 
 
 def _noticed_ns(round_: Round, request: PublishRequest) -> int:
-    """Return when new data was first noticed. Retries of a failed publish keep the first time."""
+    """Return when the new data was first noticed. A retry keeps the original attempt's time."""
     failed = round_.view.last_failure(request.dataset_id)
     before = failed.noticed_ns if failed else 0
     return min(before or request.requested_at_ns, round_.now_ns)
@@ -456,7 +459,7 @@ def _served_before(serving: Epoch | None, snapshot: SourceSnapshot) -> tuple[Ser
 
 
 def shard_summaries(tasks: Sequence[LoadTask]) -> tuple[ShardSummary, ...]:
-    """Return the summary of each shard for the epoch's record."""
+    """Return a summary of each shard, to be stored in the epoch's record."""
     return tuple(
         ShardSummary(
             shard_id=task.shard_id,
@@ -544,10 +547,7 @@ def complete_request(round_: Round, request: PublishRequest) -> Put | Delete:
 
 
 def _request_requirements(request: PublishRequest) -> tuple[tuple[str, ...], ...]:
-    """Return the record paths for the preconditions of completing a publish request.
-
-    The request can complete only if these records are unchanged.
-    """
+    """Return the paths of the records that must be unchanged for `request` to complete."""
     dataset = request.dataset_id
     return (
         publish_path(dataset),

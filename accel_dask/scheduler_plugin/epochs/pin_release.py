@@ -27,8 +27,8 @@ def release_pins(
 ) -> None:
     """Remove the cluster's snapshot pins from the sources of all datasets.
 
-    Call this after the cluster's masters have exited. If a source does not respond within
-    `seconds`, it is skipped, and the pins there eventually expire.
+    Call this after the cluster's masters have exited. A source is skipped if it does not respond
+    within `seconds`. Its pins eventually expire.
     """
     meta = view.meta
     if meta is None:

@@ -18,8 +18,9 @@ from accel_dask.model.views.incremental import Incremental
 from accel_dask.scheduler_plugin.round import is_declared
 
 _REPORT_SECONDS: Final = 15.0
-"""The minimum interval between writes of the polling status report to the metastore. The interval
-is longer if many datasets are polled.
+"""The minimum interval at which the polling status report is written to the metastore.
+
+The interval is longer if many datasets are polled.
 """
 _REPORTED_PER_SECOND: Final = 20
 _MAX_REPORTED: Final = 2000
@@ -28,8 +29,9 @@ priority. The size is limited because every process in the cluster decodes the r
 """
 _ERROR_LENGTH: Final = 300
 _WAITS_SECONDS: Final = 2.0
-"""The minimum interval between status reports when there is news about a delayed publish. It is
-shorter than `_REPORT_SECONDS`, so that operators soon see the new reason for the delay.
+"""The minimum interval between status reports if the reason for a delayed publish has changed.
+
+It is shorter than `_REPORT_SECONDS`, so that operators see the new reason soon.
 """
 _MIN_RETRY_SECONDS: Final = 2.0
 _MAX_RETRY_SECONDS: Final = 60.0
@@ -48,7 +50,7 @@ class _PollState:
 
 
 class Poller:
-    """Remembers the source version at which each polled dataset was last published."""
+    """Remembers the last published source version of each polled dataset."""
 
     def __init__(self) -> None:
         self._seen: dict[DatasetId, _PollState] = {}
@@ -176,14 +178,13 @@ def _waits(readings: tuple[Reading, ...]) -> set[tuple[str, str, str]]:
 
 
 def _published(view: ClusterView, dataset: Dataset) -> str | None:
-    """Return the source version from which the dataset's newest epoch was planned, or None.
+    """Return the source version of the dataset's newest epoch, or None.
 
-    A new leader uses this version to decide whether the source has changed. A leader that did not
-    know the version would always publish the newest snapshot, even after an operator had chosen an
-    older snapshot.
+    A new leader uses this version to decide whether the source has changed. Without it, each new
+    leader would publish the newest snapshot, even if an operator had chosen an older one.
 
-    An epoch is ignored if a rollback or a hold discarded it. The source version of such an epoch
-    therefore counts as new once the hold is released.
+    Epochs that were discarded by a rollback or a hold are ignored. Their source version can
+    therefore be published again after the hold is released.
     """
     versions = (
         epoch.source_version

@@ -1,7 +1,8 @@
-"""Divides a snapshot into shards so that a refresh loads little more than the changed files.
+"""Divides a snapshot into shards, reusing existing shards to keep a refresh cheap.
 
-An existing shard is reused if all of its files still exist, and trimmed if it has lost a few files.
-The remaining files become new shards. The `merges` package later combines small shards.
+An existing shard is reused if all of its files still exist, and trimmed if a few files were
+removed. Trimming deletes the rows of those files. The remaining files become new shards. The
+`merges` package later combines small shards.
 
 The functions in this module have no side effects.
 """
@@ -75,8 +76,7 @@ def merged_task(served: LoadPlan, parts: Sequence[ShardId]) -> LoadTask:
     """Return a load task that merges several shards into one.
 
     `parts` contains the IDs of the shards to merge, which must be in the load plan `served`. The
-    merge does not affect the new shard's ID. Loading its source files directly would give an
-    identical ID.
+    new shard has the same ID as if it had been loaded directly from its source files.
     """
     files = (file for shard in served.tasks if shard.shard_id in parts for file in shard.files)
     return replace(with_files(served.tasks[0], files), made_of=tuple(parts), age=1)
@@ -105,7 +105,7 @@ def _remaining(snapshot: SourceSnapshot, shards: Iterable[LoadTask]) -> tuple[Da
 def _apart_from_new_files(
     shards: Sequence[LoadTask], snapshot: SourceSnapshot, target_bytes: int
 ) -> list[LoadTask]:
-    """Return the shards that can be reused, because their partitions have no new files.
+    """Return the shards whose partitions have no new files. These shards can be reused.
 
     The remaining shards are rebuilt together with the new files. Each partition then stays in one
     shard on one host, which makes distributed queries cheaper. New files in a large partition do
@@ -124,10 +124,10 @@ def _apart_from_new_files(
 
 
 def _shards_to_reload(shards: Sequence[LoadTask], dataset: Dataset) -> list[LoadTask]:
-    """Return the small shards that should be reloaded with the new files instead of being reused.
+    """Return the small shards to reload together with the new files.
 
-    This limits the number of small shards. Together, the returned shards do not exceed the
-    dataset's target shard size.
+    Reloading these shards instead of reusing them keeps small shards from accumulating. Together,
+    the returned shards do not exceed the dataset's target shard size.
     """
     left = dataset.shard_target_bytes
     small = sorted((s for s in shards if s.source_bytes < left // 4), key=lambda s: s.source_bytes)

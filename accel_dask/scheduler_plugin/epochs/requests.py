@@ -82,15 +82,13 @@ _SWEEP: Final = "sweep"
 _TIMEOUT_SECONDS: Final = {_POLL: 60.0, _UNPIN: 60.0, _SWEEP: 60.0}
 """A job that exceeds its timeout is abandoned, and its thread is left running."""
 _MAX_ABANDONED: Final = 3
-"""Limits the threads that one dataset's abandoned jobs can occupy.
+"""Limits the number of abandoned jobs that are still running for one dataset.
 
-An abandoned job keeps its thread until it finishes. While a dataset has this many such threads, its
-current planning job is not abandoned to make way for a newer publish request.
+An abandoned job keeps its thread until it finishes. At this limit, a newer publish request must
+wait for the current planning job instead of replacing it.
 """
 _REPORT_AFTER_SECONDS: Final = 2.0
-"""When a publish request has been pending for this long, the master reports the reason for the
-delay.
-"""
+"""The master explains the delay of a publish request that has been pending for this long."""
 
 
 class Publishing:
@@ -105,7 +103,7 @@ class Publishing:
         makes_room: Callable[[Round, PlannedPublish], bool],
         could_evict: CouldEvict,
     ) -> None:
-        """Initialize. `makes_room` returns whether a publish should wait for evictions."""
+        """Create the publisher. `makes_room` tells whether a publish should wait for evictions."""
         self._makes_room = makes_room
         self._could_evict = could_evict
         self._store = store
@@ -284,9 +282,10 @@ class Publishing:
     def _column_error(self, taken: ActiveRequest, columns: tuple[Column, ...]) -> AccelError | None:
         """Check new columns against the tenant's views and grants, on a background thread.
 
-        A view may be valid only if several members of an epoch set change together. Their jobs run
-        concurrently, so each job records its columns before it reads those of the others. The last
-        job then checks the whole set.
+        Some views stay valid only if several datasets in an epoch set change together. The planning
+        jobs of these datasets run concurrently. Each job records its new columns, and then reads
+        the columns that the other jobs have recorded. The last job therefore sees all changes and
+        checks the whole set.
         """
         key = taken.dataset.dataset_id
         self._planned_columns[key] = (taken, columns)
@@ -297,7 +296,7 @@ class Publishing:
         return column_error(view, key.tenant, columns_after_switch(view, key, planned))
 
     def _is_wanted(self, taken: ActiveRequest) -> bool:
-        """Return whether the request's planning job is still needed. Any thread may call this."""
+        """Return whether the request's planning job is still needed. This method is thread-safe."""
         job = self._jobs.get(taken.dataset.dataset_id)
         is_same_job = job is not None and job.is_wanted and job.subject is taken
         return is_same_job and self._view is not None and is_current(self._view, taken)
@@ -331,7 +330,7 @@ class Publishing:
     def _open(
         self, round_: Round, request: PublishRequest, outcome: PlannedPublish, job: Job
     ) -> Commit | None:
-        """Return the commit that opens or refuses the epoch, or None to wait for memory."""
+        """Return the commit that opens or refuses the epoch, or None if the request must wait."""
         try:
             if (
                 placed_before(round_.view, outcome.dataset)
@@ -358,7 +357,7 @@ class Publishing:
         self._jobs.forget(key)
 
     def _may_wait(self, round_: Round, planned: PlannedPublish, job: Job) -> bool:
-        """Return whether to wait for memory that is being freed instead of failing the request."""
+        """Return whether the request should wait for memory to be freed, rather than fail."""
         waited = round_.ages.now - job.started
         return waited < self._settings.validate_seconds and is_memory_being_freed(
             round_.view, planned.dataset
@@ -414,7 +413,7 @@ class Publishing:
         return bool(self._jobs.get(key) or self._jobs.abandoned(key))
 
     def _uses_pins(self, dataset: Dataset) -> bool:
-        """Return whether the dataset's snapshots are pinned, so that the source cannot delete them.
+        """Return whether the dataset's snapshots are pinned to protect them from deletion.
 
         Database extracts are always pinned. For other sources, the `pin_snapshots` setting decides.
         """
@@ -479,7 +478,7 @@ class Publishing:
         self._stored[planned.plan_digest] = (key, planned.plan.epoch)
 
     def unused_plans(self, view: ClusterView) -> frozenset[str]:
-        """Return the digests of the unused load plans that this master has stored.
+        """Return the digests of the load plans that this master stored but no longer needs.
 
         A plan is made for a specific epoch number. The plan becomes unusable when another epoch
         takes that number, or when the dataset is deleted.
@@ -521,8 +520,8 @@ def plan_source(
 ) -> SourceSnapshot:
     """Read the metadata of the requested snapshot from `source`.
 
-    If an earlier epoch found errors in the source's statistics, the connector does not rely on
-    these statistics.
+    If an earlier epoch found errors in the source's statistics, the connector is told not to trust
+    them.
     """
     epochs = (view.serving_epoch(dataset.dataset_id), view.last_failure(dataset.dataset_id))
     if any(epoch and epoch.contradictions for epoch in epochs):

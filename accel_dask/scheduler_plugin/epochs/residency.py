@@ -109,7 +109,7 @@ def _best_last(
 def _place_most_that_fit(
     view: ClusterView, dataset: Dataset, shards: Sequence[ShardSummary], too_many: int
 ) -> Hosts:
-    """Assign hosts to as many shards as fit in memory, starting from the end of `shards`.
+    """Assign hosts to as many of `shards` as fit in memory. The last shards have priority.
 
     The number is found by binary search. `too_many` is a number of shards that is known not to fit.
     """
@@ -152,7 +152,7 @@ def _check_cold_host(view: ClusterView, dataset: Dataset, because: str) -> None:
 
 
 def place_again(view: ClusterView, dataset: Dataset, epoch: Epoch, placement: Placement) -> Hosts:
-    """Choose hosts for an existing epoch in the current cluster. Cold shards stay cold.
+    """Reassign an existing epoch's shards to the current hosts. Cold shards stay cold.
 
     Raises:
         QuotaExceeded: If the shards of lost hosts do not fit on the remaining hosts.
@@ -165,7 +165,7 @@ def place_again(view: ClusterView, dataset: Dataset, epoch: Epoch, placement: Pl
 
 
 def left_cold(placement: Placement, shards: Iterable[ShardId], because: str) -> Placement:
-    """Return `placement` with the given shards removed from their hosts, so that they are cold."""
+    """Return a copy of `placement` in which `shards` have no hosts and are therefore cold."""
     gone = set(shards)
     hosts = tuple((shard, () if shard in gone else workers) for shard, workers in placement.hosts)
     return replace(placement, hosts=hosts, cold_because=placement.cold_because or because)

@@ -1,7 +1,7 @@
 """Retains replaced epochs in memory for `AS OF` queries and rollbacks.
 
-A retained epoch moves with its tenant's other replicas. It is not reloaded after a host is lost,
-and is retired as soon as a serving epoch needs its memory.
+When a tenant's replicas move to another host, its retained epochs move too. A retained epoch is not
+reloaded after a host is lost. It is retired as soon as a serving epoch needs the memory.
 
 The functions in this module have no side effects.
 """
@@ -32,7 +32,7 @@ from accel_dask.scheduler_plugin.round import (
 
 
 def replaced(round_: Round, old: Epoch, new: Epoch) -> Epoch:
-    """Return the epoch `old` with its state updated, now that the epoch `new` replaces it.
+    """Return the epoch `old` with the state that it gets when `new` replaces it.
 
     The state becomes RETAINED if the dataset's settings keep replaced epochs in memory. Otherwise
     the state becomes RETIRING.
@@ -84,9 +84,8 @@ def retire_for_memory(
     The function `place` tests whether new shards fit. It tries to assign them to hosts in a given
     cluster view, and raises `QuotaExceeded` if memory is short.
 
-    Return None if retiring an epoch is unnecessary or useless. It is unnecessary if the new shards
-    will fit once the RETIRING epochs are gone. It is useless if they would not fit even without any
-    RETAINED epochs.
+    Return None if the new shards will fit anyway once the RETIRING epochs are gone. Also return
+    None if they would not fit even after retiring all RETAINED epochs.
     """
     view = round_.view
     retained = retained_of(view, tenant)
@@ -142,8 +141,8 @@ def _bytes_by_host(view: ClusterView, epoch: Epoch) -> dict[WorkerId, int]:
 def _without(view: ClusterView, tenant: TenantId, states: Container[EpochState]) -> ClusterView:
     """Return a hypothetical cluster view in which some of the tenant's epochs use no memory.
 
-    The epochs whose state is listed in `states` lose their placements. Shard files that no other
-    epoch uses are removed too.
+    The view omits the placement of each epoch whose state is in `states`. It also omits the shard
+    files that only those epochs use.
     """
     epochs = (epoch for epoch in view.records(Epoch, tenant) if epoch.state in states)
     hosts = {host for placement in view.records(Placement, tenant) for host in placement.by_host}

@@ -29,8 +29,9 @@ logger = logging.getLogger(__name__)
 
 _SHARDS_IN_MEMORY: Final = 8
 _MAX_SHARDS: Final = 256
-"""Limits how far a dataset's shard size is reduced automatically. The reduction stops when the
-dataset would have about this many shards, because every shard adds overhead to a query.
+"""The shard count at which the automatic reduction of a dataset's shard size stops.
+
+The count is limited because every shard adds overhead to a query.
 """
 
 
@@ -65,8 +66,8 @@ def cut_reusing_served(
 def with_shards_that_fit(view: ClusterView, dataset: Dataset, snapshot: SourceSnapshot) -> Dataset:
     """Return `dataset` with a shard size small enough for several shards to fit in memory.
 
-    The available memory is given by the tenant's quota. The dataset is returned unchanged if it
-    does not allow cold reads, or if it sets a shard size or the `hot_shards` option.
+    The tenant's quota determines the available memory. Return the dataset unchanged if it forbids
+    cold reads, or if the operator has set its shard size or `hot_shards`.
     """
     tenant = view.tenant(dataset.tenant)
     is_chosen = dataset.shard_target_bytes != SHARD_TARGET_BYTES or dataset.hot_shards is not None

@@ -1,8 +1,8 @@
-"""Epoch sets: publishing one member publishes all, and they switch atomically.
+"""Publishes epoch sets, which are groups of datasets that switch to new epochs together.
 
-The first request creates a `SetSwitch`, which adds requests for the other members. Their epochs
-load concurrently, validate once all are loaded, and begin serving in a single commit. Later
-requests wait for the next switch.
+A publish request for one member creates a `SetSwitch`, which adds requests for the other members.
+The new epochs load concurrently, and are validated when all of them have loaded. A single commit
+then starts serving them. Later requests wait for the next switch.
 
 The functions in this module have no side effects.
 """
@@ -25,7 +25,7 @@ from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded
 
 
 def set_commits(round_: Round, dataset: DatasetId) -> Iterator[Commit]:
-    """Yield the commit, if any, that starts or ends the publish of the epoch set of `dataset`."""
+    """Yield a commit that starts or ends a publish of the dataset's epoch set, if one is due."""
     view = round_.view
     switch = view.find(SetSwitch, (SetSwitch.KIND, *dataset))
     if switch is not None:
@@ -72,8 +72,8 @@ def _begin(round_: Round, first: PublishRequest, members: tuple[Dataset, ...]) -
 def has_turn(view: ClusterView, dataset: DatasetId) -> bool:
     """Return whether the dataset's epoch set allows its publish request to proceed.
 
-    Each time that the set is published, one request per dataset may proceed. The result is always
-    True for a dataset that is not in a set.
+    Only one request per dataset can proceed in each publish of the set. The result is always True
+    for a dataset that is not in a set.
     """
     switch, declared = switch_of(view, dataset), view.dataset(dataset)
     if switch is not None:
@@ -105,8 +105,8 @@ def columns_after_switch(
 ) -> dict[str, tuple[Column, ...] | None]:
     """Return the new columns of `dataset` and of the datasets that will switch together with it.
 
-    `planned` contains the columns of the publishes that have been planned but have no epoch yet.
-    A member whose snapshot has not been planned has None.
+    `planned` contains the columns from publishes that are planned but have no epoch yet. The result
+    maps a dataset to None if its publish is not planned yet.
     """
     columns = {dataset.name: planned.get(dataset)}
     if (switch := switch_of(view, dataset)) is not None:
@@ -118,7 +118,7 @@ def columns_after_switch(
 def record_in_set(
     view: ClusterView, dataset: DatasetId, made: Epoch | None, commit: Commit
 ) -> Commit:
-    """Extend `commit` to record that one member of an epoch set has completed its publish request.
+    """Extend `commit` to record that a dataset in an epoch set has completed its request.
 
     The progress is stored in the set's `SetSwitch` record. `made` is the epoch that the request
     created, if any. If the dataset's epoch set is not being published, return `commit` unchanged.
@@ -145,7 +145,7 @@ def switching_with(view: ClusterView, epoch: Epoch) -> tuple[Epoch, ...]:
 
 
 def set_waits_for(view: ClusterView, epoch: Epoch) -> str:
-    """Describe which datasets in its epoch set `epoch` is waiting for.
+    """Describe the other datasets in the epoch set that `epoch` is waiting for.
 
     Return an empty string if the epoch is not waiting for any dataset.
     """
@@ -158,9 +158,9 @@ def set_waits_for(view: ClusterView, epoch: Epoch) -> str:
 
 
 def why_set_fails(view: ClusterView, epoch: Epoch) -> str:
-    """Return the reason that `epoch` must fail because its epoch set cannot be published.
+    """Return the reason why the epoch set of `epoch` cannot be published, or '' if it can.
 
-    Return an empty string if there is no such reason.
+    If there is a reason, `epoch` must fail.
     """
     switch = _switch_with(view, epoch)
     if switch is None:

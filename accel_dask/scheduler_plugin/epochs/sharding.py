@@ -1,10 +1,11 @@
 """Divides a snapshot into shards deterministically.
 
-The sorted partitions are split recursively, each time before the partition whose name has the
-lowest hash, until every piece is small enough. The split points depend only on the partition names
-and never on cumulative sizes. When a partition changes, only its shard changes, and all other
-shards are shared with earlier epochs. `refresh.py` shares even more for datasets that merge their
-shards.
+The sorted list of partitions is split recursively until every piece is small enough. Each split is
+made just before the partition whose name has the lowest hash. The split points thus depend on
+names, not on sizes.
+
+A changed partition therefore affects only its own shard. All other shards are shared with earlier
+epochs. For datasets that merge their shards, see `refresh.py`.
 
 The functions in this module have no side effects.
 """
@@ -51,7 +52,7 @@ class _Unit:
 
 @dataclass(frozen=True, slots=True)
 class _LoadedColumn:
-    """The column properties that are hashed into shard IDs, because they affect loading.
+    """The column properties that affect loading and are therefore hashed into shard IDs.
 
     The fields and their order are frozen, so that adding a field to `Column` does not change
     existing shard IDs.
@@ -67,7 +68,7 @@ class _LoadedColumn:
 
 @dataclass(frozen=True, slots=True)
 class _PositionDeletes:
-    """Describes a position delete file for the purpose of computing shard IDs.
+    """The properties of a position delete file that are hashed into shard IDs.
 
     The fields are frozen, so that adding a field to `DeleteFile` does not change existing shard
     IDs.
@@ -129,7 +130,7 @@ def shard_id_of(
     row_filter: str | None,
     sort_by: tuple[str, ...],
 ) -> ShardId:
-    """Return a shard's ID, which is a hash of everything that determines its rows and their order.
+    """Return a shard's ID: a hash of all inputs that determine the shard's rows and their order.
 
     Metadata about the files, such as statistics, partitions and pandas types, is not included.
     """
@@ -204,7 +205,7 @@ def with_files(like: LoadTask, files: Iterable[DataFile]) -> LoadTask:
 
 
 def in_order(tasks: Sequence[LoadTask]) -> tuple[LoadTask, ...]:
-    """Sort the load tasks of one epoch by the sort position of each task's first file.
+    """Sort the load tasks of one epoch by their first file.
 
     Every task must have at least one file.
     """
@@ -287,9 +288,9 @@ def _cut(units: Sequence[_Unit], target_bytes: int) -> list[list[_Unit]]:
     size. The split points depend only on the groups' labels. Sizes determine only when the
     splitting stops.
 
-    Pieces below a quarter of the target size are then joined to a neighbor. The neighbor is always
-    on the other side of the piece's last split, so changes elsewhere in the list do not affect the
-    result. A group larger than twice the target size is never joined to another piece.
+    A piece smaller than a quarter of the target size is then joined to the neighbor from which it
+    was last split. This choice does not depend on the rest of the list. A group larger than twice
+    the target size is never joined to another piece.
     """
     if not units:
         return []
@@ -310,7 +311,8 @@ def _cut(units: Sequence[_Unit], target_bytes: int) -> list[list[_Unit]]:
 def _leaves(units: Sequence[_Unit], target_bytes: int) -> list[tuple[Sequence[_Unit], bool]]:
     """Split `units` recursively, and return the resulting pieces in order.
 
-    Each piece comes with a flag that is True if it was the left half of its last split.
+    Each element is (piece, flag). The flag is True if the piece was the left half of its last
+    split.
     """
     leaves: list[tuple[Sequence[_Unit], bool]] = []
     pending: list[tuple[Sequence[_Unit], bool]] = [(units, False)]

@@ -1,4 +1,4 @@
-"""The switch: the single commit with which validated epochs begin serving.
+"""Builds the switch, a single commit that starts serving one or more validated epochs.
 
 The functions in this module have no side effects.
 """
@@ -34,15 +34,17 @@ from accel_dask.scheduler_plugin.shard_stats import with_measurements
 
 _MAX_BYTES: Final = 1_400_000
 _MAX_REQUIREMENTS: Final = 500
-"""Limits on the commit that switches queries to new epochs: its size, and its number of
-preconditions. Both limits are slightly below the metastore's limits for one transaction.
+"""The maximum size and number of preconditions for a commit that switches epochs.
+
+Both values are slightly below the metastore's limits for one transaction.
 """
 
 
 def switch_commit(round_: Round, epochs: Sequence[Epoch]) -> Commit | None:
     """Return the commit that switches queries to all of `epochs` at once.
 
-    Return None if any of the epochs is not ready yet, or if gateways have not reached it.
+    Return None if any of the epochs is not ready yet, or if gateways have not yet reached the
+    executors of an epoch.
     """
     view = round_.view
     changes: list[Put] = []

@@ -1,8 +1,8 @@
-"""Uses file statistics to find the rows of removed files in a shard.
+"""Removes the rows of deleted source files from a shard, using the files' statistics.
 
-A shard does not record which file each row came from. However, if the values of some column
-distinguish the removed files from the others, a host can copy the shard and delete by those values.
-This is several times faster than loading and sorting the remaining files again.
+A shard does not record which file each row came from. However, a column's values can often identify
+the rows, for example if each file holds one day. A host can then copy the shard and delete the rows
+with those values. This is several times faster than loading and sorting the remaining files again.
 
 The functions in this module have no side effects.
 """
@@ -22,14 +22,15 @@ from accel_dask.scheduler_plugin.epochs.sharding import with_files
 
 _MAX_RANGES: Final = 64
 _MIN_LIVE_SHARE: Final = 0.75
-"""A refresh deletes rows from an existing shard only if at least this fraction of the shard's data
-remains. Otherwise the shard is reloaded, because deleted rows still occupy space in a shard file.
+"""The fraction of a shard's data that must remain for a refresh to trim the shard.
+
+Deleted rows still occupy space in a shard file, so a shard with less remaining data is reloaded.
 """
 
 
 @dataclass(slots=True)
 class _Overlapping:
-    """A group of files. In one chosen column, the files have overlapping value ranges.
+    """A group of files whose value ranges overlap in one column.
 
     No file outside the group overlaps these ranges.
     """
@@ -43,8 +44,8 @@ def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
     """Return a task that copies `shard` and deletes the rows of its removed or changed files.
 
     `unchanged` contains the paths of the files that have not changed. Rows are deleted by their
-    values in one column. An unchanged file may overlap a removed file in that column. In that case,
-    the unchanged file's rows are deleted too.
+    values in one column. If an unchanged file overlaps a removed file in that column, the rows of
+    both files are deleted.
 
     Return None if the files' values overlap in every column, or if too little data would remain.
     Also return None if the shard's row count is unknown, because the copy could not be verified.
@@ -75,8 +76,8 @@ def trim(shard: LoadTask, unchanged: Container[str]) -> LoadTask | None:
 def _overlapping(column: Column, files: Sequence[DataFile]) -> list[_Overlapping]:
     """Group together the files whose value ranges in `column` overlap.
 
-    Return an empty list if the range of any file is unknown or may not cover all of its rows. For
-    example, a range does not cover NULL values.
+    Return an empty list unless every file has a known range that covers all of its rows. A range
+    never covers NULL values.
     """
     if column.type in FLOATS:  # Bounds do not cover NaN.
         return []

@@ -1,6 +1,6 @@
 """Determines and compares the watermarks of the datasets in an epoch set.
 
-A watermark is the maximum value of a chosen column. It is measured from the rows, and never taken
+A watermark is the maximum value of a chosen column. It is always measured from the rows, not taken
 from the source's statistics.
 
 The functions in this module have no side effects.
@@ -71,7 +71,7 @@ def lacks_watermark(view: ClusterView, dataset: Dataset, serving: Epoch) -> bool
 
 
 def why_watermarks_differ(view: ClusterView, members: Sequence[tuple[str, Epoch]]) -> str:
-    """Return an error message if the watermarks within an epoch set differ from each other.
+    """Return an error message if the datasets in an epoch set have different watermarks.
 
     A watermark is the maximum value of a chosen column. Return an empty string if all watermarks
     measured so far are equal.

@@ -61,7 +61,8 @@ class _Attempt:
 class Merging:
     """The part of the master that starts shard merges.
 
-    If no refresh picks up a merged shard, this class also creates an epoch to serve it.
+    A merged shard is normally served by the next refresh. If no refresh comes, this class creates
+    an epoch for the shard.
     """
 
     def __init__(self, store: StateStore, jobs: Jobs) -> None:
@@ -73,9 +74,7 @@ class Merging:
 
     @property
     def is_storing(self) -> bool:
-        """Whether a background job is storing the load plan for a merge. No record refers to that
-        plan yet.
-        """
+        """Whether a background job is storing a merge's load plan. No record refers to it yet."""
         return self._jobs.get(_JOB) is not None
 
     def commits(self, round_: Round) -> Iterator[Commit]:

@@ -1,8 +1,9 @@
 """Chooses which shards of a dataset to merge next.
 
 Only shards that are adjacent in sort order are merged, so that pruning stays effective. A large
-shard is rewritten only if it grows by a quarter. Each row is therefore merged a logarithmic number
-of times, and shards get smaller towards the end where new data arrives.
+shard is rewritten only if the merge makes it at least a quarter larger. The number of times that a
+row is merged therefore grows only logarithmically. The shards with the newest data are the
+smallest.
 
 The functions in this module have no side effects.
 """
@@ -27,7 +28,7 @@ _CHEAP_BYTES: Final = 8 * MIB
 shards. Such a merge is allowed if the combined size of the shards is within this limit.
 """
 _SHARDS_PER_LIMIT: Final = 8
-"""The divisor for computing the maximum size of a merged shard from the tenant's limits.
+"""A merged shard is at least this many times smaller than the tenant's limits.
 
 A shard must be much smaller than the memory limit, because a refresh needs a second copy of each
 changed shard. A shard must also be much smaller than the scan limits, because a query is charged
@@ -40,8 +41,8 @@ fewer shards, the data could not be distributed evenly.
 _RELOADED_BYTES: Final = 32 * MIB
 """The maximum size of a merged shard that cannot be trimmed.
 
-A refresh cannot delete rows from such a shard, and must reload all of it whenever one source file
-changes. The limit is therefore smaller than for other merged shards.
+Trimming deletes the rows of a changed source file from a shard. Without trimming, a refresh must
+reload the whole shard. This limit is therefore lower than for other merged shards.
 """
 
 
@@ -74,7 +75,7 @@ def merge_limits(
 def choose_parts(
     shards: Sequence[ShardSummary], limits: MergeLimits, *, is_at_rest: bool
 ) -> Sequence[ShardSummary]:
-    """Return the longest sequence of adjacent shards that is worth merging. It may be empty.
+    """Return the longest run of adjacent shards that is worth merging, or an empty result.
 
     Shards from the latest refresh are normally excluded, because the next refresh may replace them.
     If the dataset is idle (`is_at_rest` is True), all shards are considered.

@@ -1,4 +1,4 @@
-"""Decides when to start a merge, abandon it, or publish its result as a separate epoch.
+"""Decides when to start a merge, when to abandon one, and when to create an epoch for its result.
 
 The functions in this module have no side effects.
 """
@@ -38,8 +38,9 @@ from accel_dask.scheduler_plugin.round import (
 
 _UNNAMED: Final = ShardId("merged")
 _MARGIN: Final = 2
-"""A merge starts only if the free memory is at least this multiple of the merged shard's size. The
-surplus leaves room for other loads that exceed their size estimates.
+"""A merge starts only if the free memory is at least this many times the merged shard's size.
+
+The surplus leaves room for other loads that exceed their size estimates.
 """
 
 
@@ -247,9 +248,9 @@ def _open_epoch(round_: Round, step: Switch, plan: LoadPlan, digest: str) -> Com
 
 
 def why_merged_epoch_fails(view: ClusterView, epoch: Epoch) -> str:
-    """Return why `epoch` should be abandoned, if its only purpose is to serve a merged shard.
+    """Return the reason to abandon an epoch that was created only to serve a merged shard.
 
-    Return an empty string if the epoch may continue, or if it was not created for a merge.
+    Return an empty string if `epoch` can continue, or if it was not created for a merge.
     """
     if epoch.same_rows_as is None or epoch.state not in OPEN_STATES:
         return ""

@@ -1,4 +1,4 @@
-"""Moves replicas between live hosts without interrupting queries, and sizes the cluster.
+"""Moves replicas between live hosts without interrupting queries, and supports autoscaling.
 
 Start with `steps.py`, which carries out a move. `drains.py` and `rebalancing.py` decide which moves
 to begin, and `mover.py` runs these decisions in the control loop. `demand.py` computes how many

@@ -1,7 +1,10 @@
-"""Makes Dask's scaling methods aware of replicas and queries, neither of which is a Dask task.
+"""Makes Dask's scaling methods take replicas and queries into account.
 
-Dask has no plugin hook for `retire_workers` or `adaptive_target`, so they are wrapped on the
-scheduler object. Its RPC handlers, HTTP API and metrics then all use the wrappers.
+Dask does not know about either, because they are not Dask tasks.
+
+Dask has no plugin hook for `retire_workers` or `adaptive_target`, so this module wraps both methods
+on the scheduler object. The scheduler's RPC handlers, HTTP API and metrics then all use the
+wrappers.
 """
 
 from __future__ import annotations
@@ -27,15 +30,15 @@ logger = logging.getLogger(__name__)
 
 _POLL_SECONDS: Final = 0.1
 _CANDIDATES: Final = 3
-"""The number of hosts with replicas that are checked for removal, starting with the emptiest."""
+"""The maximum number of non-empty hosts to consider for removal. The emptiest are tried first."""
 
 
 def removable_hosts(view: ClusterView, names: Collection[str], needed: int) -> set[str]:
-    """Return the workers among `names` that Dask may remove if the cluster needs `needed` hosts.
+    """Return the workers in `names` that Dask can safely remove to scale down to `needed` hosts.
 
-    These are the workers without replicas. If there are none and the cluster is too large, the
-    result is one worker whose replicas fit elsewhere. The check is necessary because Dask's
-    adaptive scaling closes a worker even if it could not be retired.
+    Return all workers that have no replicas. If every worker has replicas and the cluster is too
+    large, return one worker whose replicas fit on the other hosts. The fit must be checked here,
+    because Dask's adaptive scaling closes a worker even if its replicas could not be moved.
     """
     hosts = [WorkerId(name) for name in names]
     if empty := {str(worker) for worker in hosts if not tenants_on(view, worker)}:
@@ -75,7 +78,7 @@ class DaskScaling:
         self.demand.observe(self._view(), time.monotonic())
 
     def adaptive_target(self, target_duration: float | None = None) -> int:
-        """Return the number of workers for Dask's tasks or for the datasets, whichever is more."""
+        """Return the number of workers needed for Dask tasks or datasets, whichever is greater."""
         return max(int(self._dask_target(target_duration)), self.demand.hosts)
 
     async def retire_workers(
@@ -88,12 +91,16 @@ class DaskScaling:
         stimulus_id: str | None = None,
         **selection: Any,
     ) -> dict[str, Any]:
-        """Move the replicas off the workers, and then retire the workers as Dask does.
+        """Move the replicas off the workers, and then let Dask retire the workers.
 
-        A worker whose replicas could not be moved keeps running and is missing from the result.
+        If a worker's replicas cannot be moved, the worker keeps running and is omitted from the
+        result.
         """
         if (workers is not None) + (names is not None) + bool(selection) > 1:
-            raise TypeError("Select the workers by only one of addresses, names and other options.")
+            raise TypeError(
+                "Select the workers to retire in only one way: by address (workers=), by name "
+                "(names=), or with other options."
+            )
         known = {address: str(state.name) for address, state in self._scheduler.workers.items()}
         if names is not None:
             workers = [address for address, name in known.items() if name in set(map(str, names))]

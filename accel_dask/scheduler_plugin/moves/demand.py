@@ -1,7 +1,7 @@
 """Computes the number of hosts that the cluster needs, for Dask's and Kubernetes' autoscalers.
 
 The result must not depend on the current number of hosts or on moves in progress. Otherwise,
-following it would change it.
+scaling the cluster to that number would change the number again.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from accel_dask.model.views.view import derived
 _LOAD_SECONDS: Final = 60.0
 """The period over which the number of running queries is averaged."""
 _HOLD_SECONDS: Final = 300.0
-"""The result falls only after the demand has been lower for this long."""
+"""The reported number of hosts decreases only after demand has stayed lower for this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,7 @@ class _Needs:
     memory_bytes: int = 0
     min_hosts: int = 0
     max_hosts: float = 0
-    """The number of hosts that the tenant's queries can use."""
+    """The maximum number of hosts that the tenant's queries can make use of."""
 
 
 @derived(Tenant)
@@ -64,23 +64,24 @@ def _needs_of(view: ClusterView, tenant: TenantId, /) -> _Needs:
 
 
 def hosts_for_memory(view: ClusterView, utilization: float) -> int:
-    """Return the number of hosts for all replicas, if each host is filled to `utilization`."""
+    """Return how many hosts are needed to hold all replicas at the given memory `utilization`."""
     needs = [_needs_of(view, tenant.tenant) for tenant in view.records(Tenant)]
     sizes = [host.memory_bytes for host in view.records(Worker)]
     fewest = max((one.min_hosts for one in needs), default=0)
     if not sum(sizes):
         return max(1, fewest)
     usable = utilization * sum(sizes) / len(sizes)
-    # A tenant that is too large for `utilization` gains nothing from hosts that it cannot use.
+    # Count at most `max_hosts` for each tenant. A tenant cannot use more hosts than that, even if
+    # its hosts are filled beyond `utilization`.
     hosts = sum(min(one.memory_bytes / usable, one.max_hosts) for one in needs)
     return max(1, fewest, math.ceil(hosts))
 
 
 def hosts_for_queries(view: ClusterView, utilization: float) -> float:
-    """Return the number of hosts that gives each running query `1 / utilization` cores.
+    """Return how many hosts are needed for the running queries at the given CPU `utilization`.
 
-    Queued queries do not count. They wait for their tenant's `concurrency`, which more hosts do not
-    raise.
+    Each running query is assumed to use one core. Queued queries do not count. They are waiting
+    because of their tenant's `concurrency` limit, and adding hosts does not raise that limit.
     """
     cores = [host.cores for host in view.records(Worker)]
     running = Counter[TenantId]()
@@ -93,7 +94,7 @@ def hosts_for_queries(view: ClusterView, utilization: float) -> float:
 
 
 class Demand:
-    """Smooths the number of hosts that the cluster needs. Not thread-safe."""
+    """Smooths the required number of hosts over time. This class is not thread-safe."""
 
     def __init__(self, utilization: float) -> None:
         self._utilization = utilization

@@ -36,15 +36,18 @@ from accel_dask.scheduler_plugin.reach import is_settled, why_irreplaceable
 from accel_dask.scheduler_plugin.round import Round, cold_plans_of, is_up
 
 RETRY_SECONDS: Final = 30.0
-"""The delay before a failed move off a draining host is attempted again."""
+"""The delay before retrying a failed move from a draining host."""
 MAX_SHARDS: Final = 2000
-"""The maximum number of individually placed shards in one move, which is a single record."""
+"""The maximum number of individually placed shards in one move. A move must fit in one record."""
 _MAX_LISTED_HOSTS: Final = 3
 _TRANSIENT: Final = OPEN_STATES | {EpochState.RETIRING}
 
 
 def drain_commit(round_: Round, source: WorkerId, tenant: TenantId) -> Commit | None:
-    """Return a commit that begins to move a tenant off a draining host, or records the obstacle."""
+    """Return a commit that starts moving a tenant off the draining host `source`.
+
+    If the tenant cannot move, the commit records the reason instead.
+    """
     view = round_.view
     if (
         source not in draining_hosts(view)
@@ -83,7 +86,10 @@ def drain_commit(round_: Round, source: WorkerId, tenant: TenantId) -> Commit | 
 
 
 def _why_cold_executor_stays(round_: Round, source: WorkerId, tenant: TenantId) -> str:
-    """Return why gateways cannot use the successors of a cold executor, or an empty string."""
+    """Return why the tenant's cold executor must stay on `source`, or "" if there is no reason.
+
+    The executor must stay until gateways can reach the cold executors that replace it.
+    """
     view = round_.view
     old = view.plans_on(source, tenant, ExecutorKind.COLD)
     new = [p for p in cold_plans_of(view, tenant) if p.worker != source and is_up(view, p)]
@@ -95,12 +101,13 @@ def _why_cold_executor_stays(round_: Round, source: WorkerId, tenant: TenantId) 
 def plan_drain(
     view: ClusterView, source: WorkerId, tenant: TenantId, avoid: Collection[WorkerId] = ()
 ) -> Move | None:
-    """Return a move of as many of the tenant's replicas on `source` as fit on other hosts.
+    """Return a move that takes the tenant's replicas off `source`, or None if none are left.
 
-    Return None if no replicas are left. The hosts in `avoid` are the last choice.
+    The move includes as many replicas as fit on other hosts. The hosts in `avoid` are the last
+    choice.
 
     Raises:
-        QuotaExceeded: If something is left on the host, and none of it can move.
+        QuotaExceeded: If the host still has replicas and none of them can move.
     """
     held, ledger = holdings(view, source, tenant), Ledger(view, tenant)
     receiving, obstacles = receiving_hosts(view, source), list[str]()
@@ -151,7 +158,7 @@ def plan_drain(
 def _bytes_by_dataset(
     view: ClusterView, ledger: Ledger, names: Collection[str]
 ) -> dict[str, Counter[WorkerId]]:
-    """Return the size of each named dataset's newest epoch on each host."""
+    """Map each dataset in `names` to the bytes that its newest epoch uses on each host."""
     return {
         name: Counter({w: ledger.bytes_of(shards) for w, shards in placement.by_host.items()})
         for name in names
@@ -172,9 +179,10 @@ def _describe_obstacle(
 
 
 def _cold_obstacle(view: ClusterView, ledger: Ledger, source: WorkerId) -> str:
-    """Return why cold executors or rollups of cold shards cannot leave `source`, if they cannot.
+    """Return the reason why the tenant's cold data keeps it on `source`, or '' if there is none.
 
-    They need no move, because the decisions that place them avoid draining hosts.
+    The obstacle is either the cold executor or the rollup files of cold shards. Neither needs a
+    `Move` record, because their normal placement already avoids draining hosts.
     """
     if source in cold_hosts(view, ledger.tenant):
         size = mib(ledger.quota.cold_memory_bytes)

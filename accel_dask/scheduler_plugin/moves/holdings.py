@@ -1,4 +1,4 @@
-"""Describes what a tenant stores on a host, in the units in which it can move.
+"""Describes what a tenant stores on a host, as groups of shards that must move together.
 
 The functions in this module have no side effects.
 """
@@ -19,7 +19,7 @@ from accel_dask.model.views.indexes import PLACEMENTS_BY_HOST
 from accel_dask.model.views.view import Index
 
 _UNREACHABLE: Final = Index(Gateway, lambda g: {(w, g.gateway): True for w in g.unreachable})
-"""The gateways that cannot reach a host, by host."""
+"""Maps each host to the gateways that cannot reach it."""
 
 
 @dataclass(slots=True)
@@ -28,7 +28,7 @@ class Unit:
 
     shards: set[ShardId] = field(default_factory=set)
     peers: set[tuple[WorkerId, ...]] = field(default_factory=set)
-    """The other hosts of the shards, with one entry for each distinct set of hosts."""
+    """The hosts of the shards' other replicas, as one tuple per distinct combination of hosts."""
 
     def add(self, source: WorkerId, shards: Iterable[ShardId], hosts: Collection[WorkerId]) -> None:
         self.shards.update(shards)
@@ -45,10 +45,10 @@ class Unit:
 
 @dataclass(slots=True)
 class Holdings:
-    """A tenant's replicas on one host, in all epochs that are not being deleted."""
+    """A tenant's replicas on one host. Epochs that are being deleted are excluded."""
 
     group: Unit = field(default_factory=Unit)
-    """The datasets with `spread=together`, which move as one so that their joins stay local."""
+    """The datasets with `spread=together`. They move as a unit to keep their joins local."""
     spread: dict[tuple[str, ShardId], Unit] = field(default_factory=dict)
     """The shards of the datasets with `spread=spread`, by dataset name and shard."""
     everywhere: list[Placement] = field(default_factory=list)
@@ -72,9 +72,10 @@ def holdings(view: ClusterView, source: WorkerId, tenant: TenantId) -> Holdings:
 
 
 def receiving_hosts(view: ClusterView, source: WorkerId | None = None) -> list[WorkerId]:
-    """Return the hosts to which replicas may move: those that all gateways can reach.
+    """Return the hosts that are eligible to receive replicas.
 
-    Gateways that cannot reach `source` either are ignored, because a move takes nothing from them.
+    A host is eligible if it is not draining and every gateway can reach it. Gateways that cannot
+    reach `source` are ignored, because the move cannot make things worse for them.
     """
     ignored = set(view.names(_UNREACHABLE, source) if source else ())
     excluded = draining_hosts(view).union(

@@ -1,4 +1,4 @@
-"""Runs the decisions about moves in the master's control loop.
+"""Starts and advances replica moves from the master's control loop.
 
 The functions in this module have no side effects.
 """
@@ -22,14 +22,14 @@ from accel_dask.scheduler_plugin.moves.steps import advance, begin
 from accel_dask.scheduler_plugin.round import Round
 
 _PAUSE_SECONDS: Final = 3600.0
-"""How long a tenant is left out of rebalancing after one of its moves has failed."""
+"""How long to exclude a tenant from rebalancing after one of its moves fails."""
 
 
 class Mover:
-    """Advances the active moves, and begins those that drain hosts.
+    """Advances the active moves, and begins new moves to drain hosts.
 
-    Call it only in rounds without other commits. It returns one commit at a time, so that two
-    decisions cannot allocate the same memory.
+    Use this class only in rounds of the control loop that have no other commits. It returns one
+    commit at a time, so that two decisions cannot allocate the same memory.
     """
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ def _first(
     round_: Round,
     decide: Callable[[Round, Any, Any], Commit | None],
 ) -> tuple[Commit, ...]:
-    """Return the first commit of `decisions`, and postpone the decisions that follow it."""
+    """Evaluate `decisions` until one produces a commit, and postpone the rest."""
     found: list[Commit] = []
 
     def decide_one(view: ClusterView, first: str, second: str) -> None:
@@ -65,7 +65,7 @@ def _first(
 
 
 def _move_commit(round_: Round, tenant: TenantId, source: WorkerId) -> Commit | None:
-    """Return the next commit of an active move, or one that deletes an outdated record."""
+    """Return a commit that advances an active move or deletes an outdated `Move` record."""
     view = round_.view
     move = view.find(Move, move_path(tenant, source))
     assert move is not None
@@ -82,7 +82,7 @@ def _move_commit(round_: Round, tenant: TenantId, source: WorkerId) -> Commit | 
 
 
 class Rebalancer:
-    """Begins a move whenever no replicas have moved for `master.rebalance_seconds`."""
+    """Starts a rebalancing move after `master.rebalance_seconds` have passed without any move."""
 
     def __init__(self) -> None:
         self._quiet_since: float | None = None

@@ -1,8 +1,13 @@
-"""Chooses a move that separates replicas by zone or evens out the hosts.
+"""Chooses a move that spreads replicas across zones or balances the load between hosts.
 
-Replicas cannot move back and forth, because each kind of move strictly improves one measure and
-leaves the earlier measures at least as good. In order, the measures are the number of replicas that
-share a zone, the evenness of each `spread=spread` dataset, and the memory use of the fullest hosts.
+There are three goals, in order of priority:
+
+1. Fewer replicas of the same shard share a zone.
+2. Each dataset with `spread=spread` is distributed more evenly.
+3. The fullest hosts use less memory.
+
+Each move makes progress on one goal without harming a goal of higher priority. Replicas therefore
+cannot move back and forth.
 
 The functions in this module have no side effects.
 """
@@ -31,22 +36,28 @@ from accel_dask.scheduler_plugin.placement.budget import Ledger
 from accel_dask.scheduler_plugin.round import Round, lost_hosts, missing_pairs
 
 _GAIN: Final = 0.8
-"""A move must leave the target with at most this fraction of the source's present memory use."""
+"""After a move, the target host must use at most this fraction of what the source used before."""
 _UNEVEN: Final = 0.75
-"""A host receives shards of a dataset if it has less than this fraction of the hosts' average."""
+"""A host gets more of a dataset's shards if it holds less than this fraction of the average.
+
+The average is the dataset's size in bytes per host.
+"""
 _MAX_BYTES: Final = 1024 * MIB
-"""A move of individual shards takes no further shards once it has reached this size."""
+"""No more shards are added to a move once it has reached this size."""
 _TARGETS: Final = 8
-"""The number of hosts that are considered as the target of a move that evens out the hosts."""
+"""The number of candidate target hosts for a move that balances the load."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Usage:
-    """The memory of one tenant's serving epochs and executor on one host."""
+    """The memory that one tenant's serving epochs and executor use on one host."""
 
     total_bytes: int
     group_bytes: int
-    """The part that would move with the datasets with `spread=together`, or 0 if there are none."""
+    """The size of the tenant's `spread=together` datasets plus its executor.
+
+    It is 0 if the host has no such datasets.
+    """
 
 
 def next_move(round_: Round) -> Move | None:
@@ -69,7 +80,10 @@ def next_move(round_: Round) -> Move | None:
 
 
 def _may_move(view: ClusterView, tenant: TenantId) -> bool:
-    """Return whether the tenant has all its replicas, and no recent move of it has failed."""
+    """Return whether the tenant's replicas can be rebalanced now.
+
+    They cannot if a replica is missing, or if a move is active or has recently failed.
+    """
     return not view.names(Move, tenant) and not any(
         lost_hosts(view, placement) or missing_pairs(view, placement)
         for placement in view.records(Placement, tenant)
@@ -83,7 +97,7 @@ def _fits(ledger: Ledger, unit: Unit, target: WorkerId) -> bool:
 def _zone_moves(
     view: ClusterView, served: Sequence[Placement], targets: Sequence[WorkerId]
 ) -> Iterator[Move]:
-    """Yield moves of replicas that share a zone with another replica to a zone with fewer."""
+    """Yield moves that put a shard's replicas in different zones if they now share a zone."""
     count = len(set(zones(view).values()))
     crowded = {
         (placement.tenant, worker)
@@ -124,14 +138,14 @@ def _zone_move(
 
 def _keeps_zones(view: ClusterView, unit: Unit, source: WorkerId, target: WorkerId) -> bool:
     if source in zones(view) and target not in zones(view) and any(unit.peers):
-        return False  # The target might be in any zone.
+        return False  # The target's zone is unknown, so it might be any zone.
     return unit.zone_conflicts(view, target) <= unit.zone_conflicts(view, source)
 
 
 def _shard_moves(
     view: ClusterView, served: Sequence[Placement], targets: Sequence[WorkerId]
 ) -> Iterator[Move]:
-    """Yield moves that even out a dataset with `spread=spread`, so that all hosts scan it."""
+    """Yield moves that distribute a `spread=spread` dataset evenly, so that all hosts scan it."""
     hosts = len(receiving_hosts(view))
     for placement in served:
         if spread_of(view, placement) is not Spread.SPREAD:
@@ -159,13 +173,13 @@ def _shard_move(
     gap_bytes: int,
     limit_bytes: float,
 ) -> Move | None:
-    """Return a move of about `limit_bytes` that narrows the gap between two hosts, or None."""
+    """Return a move of about `limit_bytes` from `source` to `target`, or None if none helps."""
     tenant, name = placement.tenant, placement.dataset
     held, ledger = holdings(view, source, tenant), Ledger(view, tenant, keeps_rollups=True)
     shards, moved = list[ShardMove](), 0
     for shard_id in sorted(placement.shards_on(source), key=lambda s: (-ledger.sizes[s], s)):
         size, unit = ledger.sizes[shard_id], held.spread[name, shard_id]
-        # The margin keeps a shard from moving if that would mostly swap the hosts' roles.
+        # Do not move a shard if the target would then be nearly as overloaded as the source is now.
         is_useful = 0 < 3 * size <= 2 * (gap_bytes - 2 * moved)
         is_allowed = not shards or (moved + size <= limit_bytes and len(shards) < MAX_SHARDS)
         is_wanted = is_useful and is_allowed and _keeps_zones(view, unit, source, target)
@@ -178,7 +192,7 @@ def _shard_move(
 
 
 def _group_moves(view: ClusterView, targets: Sequence[WorkerId]) -> Iterator[Move]:
-    """Yield moves of a tenant's datasets with `spread=together` to a much emptier host."""
+    """Yield moves that take a tenant's `spread=together` datasets to a much emptier host."""
     for source in sorted(view.workers, key=lambda worker: -_fullness(view, worker)):
         limit, usage = _GAIN * _fullness(view, source), _usage_on(view, source)
         for tenant in sorted(usage, key=lambda tenant: -usage[tenant].group_bytes):
@@ -204,7 +218,7 @@ def _bytes_on(view: ClusterView, worker: WorkerId, shards: Sequence[ShardId]) ->
 def _usage_on(view: ClusterView, worker: WorkerId, /) -> Mapping[TenantId, _Usage]:
     """Return each tenant's memory on a host.
 
-    Only serving epochs count, so that the second epoch of a refresh does not cause a move.
+    Only serving epochs count. The temporary memory use of a refresh therefore causes no move.
     """
     usage = {}
     for tenant in map(TenantId, view.names(PLACEMENTS_BY_HOST, worker)):
@@ -221,6 +235,6 @@ def _usage_on(view: ClusterView, worker: WorkerId, /) -> Mapping[TenantId, _Usag
 
 
 def _fullness(view: ClusterView, worker: WorkerId, more_bytes: int = 0) -> float:
-    """Return the fraction of a host's memory that serving epochs and their executors take."""
+    """Return the fraction of a host's memory that is used by serving epochs and their executors."""
     used = sum(usage.total_bytes for usage in _usage_on(view, worker).values())
     return (used + more_bytes) / max(1, view.workers[worker].record.memory_bytes)

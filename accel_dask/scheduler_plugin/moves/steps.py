@@ -1,8 +1,9 @@
 """Carries out a move: adds the new replicas, waits until queries use them, and drops the old ones.
 
-A move changes only placements. While a placement names both the source and a target, the usual
-decisions load the shards, build their rollups and start an executor on the target. After the source
-has been removed from the placement, they stop its executor and delete its files.
+A move changes only placements, and the rest of the control loop reacts to them. During a move, a
+placement names both the source host and a target host. The loop then loads the shards on the
+target, builds their rollups and starts an executor. After the source has been removed from the
+placement, the loop stops the source's executor and deletes its files.
 
 The functions in this module have no side effects.
 """
@@ -42,7 +43,7 @@ from accel_dask.scheduler_plugin.round import (
 
 _MAX_PLACEMENTS: Final = 50
 _MAX_BYTES: Final = 900_000
-"""The limits on the placements in one commit, which must fit in one metastore transaction."""
+"""Limits on the number and total size of placements, so that a commit fits in one transaction."""
 _REASON_CHARACTERS: Final = 600
 _PURPOSES: Final = {
     MoveCause.DRAIN: "to drain it",
@@ -63,7 +64,7 @@ class _Part:
 
     @property
     def unplaced(self) -> dict[ShardId, WorkerId]:
-        """The entries of `targets` that the placement does not name yet."""
+        """The entries of `targets` that have not been added to the placement yet."""
         return {s: w for s, w in self.targets.items() if w not in self.placement.workers_of(s)}
 
     def with_targets(self) -> Placement:
@@ -90,7 +91,7 @@ def _parts(view: ClusterView, move: Move) -> list[_Part]:
 
 
 def extended_placements(view: ClusterView, move: Move) -> list[Placement]:
-    """Return the placements that lack a target of `move`, with the targets added."""
+    """Add the targets of `move` to the placements that lack them, and return those placements."""
     return [part.with_targets() for part in _parts(view, move) if part.unplaced]
 
 
@@ -141,7 +142,7 @@ def _why_obsolete(view: ClusterView, move: Move, parts: Sequence[_Part]) -> str:
 
 
 def staying_hosts(view: ClusterView, placement: Placement) -> list[WorkerId]:
-    """Return the live hosts that are not draining and have all of the placement's hot shards."""
+    """Return the live, non-draining hosts that have all of the placement's hot shards."""
     hot, draining = len(placement.hosts) - len(placement.cold_shards), draining_hosts(view)
     return [
         worker
@@ -151,7 +152,7 @@ def staying_hosts(view: ClusterView, placement: Placement) -> list[WorkerId]:
 
 
 def _extend(round_: Round, move: Move, parts: Sequence[_Part]) -> Commit:
-    """Return the commit that adds the targets to further placements, such as a new epoch's."""
+    """Return a commit that adds the move's target hosts to placements that still lack them."""
     ledger, added = Ledger(round_.view, move.tenant), defaultdict[WorkerId, list[ShardId]](list)
     for part in parts:
         for shard_id, target in part.unplaced.items():
@@ -161,15 +162,16 @@ def _extend(round_: Round, move: Move, parts: Sequence[_Part]) -> Commit:
             return _cancel(round_, move, parts, shortage, failure=shortage)
         ledger.add(target, shards)
     placements = [part.with_targets() for part in parts if part.unplaced]
-    # Keep the record's revision, which gateways must reach and from which timeouts count.
+    # Do not rewrite the move's record. Its revision must stay the same, because the master waits
+    # for gateways to reach that revision and measures timeouts from it.
     return _commit(round_, move, "now include further epochs", placements, move, move)
 
 
 def _successors(view: ClusterView, move: Move, part: _Part) -> Iterator[tuple[ExecutorPlan, ...]]:
-    """Yield the executors that serve the epoch once the source is gone, in groups.
+    """Yield groups of the executors that will serve the epoch once the source host is gone.
 
-    Queries need one executor of each group. A group is empty until one of its executors is running.
-    An epoch that is not visible yet has no groups, because it is checked before it becomes READY.
+    Queries need one executor from each group. A group is empty until one of its executors is
+    running. Nothing is yielded for an epoch that is still being published.
     """
     placement = part.placement
 
@@ -182,7 +184,8 @@ def _successors(view: ClusterView, move: Move, part: _Part) -> Iterator[tuple[Ex
     if not part.is_everywhere:
         yield from map(serving, sorted(set(part.targets.values())))
         return
-    # The moved shards are joined with this dataset on their new hosts.
+    # This dataset is on every host. The targets must serve it too, because queries join it with the
+    # moved shards.
     yield from (serving(worker) for worker in move.targets if worker in placement.by_host)
     if move.empties_source:
         yield serving(*staying_hosts(view, placement))
@@ -191,7 +194,7 @@ def _successors(view: ClusterView, move: Move, part: _Part) -> Iterator[tuple[Ex
 def _hand_over(
     round_: Round, move: Move, parts: Sequence[_Part], successors: Iterable[Sequence[ExecutorPlan]]
 ) -> Commit | None:
-    """Return the next commit of a move whose targets serve all shards."""
+    """Return a move's next commit after its target hosts have started to serve the shards."""
     view = round_.view
     if move.state is MoveState.COPYING:
         if failure := next(_differences(view, move, parts), ""):
@@ -213,7 +216,7 @@ def _hand_over(
 
 
 def _differences(view: ClusterView, move: Move, parts: Sequence[_Part]) -> Iterator[str]:
-    """Yield a message for each new replica whose rows differ from those on the source."""
+    """Yield a message for each new replica whose rows differ from the rows on the source host."""
     for part in parts:
         for shard_id, target in part.targets.items():
             pair = (r for r in view.ready_replicas(shard_id) if r.worker in (move.source, target))
@@ -225,7 +228,7 @@ def _differences(view: ClusterView, move: Move, parts: Sequence[_Part]) -> Itera
 
 
 def _awaits_rollups(round_: Round, move: Move, part: _Part) -> bool:
-    """Return whether a target is still building or attaching rollup files that the source has."""
+    """Return whether a target host is still building or attaching the moved shards' rollups."""
     view, epoch = round_.view, part.epoch
     record = view.rollups(epoch.dataset_id, epoch.number)
     if record is None or epoch.state is not EpochState.READY:
@@ -295,7 +298,10 @@ def _drop(round_: Round, move: Move, parts: Sequence[_Part], because: str) -> Co
 def _cancel(
     round_: Round, move: Move, parts: Sequence[_Part], because: str, *, failure: str = ""
 ) -> Commit:
-    """Return the commit that removes the new replicas. With a `failure`, retries are delayed."""
+    """Return a commit that cancels the move and removes its new replicas.
+
+    If `failure` is given, the next attempt is delayed.
+    """
     undone = ((part, without_replicas(part.placement, part.targets)) for part in parts)
     placements = [new for part, new in undone if new != part.placement]
     unfinished = replace(move, state=MoveState.CANCELING, reason=failure[:_REASON_CHARACTERS])
@@ -314,8 +320,8 @@ def _commit(
 ) -> Commit:
     """Return a commit that writes as many of `placements` as fit in one transaction.
 
-    The move's record becomes `finished` if all of them fit, and `unfinished` otherwise. If
-    `finished` is None, the record is deleted.
+    The commit also updates the move's record. If all placements fit, the record becomes `finished`,
+    or is deleted if `finished` is None. Otherwise the record becomes `unfinished`.
     """
     view, batch, size = round_.view, list[Placement](), 0
     for placement in placements[:_MAX_PLACEMENTS]:

@@ -1,4 +1,4 @@
-"""A master's health checks, `/healthz`, `/readyz` and `/leader`, which need no credentials.
+"""A master's unauthenticated health checks: `/healthz`, `/readyz` and `/leader`.
 
 They run on the scheduler's event loop, so a request times out if that loop is stuck.
 """
@@ -33,7 +33,7 @@ class CheckHandler(RequestHandler):
         self.get(check)
 
     def options(self, check: str) -> None:
-        """Handle the method that HAProxy uses for health checks by default."""
+        """Handle an OPTIONS request, which is HAProxy's default health check."""
         self.get(check)
 
     def compute_etag(self) -> None:

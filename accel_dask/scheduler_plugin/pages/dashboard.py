@@ -45,7 +45,7 @@ body { padding-top: 0 !important; }
 body .navbar { position: relative; margin: 0 -10px 6px; }
 @media (max-width: 1250px) { body .navbar li a { padding: 11px 7px; font-size: 14px; } }
 """
-"""Stops Dask's floating menu from covering the top of the page when it wraps onto two lines."""
+"""CSS that keeps Dask's floating menu from covering the page when the menu needs two lines."""
 
 
 def register_pages() -> None:

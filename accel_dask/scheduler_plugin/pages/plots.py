@@ -32,8 +32,7 @@ TITLES: Final = {
 def tenant_colors(samples: Sequence[Sample], among: Collection[str] | None) -> dict[str, str]:
     """Return a color for each of the ten busiest tenants.
 
-    Only the tenants in the `among` argument are considered. If it is None, all tenants are
-    considered.
+    If `among` is not None, only those tenants are considered.
     """
     totals: Counter[str] = Counter()
     for _, statistics in samples:

@@ -117,7 +117,7 @@ def render_overview(state: Summary) -> str:
 def render_sections(state: Summary, search: str = "") -> list[str]:
     """Render each table, filtered by `search`, followed by the master's recent events.
 
-    The list always has the same length. A section that is hidden is an empty string.
+    The list always has the same length. A hidden section is an empty string.
     """
     sections = [(table.title, _section(table, state, search)) for table in tables.TABLES]
     sections.append(

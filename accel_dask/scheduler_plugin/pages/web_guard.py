@@ -30,8 +30,9 @@ class GuardedApplication(RoutingApplication):
     """Dask's web application with access control."""
 
     web_token: Callable[[], str] = str
-    """Returns the token that requests must present. If it is empty, only local requests are
-    allowed.
+    """A function that returns the token for the web pages.
+
+    If the token is empty, only local requests are allowed.
     """
     open_handlers: frozenset[type] = frozenset()
     """Handlers that are public or do their own authentication."""

@@ -1,4 +1,4 @@
-"""The webhook, `POST /accel/publish`, with which a writer announces a new snapshot."""
+"""The webhook `POST /accel/publish`. A writer calls it to announce a new snapshot."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ class PublishHandler(RequestHandler):
 
 
 def why_not_publish(request: Any, token: str) -> tuple[int, str] | None:
-    """Return the HTTP status and reason for rejecting a Tornado request, or None to accept it."""
+    """Return the HTTP status and the reason if a webhook request must be rejected.
+
+    Return None if the request is acceptable.
+    """
     sender = web_request(request)
     if not token:
         return 403, "The webhook is disabled. Set [web] publish_token_file to enable it."

@@ -36,14 +36,14 @@ from accel_dask.model.views.indexes import COLD_PLANS_BY_TENANT
 from accel_dask.model.views.view import Index, derived
 
 COLD_HOSTS: Final = 2
-"""The number of hosts on which a tenant has a cold executor, if there are enough hosts."""
+"""The number of hosts that run a cold executor for each tenant. Small clusters use fewer."""
 COLD_EPOCHS: Final = Index(
     Epoch,
     lambda e: (
         {e.path[1:]: True} if e.cold is ColdPolicy.ALLOW and e.state in HOLDING_STATES else {}
     ),
 )
-"""For each tenant, the epochs whose shards may be read directly from the source (cold reads)."""
+"""Each tenant's epochs that allow cold reads, which are reads directly from the source."""
 
 
 def mib(size_bytes: int) -> str:
@@ -88,11 +88,10 @@ def _tenant_usage(view: ClusterView, tenant: TenantId, /) -> _TenantUsage:
 
 
 class Ledger:
-    """Tracks how much memory one tenant may still use on each live host.
+    """Tracks how much memory is still available to one tenant on each live host.
 
     Both the hosts' capacity and the tenant's quota are taken into account. `add` records a
-    tentative assignment of shards to a host. A host's records are read only when needed, so changes
-    on other hosts do not invalidate a cached decision.
+    tentative assignment of shards to a host.
     """
 
     def __init__(
@@ -109,8 +108,8 @@ class Ledger:
         Args:
             shards: The shards that are about to be placed for a new epoch.
             wants_cold: Whether to reserve memory for the new epoch's cold executors.
-            keeps_rollups: If True, memory that rollup files occupy counts as used. If False, that
-                memory counts as free, and rollups are dropped when shards need it.
+            keeps_rollups: Whether rollup files count as used memory. If False, shards can displace
+                rollups.
         """
         found = view.tenant(tenant)
         self.tenant = tenant
@@ -123,9 +122,7 @@ class Ledger:
         self.sizes: Mapping[ShardId, int] = used.sizes | {
             shard.shard_id: expected_bytes(view, shard) for shard in shards
         }
-        """The size in bytes of each of the tenant's shards, including the new shards that are about
-        to be placed.
-        """
+        """The size in bytes of each of the tenant's shards, both existing and new."""
         self.of_tenant = {worker: set(shards) for worker, shards in used.shards.items()}
         self._tenant_bytes = Counter(used.bytes_on)
         if keeps_rollups:
@@ -165,9 +162,9 @@ class Ledger:
     def _reserve_cold(self, view: ClusterView, tenant: TenantId) -> None:
         """Choose the hosts for a tenant's cold executors, and reserve memory on them.
 
-        Hosts that already have a cold executor planned are preferred. Other hosts with enough free
-        memory follow, in the order given by `ranked`. A draining host keeps its cold executor only
-        if no other host can run one.
+        The first choice is a host where a cold executor is already planned. Next come hosts with
+        enough free memory, in the order given by `ranked`. A draining host keeps its cold executor
+        only if no other host can run one.
         """
         declared = view.tenant(tenant)
         quota = declared.quota if declared else Quota()

@@ -40,8 +40,7 @@ def cold_hosts(view: ClusterView, tenant: TenantId, /) -> tuple[WorkerId, ...]:
 def cold_attachments(view: ClusterView, tenant: TenantId) -> ShardsByEpoch:
     """Return the shards that the tenant's cold executors should attach.
 
-    The executors attach all shards of an epoch if the epoch allows cold reads. `target_epochs`
-    selects the epochs to consider.
+    These are all shards of the target epochs that allow cold reads. See `target_epochs`.
     """
     return {
         (epoch.dataset, epoch.number): frozenset(shard.shard_id for shard in epoch.shards)
@@ -51,7 +50,7 @@ def cold_attachments(view: ClusterView, tenant: TenantId) -> ShardsByEpoch:
 
 
 def is_spare_cold(view: ClusterView, plan: ExecutorPlan, attachment: Attachment) -> bool:
-    """Return whether the cold executor of a lost host no longer needs to serve `attachment`."""
+    """Return whether a cold executor on a lost host no longer needs `attachment`."""
     epoch = view.epoch(DatasetId(plan.tenant, attachment.dataset), attachment.epoch)
     if epoch is None or epoch.cold is ColdPolicy.REFUSE:
         return True

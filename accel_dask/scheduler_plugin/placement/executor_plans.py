@@ -1,8 +1,9 @@
 """Decides which executors each host should run.
 
-One new generation starts at a time for each tenant, host and kind. A generation is immutable, and
-its number is the revision of the view on which it was decided. Revisions only increase, so numbers
-are never reused, even after all plans have been deleted.
+For each tenant and host, at most one hot and one cold executor start at a time. An executor's plan
+is immutable, so each change creates a new generation. The generation number is the metastore
+revision at which the master made the decision. Revisions only increase, so a number is never
+reused.
 
 The functions in this module have no side effects.
 """
@@ -56,15 +57,15 @@ from accel_dask.scheduler_plugin.round import (
 
 _PURPOSE: Final = {ExecutorKind.HOT: "attach", ExecutorKind.COLD: "read cold"}
 _EXECUTOR_LIMITS: Final = ("max_result_rows", "max_result_bytes", "max_cpu_ms", "queue_length")
-"""The quota fields that both gateways and executors enforce. An executor keeps using the values
-that it was started with.
+"""The quota fields that both gateways and executors enforce.
+
+An executor reads their values only at startup.
 """
 _MAX_INDIVIDUAL_EPOCHS: Final = 32
-"""The maximum number of epochs for which a commit has individual preconditions.
+"""The maximum number of epochs that a commit checks individually.
 
-Up to this limit, each record of each epoch gets its own precondition. Above the limit, the commit
-requires that all of the tenant's records are unchanged. The limit is needed because a transaction
-allows only a limited number of preconditions.
+A transaction allows only a limited number of preconditions. With more epochs, the commit instead
+requires that all of the tenant's records are unchanged.
 """
 
 
@@ -87,7 +88,7 @@ def executor_commit(round_: Round, worker: WorkerId, tenant: TenantId) -> Commit
 
 
 def first_cold_commits(round_: Round, tenant: TenantId) -> Iterator[Commit]:
-    """Yield commits that start cold executors on hosts where the tenant has nothing yet."""
+    """Yield commits that start cold executors on hosts that the tenant does not use yet."""
     view = round_.view
     for worker in cold_hosts(view, tenant):
         if view.names(ExecutorPlan, worker, tenant) or view.names(
@@ -104,7 +105,8 @@ def desired_attachments(view: ClusterView, worker: WorkerId, tenant: TenantId) -
 
     For each dataset, the executor attaches the retained epochs and one more epoch: the epoch that
     is being validated, or else the serving epoch. An epoch is attached once all of its shards on
-    this host are READY. Until then, the shards that are already attached stay, unless damaged.
+    this host are READY. Until then, the executor keeps the undamaged shards that it has already
+    attached.
 
     After a host restart, each dataset is attached either completely or not at all. If one dataset's
     files are lost, the other datasets are still attached.
@@ -219,7 +221,7 @@ def _matching_plan(
 
 
 def _fixed_limits(quota: Quota, kind: ExecutorKind) -> tuple[int, ...]:
-    """Return the quota values that cannot be changed without restarting the executor."""
+    """Return the quota values that are fixed for the lifetime of an executor."""
     if kind is ExecutorKind.COLD:
         quota = quota.for_cold()
     return (quota.executor_memory_bytes, quota.threads, quota.concurrency)
@@ -295,7 +297,7 @@ def _removable(
 ) -> list[ExecutorPlan]:
     """Return the executor plans that can be deleted because queries no longer need them.
 
-    The plans are returned oldest first. `target` is the plan to keep, and is never returned.
+    The plans are returned oldest first. The plan `target` is always kept.
     """
     view, retained = round_.view, list(plans)
     removable = []
@@ -312,9 +314,9 @@ def _removable(
 
 
 def _can_replace(round_: Round, other: ExecutorPlan, plan: ExecutorPlan) -> bool:
-    """Return whether the executor of `other` can take over the queries of `plan`'s executor.
+    """Return whether queries can move from the executor of `plan` to the executor of `other`.
 
-    An executor that gateways can reach is never given up for one that they have not reached.
+    If gateways can reach the old executor, they must also have reached the new one.
     """
     view = round_.view
     if other is plan or not is_up(view, other):
@@ -327,7 +329,7 @@ def _can_replace(round_: Round, other: ExecutorPlan, plan: ExecutorPlan) -> bool
 
 
 def _cold_successors(round_: Round, plan: ExecutorPlan) -> Iterator[ExecutorPlan]:
-    """Yield the cold executors on other hosts that can take over from the executor of `plan`."""
+    """Yield the cold executors on other hosts that can replace the executor of `plan`."""
     view = round_.view
     for other in cold_plans_of(view, plan.tenant):
         is_candidate = other.worker != plan.worker and is_up(view, other)
@@ -372,8 +374,8 @@ def _requirements(
 ) -> Iterator[Requirement | Path]:
     """Yield the preconditions of a commit that changes a tenant's executor plans on one host.
 
-    The commit requires that these records are unchanged: the affected datasets and their epochs,
-    the tenant's executors on the host, and the replicas that the new executor will open.
+    Several records must be unchanged: the affected datasets and epochs, the tenant's executors on
+    the host, and the new executor's replicas.
     """
     attached = {(a.dataset, a.epoch) for plan in plans for a in plan.attachments}
     attached |= {(a.dataset, a.epoch) for a in desired}
@@ -424,7 +426,7 @@ def _describe(
 def _on_lost_host(
     round_: Round, worker: WorkerId, tenant: TenantId, kind: ExecutorKind
 ) -> Commit | None:
-    """Return a commit that deletes the obsolete executor plans of a lost host, or None.
+    """Return a commit that deletes a lost host's obsolete executor plans, or None.
 
     A plan is kept while its shards are still assigned to the host, in case the host returns. A plan
     is also kept while its executor still responds and no other executor has taken over.

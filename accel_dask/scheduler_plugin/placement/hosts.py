@@ -1,9 +1,9 @@
 """Chooses the hosts of each shard, for a new epoch or when hosts join or leave.
 
-A shard on a live host stays there; only the `moves` package takes it away. A lost host's replicas
-are assigned to other hosts. If no other host has room, the replicas stay assigned to the lost host
-until it returns. A new replica goes to a host that is draining, or that shares a zone with another
-replica, only if no other host has room.
+This module never removes a shard from a live host; the `moves` package does that. A lost host's
+replicas are assigned to other hosts. If no other host has room, the replicas stay assigned to the
+lost host until it returns. New replicas avoid draining hosts, and zones that already have a
+replica, unless no other host has room.
 
 The functions in this module have no side effects.
 """
@@ -35,7 +35,7 @@ Hosts = tuple[tuple[ShardId, tuple[WorkerId, ...]], ...]
 _Drawbacks = tuple[bool, int]
 
 SAMPLE_HOSTS: Final = 64
-"""The number of hosts that are compared at a time in the search for a host with free memory."""
+"""The number of hosts to compare at a time when searching for free memory."""
 _MAX_LISTED_HOSTS: Final = 8
 """The maximum number of hosts that are listed in an error about insufficient memory."""
 
@@ -48,7 +48,7 @@ def place(
 ) -> Hosts:
     """Choose `dataset.replicas` hosts for each of `shards`, or fewer if fewer hosts are alive.
 
-    If the epoch already has a placement, pass it as `current`, and its live hosts are preserved.
+    Pass the epoch's existing placement, if any, as `current`. Shards then stay on their live hosts.
 
     Raises:
         QuotaExceeded: If no host is alive, or the shards do not fit in the tenant's or the hosts'
@@ -126,11 +126,11 @@ def _together_candidates(
     `spread=together` datasets.
 
     All of a tenant's `spread=together` datasets use this order, so they end up on one set of hosts.
-    Hosts that store the most such datasets come first. Ties go to the host that stores more bytes
-    of them. The other hosts follow in groups (see `_samples`), and each group is ordered by free
-    memory. `chosen` contains the hosts that the caller has accepted so far.
+    The hosts that already store such datasets come first, ordered by the number of datasets and
+    then by their size. The other hosts follow in groups (see `_samples`), and each group is ordered
+    by free memory. `chosen` contains the hosts that the caller has accepted so far.
 
-    While the datasets move, their old host is used until the move drops it. The move adds the new
+    During a move, the old host is preferred until the move removes it. The move itself adds the new
     host to each new epoch.
     """
     datasets: dict[WorkerId, set[DatasetId]] = {}
@@ -172,9 +172,10 @@ def _together_candidates(
 
 
 def _drawbacks(view: ClusterView, worker: WorkerId, others: Collection[WorkerId]) -> _Drawbacks:
-    """Return whether a host is draining, and how many of a shard's `others` are in its zone.
+    """Return a pair: whether `worker` is draining, and how many of `others` are in its zone.
 
-    Zones do not count once every zone has a replica.
+    `others` lists the hosts that store the shard's other replicas. The count is 0 if every zone
+    already has a replica.
     """
     sharers = zone_sharers(view, worker, others)
     if sharers and len(set(map(zones(view).get, others)) - {None}) == _zone_count(view):
@@ -191,8 +192,7 @@ def _samples(ledger: Ledger) -> list[list[WorkerId]]:
     """Divide the live hosts into groups, in a pseudo-random order that is specific to the tenant.
 
     Placement looks for the emptiest host in the first group, and uses later groups only if the
-    first has no room. The result is nearly as good as comparing all hosts. The cached decision also
-    depends on fewer hosts, so it is recomputed less often.
+    first has no room. The result is nearly as good as comparing all hosts.
     """
     hosts = ranked(ledger.tenant, ledger.open_hosts)
     return [hosts[first : first + SAMPLE_HOSTS] for first in range(0, len(hosts), SAMPLE_HOSTS)]
@@ -224,8 +224,8 @@ def _spread(
 ) -> dict[ShardId, tuple[WorkerId, ...]]:
     """Choose hosts for each shard separately, so that the epoch is balanced across hosts.
 
-    The largest shards are placed first, each on the hosts that have the fewest bytes of this epoch
-    so far.
+    The largest shards are placed first. Each shard goes to the hosts that store the least of this
+    epoch so far.
     """
     wanted = min(dataset.wanted_replicas, len(ledger.open_hosts))
     placed_bytes = Counter(dict.fromkeys(ledger.open_hosts, 0))
@@ -259,7 +259,7 @@ def _add_replicas(
     placed_bytes: dict[WorkerId, int],
     drawbacks: Callable[[WorkerId, Collection[WorkerId]], _Drawbacks],
 ) -> None:
-    """Assign more hosts to each shard until it has `wanted` replicas.
+    """Assign hosts to each shard until the shard has `wanted` replicas.
 
     `chosen` maps each shard to its hosts, and is updated in place.
     """
@@ -301,9 +301,9 @@ def _existing_hosts(
     placed_bytes: dict[WorkerId, int],
     surplus: WorkerId | None,
 ) -> list[WorkerId]:
-    """Return the hosts that have the shard for another of the tenant's epochs, best first.
+    """Return the hosts that already store the shard for this tenant, best first.
 
-    `surplus` is the host of an additional replica that exists only while the shard moves.
+    The host `surplus` comes last, because its replica is temporary and belongs to a move.
     """
     ready = {replica.worker for replica in view.ready_replicas(shard_id)}
     holding = [
@@ -319,8 +319,8 @@ def _with_absent(
     """Return a shard's hosts: the `chosen` hosts first, and then hosts that have been lost.
 
     The `named` argument lists the shard's previous hosts. A previous host counts as lost if it is
-    not in `chosen`. Lost hosts stay in the placement in case they return, but only until the total
-    number of hosts reaches `replicas`.
+    not in `chosen`. Lost hosts are kept in case they return, but they never extend the result
+    beyond `replicas` hosts.
     """
     absent = [worker for worker in named if worker not in chosen]
     return (*chosen, *absent[: max(0, replicas - len(chosen))])

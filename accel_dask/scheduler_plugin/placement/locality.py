@@ -1,4 +1,4 @@
-"""Schedules each user's Dask task on a host that has the task's shard in memory.
+"""Schedules a user's Dask task on a host where the task's shard is in memory.
 
 The host is chosen when the task graph is submitted, because shards may have moved since the graph
 was built. The choice is only a preference. If no host has the shard, the task runs anywhere and
@@ -17,20 +17,21 @@ from accel_dask.model.serving.shard_ref import ShardRef
 
 _MAX_DEPTH: Final = 8
 _MAX_ITEMS: Final = 1000
-"""Limits the search for a `ShardRef` in a Dask task to this many items of each list or dict.
-The limit is safe, because the reference is always among the task's first arguments.
+"""The number of items to examine in each list or dict when searching a task for a `ShardRef`.
+
+The reference is always among a Dask task's first arguments.
 """
 
 
 class ShardPlaces:
-    """The hosts that have each shard in memory, cached for the latest view."""
+    """A cache that maps each shard to the hosts where it is in memory."""
 
     def __init__(self) -> None:
         self._revision: Revision | None = None
         self._hosts: Mapping[ShardRef, tuple[WorkerId, ...]] = {}
 
     def prefer(self, scheduler: Any, tasks: Iterable[Any], view: ClusterView) -> int:
-        """Make each Dask task that reads a shard prefer the hosts that have the shard in memory.
+        """Set each Dask task's preferred hosts to those that have the task's shard in memory.
 
         Return the number of tasks that were given a preference.
         """
@@ -57,7 +58,7 @@ class ShardPlaces:
 
 
 def shard_hosts(view: ClusterView) -> Mapping[ShardRef, tuple[WorkerId, ...]]:
-    """Return, for each shard, the hosts whose READY executors have it in memory."""
+    """Map each shard to the hosts where a READY executor has the shard in memory."""
     hosts: dict[ShardRef, dict[WorkerId, None]] = {}
     for executor in executor_routes(view):
         if executor.is_cold or executor.worker not in view.workers:

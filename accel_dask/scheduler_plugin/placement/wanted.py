@@ -52,8 +52,8 @@ def wanted_loads(view: ClusterView) -> tuple[WantedLoad, ...]:
 
     The list alternates between tenants, so that a tenant with many loads does not delay the others.
 
-    Several tenants may need one shard, each with its own size limit. The shared load then gets the
-    largest limit, so that one tenant's small budget cannot make the load fail for every tenant.
+    If several tenants need the same shard, they share one load. That load gets the largest of their
+    size limits, so that one small budget cannot make it fail for everyone.
     """
     return WantedLoads().of(view)
 

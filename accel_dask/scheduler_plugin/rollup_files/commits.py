@@ -30,8 +30,9 @@ from accel_dask.scheduler_plugin.rollup_files.limits import excess_rollups
 from accel_dask.scheduler_plugin.round import Round, is_declared, is_loaded
 
 _BATCH_SECONDS: Final = 30.0
-"""The interval at which the finished rollup files of a serving epoch are attached. Attaching files
-replaces the tenant's executors, so the files are attached in batches.
+"""The interval at which a serving epoch's newly built rollup files are attached.
+
+Each batch of files requires new executors, so batching reduces the number of restarts.
 """
 _NEEDED: Final = "its memory is needed for shards; raise memory_bytes_per_host"
 _UNFIT: Final = "it does not fit the dataset's columns"
@@ -68,7 +69,10 @@ def _describe(stored: StoredRollup) -> str:
 def _next_record(
     round_: Round, dataset: Dataset, epoch: Epoch, placement: Placement, unaffordable: str
 ) -> EpochRollups:
-    """Return the epoch's record as it should be now. Leave out the rollup named `unaffordable`."""
+    """Return an up-to-date `EpochRollups` record for the epoch.
+
+    `unaffordable` names a rollup to drop for lack of memory.
+    """
     view = round_.view
     before = view.rollups(epoch.dataset_id, epoch.number)
     is_replaced = epoch.state in {EpochState.RETAINED, EpochState.RETIRING}
@@ -107,7 +111,10 @@ def _next_record(
 
 
 def _wanted(view: ClusterView, dataset: Dataset, epoch: Epoch) -> Iterator[StoredRollup]:
-    """Yield the dataset's rollups, resolved against the epoch's columns and without files."""
+    """Yield the dataset's rollups, with their columns resolved for `epoch`.
+
+    The rollups have no files yet.
+    """
     names: set[str] = set()
     excess = excess_rollups(view, dataset.tenant)
     for number, rollup in enumerate(dataset.all_rollups):
@@ -155,7 +162,7 @@ def _is_retry_due(round_: Round, stored: StoredRollup, before: EpochRollups | No
 def _should_attach(
     files: RollupFiles, before: EpochRollups, rollups: Sequence[StoredRollup], *, has_loaded: bool
 ) -> bool:
-    """Return whether executors should now attach the files that hosts have finished."""
+    """Return whether it is time for executors to attach the newly built rollup files."""
     round_, epoch, placement = files.round, files.epoch, files.placement
     finished = {base for stored in rollups for base in files.finished(stored)}
     pending = {base for stored in rollups for base in files.pending(stored)}
@@ -171,7 +178,7 @@ def _should_attach(
 
 
 def _unaffordable(view: ClusterView, dataset: DatasetId) -> str:
-    """Return the name of the dataset's rollup to drop for lack of memory, or an empty string.
+    """Return the name of a rollup that must be dropped to free memory, or an empty string.
 
     Only one rollup of a tenant is dropped at a time. Automatic rollups are dropped before declared
     ones, starting from the end of a dataset's list.

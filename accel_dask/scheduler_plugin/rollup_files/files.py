@@ -29,8 +29,9 @@ _LAST_RETRY_SECONDS: Final = 3600.0
 _MAX_FAILED_FILES: Final = 3
 """After this many files of a rollup have failed, the remaining files are not attempted."""
 _SAMPLE_ROWS: Final = 100_000
-"""The number of dataset rows that must be aggregated before an unfinished rollup can be rejected as
-too large.
+"""The minimum sample for judging the size of an unfinished rollup, in dataset rows.
+
+A rollup is not rejected as too large on a smaller sample.
 """
 _REASON_CHARACTERS: Final = 300
 _NO_HOST: Final = "no host has memory for an executor that could read it; add a host or memory"
@@ -45,14 +46,14 @@ def retry_seconds(failure: RollupFailure) -> float:
 
 @dataclass(frozen=True)
 class RollupFiles:
-    """The decisions about the rollups of one epoch. Each method returns an updated rollup."""
+    """Decides how to update the rollups of one epoch. Each method returns an updated rollup."""
 
     round: Round
     epoch: Epoch
     placement: Placement
 
     def placed(self, stored: StoredRollup) -> StoredRollup:
-        """Assign hosts to the file of each shard, and mark the files that cannot be built."""
+        """Assign each of the rollup's files to hosts, and mark the files that cannot be built."""
         if stored.cause is not None and not stored.files:
             return stored
         known = {file.base: file for file in stored.files}
@@ -75,7 +76,8 @@ class RollupFiles:
         """Stop building rollup files for a replaced epoch, and keep only the attached files."""
         files = []
         for shard_id, file in stored.by_id.items():
-            # A file on a host without its base shard would keep that host from being drained.
+            # A rollup file that stayed on a host after its base shard had left would block a drain
+            # of that host.
             hosts = self.placement.workers_of(file.base)
             ready = tuple(w for w in self._intact(shard_id, file) if w in hosts or self._stays(w))
             files.append(file._replace(hosts=ready, ready=ready))
@@ -103,7 +105,7 @@ class RollupFiles:
         return stored
 
     def left_out(self, stored: StoredRollup, cause: MissingCause, reason: str) -> StoredRollup:
-        """Remove all files of a rollup until the next attempt."""
+        """Remove all of a rollup's files. A later attempt can rebuild them."""
         return replace(self._failed(self.retried(stored), cause, reason), files=())
 
     def retried(self, stored: StoredRollup) -> StoredRollup:
@@ -113,11 +115,11 @@ class RollupFiles:
         return replace(stored, failure=failure, files=files)
 
     def pending(self, stored: StoredRollup) -> Iterator[ShardId]:
-        """Yield the base shards of the files that a live host has yet to build."""
+        """Yield each base shard whose rollup file still has to be built on a live host."""
         return (base for base, is_built in self._unattached(stored) if not is_built)
 
     def finished(self, stored: StoredRollup) -> Iterator[ShardId]:
-        """Yield the base shards of the files that are built but not yet marked as ready."""
+        """Yield each base shard whose rollup file is built but not yet marked as ready."""
         return (base for base, is_built in self._unattached(stored) if is_built)
 
     def _unattached(self, stored: StoredRollup) -> Iterator[tuple[ShardId, bool]]:
@@ -134,10 +136,11 @@ class RollupFiles:
         return tuple(w for w in file.ready if is_intact(self.round.view, w, shard_id))
 
     def _with_hosts(self, shard_id: ShardId, file: RollupFile) -> RollupFile:
-        """Assign a rollup file to the hosts of its base shard, because a query may read both.
+        """Assign a rollup file to the hosts of its base shard.
 
-        If the base shard is cold, the file stays on its hosts unless they are draining. Building
-        the file on another host requires reading the source again.
+        A query might need both the file and the shard. If the shard is cold, the file stays on its
+        current hosts unless they are draining. Moving such a file would require another read of the
+        source.
         """
         live, ready = self.round.view.workers, self._intact(shard_id, file)
         hosts = self.placement.workers_of(file.base)
@@ -163,7 +166,7 @@ class RollupFiles:
         return tuple(hosts[: self.epoch.replicas])
 
     def _failure(self, shard_id: ShardId, file: RollupFile) -> tuple[MissingCause, str] | None:
-        """Return why a file cannot be built, or None if it still can be."""
+        """Return why a rollup file cannot be built, or None if building it is still possible."""
         if not file.hosts and self.round.view.workers:
             return MissingCause.MEMORY, _NO_HOST
         for worker in file.hosts:
@@ -188,9 +191,10 @@ class RollupFiles:
         return replace(stored, failure=failure)
 
     def _without_hopeless(self, stored: StoredRollup) -> StoredRollup:
-        """Stop building files that would probably fail like the earlier ones.
+        """Give up on a rollup's remaining files if too many of its files have failed.
 
-        Failures of cold shards may be caused by the source, so they do not affect hot shards.
+        A cold shard's failure might be the source's fault, so it does not stop the files of hot
+        shards.
         """
         cold = self.placement.cold_shards
         failed = {file.base for file in stored.files if file.is_failed}
@@ -208,8 +212,8 @@ class RollupFiles:
     def _why_too_large(self, stored: StoredRollup) -> str:
         """Return a message if the rollup has more than half as many rows as its base shards.
 
-        Only the totals over all shards are compared, because a small, newly appended shard often
-        has no repeated values.
+        The comparison uses the totals over all shards. One small shard alone often has no repeated
+        values, and would make the rollup look useless.
         """
         view, rows, base_rows = self.round.view, 0, 0
         for shard, file in zip(self.epoch.shards, stored.files, strict=False):
@@ -226,5 +230,5 @@ class RollupFiles:
 
 
 def _with_files(stored: StoredRollup, files: tuple[RollupFile, ...]) -> StoredRollup:
-    """Return `stored` with `files`. An unchanged rollup keeps its cached properties."""
+    """Return `stored` with its files replaced by `files`, or `stored` itself if they are equal."""
     return stored if files == stored.files else replace(stored, files=files)

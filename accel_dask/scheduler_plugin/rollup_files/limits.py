@@ -1,7 +1,7 @@
 """Limits the number of a tenant's rollup files.
 
-However small a file is, it takes memory and startup time in every executor that attaches it. An
-executor that could not start would make all of the tenant's publishes fail.
+Even a small file costs each executor memory and startup time. An executor that could not start
+would make all of the tenant's publishes fail.
 """
 
 from __future__ import annotations
@@ -18,18 +18,21 @@ from accel_dask.model.tenant import Tenant
 from accel_dask.model.views.view import derived
 
 _MAX_FILES_PER_EPOCH: Final = 4000
-"""The maximum number of rollup files of one epoch, all of which are listed in one record."""
+"""The maximum number of rollup files per epoch. One metastore record must list them all."""
 _EXECUTOR_BYTES_PER_FILE: Final = 4 * 80 * 1024
-"""An attached file takes 80 KiB, and rollup files may take a quarter of an executor's memory."""
+"""The executor memory that a tenant needs for each rollup file.
+
+An attached file takes 80 KiB. Rollup files are limited to a quarter of an executor's memory.
+"""
 
 
 @derived(Tenant)
 def excess_rollups(view: ClusterView, tenant: TenantId, /) -> Mapping[tuple[str, int], str]:
     """Return the rollups that exceed the tenant's limits on files, each with the reason.
 
-    The keys are the dataset's name and the rollup's position in `all_rollups`. Declared rollups
-    have priority over automatic ones. Each dataset's first rollup has priority over any dataset's
-    second rollup.
+    Each key is a pair: a dataset name and a position in `all_rollups`. Declared rollups have
+    priority over automatic ones. Each dataset's first rollup has priority over any dataset's second
+    rollup.
     """
     declared = view.tenant(tenant)
     limit = declared.quota.executor_memory_bytes // _EXECUTOR_BYTES_PER_FILE if declared else 0

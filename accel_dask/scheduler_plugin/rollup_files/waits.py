@@ -1,7 +1,7 @@
 """Decides whether a new epoch waits for its rollups.
 
-If it did not wait, queries would scan all rows after every publish until the new shards had their
-rollups. Every wait has a time limit, after which the epoch is served without the missing files.
+Without this wait, queries would scan all rows after every publish, until the new rollup files were
+built. Every wait has a time limit, after which the epoch is served without the missing files.
 """
 
 from __future__ import annotations
@@ -16,13 +16,15 @@ from accel_dask.scheduler_plugin.round import Round, attachments_of, is_up
 _AUTOMATIC_SECONDS: Final = 10.0
 """The longest time for which a publish waits for automatic rollups."""
 _STEP_SECONDS: Final = 5.0
-"""The maximum time for which a publish waits for the `EpochRollups` record to be written, or for
-executors to attach the rollup files.
+"""The time limit for each of two short waits during a publish.
+
+The first wait is for the `EpochRollups` record to be written. The second is for executors to attach
+the rollup files.
 """
 
 
 def waits_for_files(round_: Round, epoch: Epoch, placement: Placement) -> bool:
-    """Return whether an epoch whose shards are loaded should wait for their rollup files."""
+    """Return whether a fully loaded epoch should wait for its rollup files to be built."""
     view = round_.view
     dataset = view.dataset(epoch.dataset_id)
     if dataset is None or not dataset.all_rollups:

@@ -1,4 +1,4 @@
-"""The health check for certificates that expire soon, and for files that were not reloaded."""
+"""Checks for certificates that expire soon, and for credential files that failed to reload."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from accel_dask.scheduler_plugin.status_records import Problem
 
 
 def check_certificates(view: ClusterView) -> Iterator[Problem]:
-    """Yield the problems that processes have reported with their certificates and tokens."""
+    """Yield the certificate and token problems that processes have reported."""
     for report in view.records(CertificateWarnings):
         for purpose, setting, expires_at in report.expiring:
             until = datetime.fromtimestamp(expires_at, UTC).strftime("%Y-%m-%d %H:%M UTC")

@@ -1,9 +1,9 @@
 """The conditions that `accel-dask status` reports.
 
-To add a condition, add a member to `Condition`, and yield `Condition.NAME.problem(...)` from a
-check that `health.py` lists. The status, the metric `accel_condition`, the reference and the alert
-rules then include it. Any condition makes `accel-dask status --check` fail, so a condition must be
-something that an operator can act on.
+To add a condition, add a member to `Condition`. Then yield `Condition.NAME.problem(...)` from one
+of the checks that are listed in `health.py`. The new condition then appears in the status, the
+metric `accel_condition`, the reference documentation and the alert rules. Add a condition only if
+an operator can act on it, because every condition makes `accel-dask status --check` fail.
 """
 
 from __future__ import annotations

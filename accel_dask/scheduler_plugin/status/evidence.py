@@ -23,7 +23,7 @@ from accel_dask.scheduler_plugin.status.conditions import Condition
 from accel_dask.scheduler_plugin.status_records import Problem
 
 FORGET_MINUTES: Final = 10
-"""The leader forgets a gateway that is unregistered and has been unresponsive for this long."""
+"""The leader forgets an unregistered gateway after this many minutes without a response."""
 _CHECK_PATH: Final = (
     "check that the hosts are running, and that the network allows connections from the gateways "
     "to the hosts' executor ports"
@@ -48,10 +48,10 @@ NO_PROBES: Final = Probes()
 
 
 def gateways_to_probe(view: ClusterView, *, has_quorum: bool) -> tuple[KnownGateway, ...]:
-    """Return the gateways whose state cannot be read from the metastore.
+    """Return the gateways whose state can be learned only by probing.
 
-    These are the gateways whose registration has expired, or all gateways if there is no quorum. A
-    gateway is omitted if a later one has taken over its ports.
+    These are the gateways with expired registrations, or all gateways if etcd has no quorum. A
+    gateway is omitted if a newer gateway has taken over its ports.
     """
     known = sorted(view.records(KnownGateway), key=lambda k: view.entries[k.path].create_revision)
     registered = {gateway.gateway for gateway in view.records(Gateway)} if has_quorum else set()
@@ -76,7 +76,7 @@ def serving_gateways(view: ClusterView, probes: Probes) -> tuple[Gateway, ...]:
 
 
 def is_in_grace_period(view: ClusterView, route: DatasetRoute, gateways: Sequence[Gateway]) -> bool:
-    """Return whether all gateways serve a dataset although its executors are not registered.
+    """Return whether every gateway still serves a dataset whose executors are unregistered.
 
     This is the case for a few minutes after hosts have lost contact with the metastore.
     """
@@ -86,7 +86,8 @@ def is_in_grace_period(view: ClusterView, route: DatasetRoute, gateways: Sequenc
         return False
     if any(route.dataset_id in report or len(report) >= MAX_UNSERVABLE for report in reports):
         return False
-    # A gateway's report can be two seconds old. It must not override a host that reports a loss.
+    # A gateway's report can be two seconds old. If a host reports that it has lost a shard, trust
+    # the host.
     return all(
         any(_may_have(view, host, shard) for host in hosts)
         for shard, hosts in placement.hosts
@@ -100,7 +101,10 @@ def _may_have(view: ClusterView, host: WorkerId, shard: ShardId) -> bool:
 
 
 def check_metastore(probes: Probes) -> Iterator[Problem]:
-    """Yield a warning if etcd has no quorum, or else one for each member that has failed."""
+    """Yield warnings about the metastore.
+
+    If etcd has no quorum, there is a single warning. Otherwise each failed member gets a warning.
+    """
     failed = [member for member in probes.members if member.failure]
     silent = ", ".join(member.address for member in failed if not member.revision)
     if probes.has_quorum:
@@ -153,7 +157,7 @@ def check_gateways(view: ClusterView, probes: Probes) -> Iterator[Problem]:
 def check_paths(
     view: ClusterView, gateways: Sequence[Gateway], routes: Mapping[DatasetId, DatasetRoute]
 ) -> Iterator[Problem]:
-    """Yield a problem for each host that a gateway cannot reach, and for each dataset affected."""
+    """Yield a problem for each host that a gateway cannot reach, and for each affected dataset."""
     hosts: dict[WorkerId, set[str]] = {}
     datasets: dict[DatasetId, set[str]] = {}
     for gateway in gateways:
@@ -161,7 +165,8 @@ def check_paths(
             if host in view.workers:  # A host that has stopped is reported through its datasets.
                 hosts.setdefault(host, set()).add(gateway.address)
         for key in (gateway.unservable or ()) if gateway.unreachable or gateway.unreached else ():
-            if key in routes and not routes[key].missing_because:  # It is otherwise DATASET_LOST.
+            # A dataset with missing shards is reported as DATASET_LOST instead.
+            if key in routes and not routes[key].missing_because:
                 datasets.setdefault(key, set()).add(gateway.address)
     for key, addresses in sorted(datasets.items()):
         yield Condition.DATASET_UNREACHABLE.problem(
@@ -179,7 +184,7 @@ def check_paths(
 def _probed(
     view: ClusterView, probes: Probes
 ) -> Iterator[tuple[KnownGateway, GatewayReport | None]]:
-    """Yield the results of the probes, except for gateways that have since registered again."""
+    """Yield the probe results, skipping gateways that have registered again since the probe."""
     for known in gateways_to_probe(view, has_quorum=probes.has_quorum):
         if known.gateway in probes.gateways:
             yield known, probes.gateways[known.gateway]

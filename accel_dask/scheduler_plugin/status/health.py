@@ -1,8 +1,8 @@
 """Health checks: pure functions that find a cluster's problems and suggest remedies.
 
 An error means that some queries cannot be served. A warning means that queries are served, but an
-operator should investigate. A publish in progress, or a failure that a later publish has fixed, is
-not a problem.
+operator should investigate. A running publish is not a problem. Neither is a failed publish, once a
+later one has succeeded.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ from accel_dask.scheduler_plugin.status_records import (
 _SLOW_REQUEST_NS: Final = 60 * 10**9
 """A publish request that has been pending for longer than this is reported as a problem."""
 _FAILURES_IN_A_ROW: Final = 3
-"""Failed queries become an error once this many have failed without a success in between."""
+"""The number of consecutive query failures at which the status reports an error."""
 _ENGINE_ERRORS: Final = frozenset(
     e.code for e in (EngineUnavailable, EngineFailed, EngineDisagrees)
 )
@@ -107,7 +107,8 @@ def problems(view: ClusterView, now_ns: int, probes: Probes = NO_PROBES) -> tupl
 def missing_replicas(view: ClusterView, epoch: Epoch) -> int:
     """Return how many replicas of the epoch's shards are missing.
 
-    The replicas of a lost host count as missing until it returns or another host loads them.
+    A replica on a lost host counts as missing until the host returns or the shard is loaded
+    elsewhere.
     """
     placement = view.placement(epoch.dataset_id, epoch.number)
     if placement is None:
@@ -120,7 +121,7 @@ def missing_replicas(view: ClusterView, epoch: Epoch) -> int:
 
 
 def above_budget(view: ClusterView) -> Iterator[Problem]:
-    """Yield a warning for each tenant whose shards exceed its quota.
+    """Yield a warning for each tenant that has more data loaded than its quota allows.
 
     This happens when a quota is lowered. Loaded data is still served, but no more can be added.
     """
@@ -327,7 +328,7 @@ def _check_serving(
 
 
 def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
-    """Yield a problem for each served dataset whose source files an executor cannot read."""
+    """Yield a problem for each served dataset if an executor cannot read its source files."""
     failures: dict[DatasetId, tuple[Epoch, set[str], str]] = {}
     for executor in view.records(Executor):
         for subject, because in executor.unread:
@@ -349,9 +350,9 @@ def _check_cold_reads(view: ClusterView) -> Iterator[Problem]:
 
 
 def _check_failed_queries(view: ClusterView, gateways: Sequence[Gateway]) -> Iterator[Problem]:
-    """Yield a problem for each dataset whose queries fail because of a cluster problem.
+    """Yield a problem for each dataset whose queries are failing through the cluster's fault.
 
-    It is an error if a gateway could not run any recent query on the dataset's executors.
+    The problem is an error if some gateway could not run any of its recent queries on the dataset.
     """
     failures: dict[tuple[str, str], list[tuple[Gateway, DatasetFailure]]] = {}
     for gateway in gateways:
@@ -441,7 +442,7 @@ _CHECKS: Final[tuple[Callable[[ClusterView], Iterable[Problem]], ...]] = (
 def headline(findings: Sequence[Problem], served: int, publishing: int) -> str:
     """Summarize the cluster's health in one line, with the worst problem and its remedy.
 
-    `served` and `publishing` are numbers of datasets.
+    `served` counts the datasets that are being served, and `publishing` those being published.
     """
     if findings:
         more = f" (and {len(findings) - 1} more)" if len(findings) > 1 else ""

@@ -1,4 +1,4 @@
-"""The status of the masters, of the hosts' connections to them, and of the processes' versions."""
+"""Status checks for masters, disconnected hosts and incompatible versions."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ from accel_dask.scheduler_plugin.status.conditions import Condition
 from accel_dask.scheduler_plugin.status_records import MasterRow, Problem
 
 _DETACHED_NS: Final = 25 * 10**9
-"""How long a host may receive direct loads before that is reported. A Dask worker that is merely
-restarting connects sooner, even on a busy machine.
+"""How long a host can be disconnected from Dask before the status reports a problem.
+
+During this time, the host receives its loads through the metastore. The limit is long enough for a
+Dask worker to restart, even on a busy machine.
 """
 
 
@@ -58,7 +60,7 @@ def check_detached_hosts(view: ClusterView, now_ns: int) -> Iterator[Problem]:
 
 
 def check_versions(view: ClusterView) -> Iterator[Problem]:
-    """Yield a problem for each process that is too old to work with the cluster's newest one."""
+    """Yield a problem for each process that is too old to work with the newest process."""
     versions = list(process_versions(view))
     newest = max(versions, key=lambda found: found.protocol, default=None)
     for found in versions:

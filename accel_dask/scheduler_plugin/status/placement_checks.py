@@ -13,7 +13,7 @@ from accel_dask.scheduler_plugin.status_records import Problem
 
 
 def check_drains(view: ClusterView) -> Iterator[Problem]:
-    """Yield a warning for each draining host with replicas that cannot move."""
+    """Yield a warning for each draining host whose replicas cannot be moved."""
     for worker in sorted(draining_hosts(view)):
         if because := drain_progress(view, worker).why_stuck:
             yield Condition.DRAIN_BLOCKED.problem(

@@ -1,7 +1,7 @@
 """Probes the metastore's members and the gateways, for `accel-dask status` and for masters.
 
 A registered gateway is not probed, because its lease already proves that it is running. In a
-healthy cluster, the status therefore needs no network access other than to the metastore.
+healthy cluster, only the metastore is contacted.
 """
 
 from __future__ import annotations
@@ -42,13 +42,15 @@ logger = logging.getLogger(__name__)
 _CONNECT_SECONDS: Final = 2.0
 _RESPONSE_SECONDS: Final = 5.0
 _PROBE_SECONDS: Final = 8.0
-"""The time limit for probing all gateways. It also covers DNS lookups, which have no timeout."""
+"""The time limit for probing all gateways, including DNS lookups."""
 _MAX_REPORT_BYTES: Final = 4 * 1024 * 1024
 _INTERVAL_SECONDS: Final = 5.0
 
 
 def observe(store: StateStore) -> tuple[ClusterView, Probes]:
-    """Read the cluster's records and probe it. Without a quorum, read the most current member.
+    """Read the cluster's records, and probe the metastore's members and the gateways.
+
+    If etcd has no quorum, read the records from the member with the highest revision.
 
     Raises:
         StoreError: If no member of the metastore responds.
@@ -64,7 +66,7 @@ def observe(store: StateStore) -> tuple[ClusterView, Probes]:
 
 
 def probe_gateways(view: ClusterView, members: tuple[MemberHealth, ...]) -> Probes:
-    """Probe the gateways whose records are missing or out of date, all at the same time."""
+    """Probe, in parallel, the gateways whose records are missing or out of date."""
     futures: dict[GatewayId, Future[GatewayReport | None]] = {}
     for known in gateways_to_probe(view, has_quorum=Probes(members=members).has_quorum):
         futures[known.gateway] = Future()
@@ -113,7 +115,7 @@ def _request_report(connection: HTTPConnection, token: str) -> GatewayReport | N
 class Prober:
     """Probes the cluster periodically on a master's background thread.
 
-    The leader also deletes the records of gateways that have been replaced or stay unresponsive.
+    On the leader, the prober also deletes the records of replaced or unresponsive gateways.
     """
 
     def __init__(

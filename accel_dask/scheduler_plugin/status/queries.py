@@ -1,4 +1,4 @@
-"""Combines the query activity that all gateways report into rows of the summary."""
+"""Builds the status summary's rows about queries from the reports of all gateways."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def tenant_statistics(gateways: Iterable[Gateway]) -> dict[str, dict[str, float]
 
 
 def _meaning(code: str) -> str:
-    """Return the first sentence of the error code's entry in the error reference."""
+    """Return a one-sentence explanation of an error code, taken from the error reference."""
     error = error_class(code)
     if error is AccelError:
         return "Internal error; see the gateway's log"

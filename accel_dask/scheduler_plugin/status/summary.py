@@ -178,8 +178,8 @@ def _dataset(
 def _data_seconds(epoch: Epoch, now_ns: int) -> float | None:
     """Return the age of the epoch's data in seconds, or None if it is unknown.
 
-    The age is measured from the time at which the source committed the snapshot. If that time is
-    unknown, the time of the publish is used.
+    The age counts from the snapshot's commit time in the source. If the commit time is unknown, the
+    publish time is used.
     """
     since_ns = epoch.committed_ns or (epoch.story[0].at_ns if epoch.story else 0)
     return _age(since_ns, now_ns) if since_ns else None

@@ -39,8 +39,10 @@ _MIB: Final = 1024 * 1024
 _SNAPSHOT_LENGTH: Final = 20
 _EPOCHS_SHOWN: Final = 8
 _LATE_SECONDS: Final = 60.0
-"""A poll is shown as overdue if it is this many seconds late. The margin is needed because the
-master reports polls only every 15 s, or less often if there are hundreds of datasets.
+"""A poll is shown as overdue if it is this many seconds late.
+
+The margin allows for reporting delays. The master reports its polls every 15 s, or less often if
+there are hundreds of datasets.
 """
 
 # Cell tones.
@@ -53,7 +55,7 @@ badge.
 
 # Column kinds, which are also the page's CSS classes.
 NAME: Final = "s"
-"""The column kind for names. Users may want to copy a name, so it is never wrapped."""
+"""The column kind for names. A name is never wrapped, so that it is easy to copy."""
 NUMBER: Final = "n"
 LONG: Final = "why"
 CODE: Final = "code"
@@ -73,8 +75,10 @@ class Column(NamedTuple, Generic[R_contra]):
     cell: Callable[[R_contra], Cell | str]
     kind: str = ""
     is_extra: bool = False
-    """Whether this is a secondary column. The CLI omits such columns. The web page hides them in
-    narrow windows, unless their kind is `LONG`.
+    """Whether this is a secondary column.
+
+    The CLI omits such columns. In a narrow window, the web page hides all secondary columns except
+    `LONG` ones.
     """
 
 
@@ -86,7 +90,7 @@ class StatusTable(NamedTuple, Generic[R]):
     empty: str = ""
     """The note that the page shows if there are no rows."""
     is_detail: bool = False
-    """Whether `accel-dask status` prints the table only with `--all`."""
+    """Whether the table is hidden unless `accel-dask status` is run with `--all`."""
 
 
 def mib(size_bytes: int) -> str:
@@ -109,12 +113,12 @@ def age(seconds: float) -> str:
 
 
 def percentage(part: int, whole: int) -> str:
-    """Format a percentage with one decimal, rounded down so that only the whole shows as 100%."""
+    """Format a percentage with one decimal. Round down, so that 99.99% is not shown as 100%."""
     return f"{part * 1000 // whole / 10:g}%" if whole else "-"
 
 
 def cpu_time(seconds: float) -> str:
-    """Format a CPU time, with tenths of a second if it is short."""
+    """Format a CPU time. Short times include tenths of a second."""
     return f"{seconds:.1f} s" if seconds < 10 else age(seconds)
 
 
@@ -137,7 +141,7 @@ def dataset_note(row: DatasetRow) -> str:
 
 
 def gain(row: ResidencyRow) -> str:
-    """Describe the query time that a dataset would save if its tenant had more memory."""
+    """Describe how much faster a dataset's queries would be if the tenant had more memory."""
     if not row.more_shards:
         return "nothing"
     return (
@@ -185,7 +189,7 @@ def _residency_reason(row: ShardRow) -> str:
 
 
 def _shard_budget(row: ExecutorRow) -> Cell | str:
-    """Return a cell that shows how much of the tenant's shard memory budget the executor uses.
+    """Return a cell that compares the size of the executor's shards with the tenant's budget.
 
     The cell is empty for a cold executor, which keeps no shards in memory.
     """

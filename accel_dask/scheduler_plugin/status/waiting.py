@@ -1,6 +1,6 @@
-"""Describes for operators what an epoch or a publish request is waiting for.
+"""Explains to operators what an epoch or a publish request is waiting for.
 
-The descriptions are clauses without a capital or a full stop, for use in tables and messages.
+Each description is a sentence fragment that can be inserted into a table or a message.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ def _for_loads(view: ClusterView, epoch: Epoch, placement: Placement) -> str:
 def _seconds_left(
     left_bytes: int, loaded: Sequence[Replica], sizes: Mapping[ShardId, int], concurrency: int
 ) -> float:
-    """Estimate the remaining load time from the shards loaded so far, or return 0 if unknown."""
+    """Estimate the remaining load time from the progress so far. Return 0 if it is unknown."""
     done_bytes = sum(sizes.get(replica.shard_id, 0) for replica in loaded)
     if not done_bytes:
         return 0.0

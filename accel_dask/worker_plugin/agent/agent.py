@@ -83,7 +83,7 @@ _START_SECONDS: Final = 30.0
 """The timeout for the metastore's first response, and for an executor's startup."""
 _CHECKERS: Final = 2
 _STARTS_AT_ONCE: Final = 4
-"""The maximum number of executors that start concurrently. More would only slow each other down."""
+"""The maximum number of executors that start concurrently. A higher limit is not faster."""
 
 
 class HostAgent:
@@ -144,7 +144,10 @@ class HostAgent:
         self._last_warning = ""
         self._registered_at = time.monotonic()
         self._caught_up_as = Revision(0)
-        """The incarnation in which the host was last found to serve all of its shards."""
+        """The latest incarnation in which the host caught up.
+
+        A host has caught up once it serves all of its assigned shards.
+        """
         self._directory_lock = -1
         self._thread = threading.Thread(target=self._run, name="host-agent", daemon=True)
 
@@ -184,7 +187,7 @@ class HostAgent:
         self._thread.start()
 
     def hand_over(self) -> None:
-        """Keep serving until the master has moved this host's replicas, or cannot move them."""
+        """Keep serving until the master has moved this host's replicas or found that it cannot."""
         hand_over(
             self._store,
             lambda: self._mirror.view,
@@ -237,9 +240,10 @@ class HostAgent:
         return why_stuck("The host agent", self._last_round_at)
 
     def why_not_ready(self) -> str:
-        """Return why the host is not ready, or "" if it is registered and has caught up.
+        """Return why the host is not ready, or "" if it is ready.
 
-        A host catches up once after each registration. Later loads do not affect its readiness.
+        A host becomes ready once it has registered and serves all of its assigned shards. Shards
+        that are assigned later do not affect its readiness until it registers again.
         """
         if self._stopping.is_set():
             return "The host is shutting down."
@@ -275,7 +279,7 @@ class HostAgent:
     def _file_changed(self) -> None:
         """Notify each `ExecutorKeeper` that a shard load has ended.
 
-        An executor that was waiting for the shard's file may now be able to start.
+        An executor that was waiting for the shard's file might now be able to start.
         """
         for keeper in self._all_keepers():
             keeper.file_arrived()
@@ -477,7 +481,8 @@ class HostAgent:
 
     def _register_first(self, view: ClusterView) -> None:
         stale = [e.path for e in view.records(Executor) if e.worker == self.worker]
-        # If the previous process was killed while it was draining, its lease is still valid.
+        # If the previous process was killed while it was draining, its lease is still valid, so its
+        # drain marks must be deleted here.
         drains = view.records(Drain, self.worker)
         stale += [drain.path for drain in drains if drain.cause is not DrainCause.OPERATOR]
         deadline = time.monotonic() + self._settings.lease_seconds + _FRESH_SECONDS

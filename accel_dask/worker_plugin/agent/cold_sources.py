@@ -29,8 +29,9 @@ _Tasks = Mapping[ShardId, LoadTask]
 
 _SAMPLE_FILES: Final = 16
 _SAMPLE_BYTES: Final = 32 * MIB
-"""An epoch's statistics are verified on a sample of its source files. These constants limit the
-number of files in the sample and their total size.
+"""Limits on the number and total size of the source files in a sample.
+
+The sample is used to verify an epoch's statistics.
 """
 
 
@@ -135,9 +136,9 @@ class ColdSources:
 
 
 def plan_inspection(epoch: Epoch, cold: Sequence[LoadTask], watermark: str) -> Inspection:
-    """Plan the checks that a cold executor runs on the source files of `epoch` at startup.
+    """Plan the checks of the epoch's source files that a cold executor runs at startup.
 
-    The `cold` argument lists the cold shards of the epoch. A shard is cold if it is not in memory.
+    `cold` lists the epoch's shards that are not in memory.
     """
     return Inspection(
         dataset=epoch.dataset,
@@ -152,7 +153,7 @@ def plan_inspection(epoch: Epoch, cold: Sequence[LoadTask], watermark: str) -> I
 
 
 def _samples(tasks: Sequence[LoadTask]) -> Iterator[LoadTask]:
-    """Yield an evenly spaced sample of the files in `tasks`, each as a task with one file.
+    """Yield an evenly spaced sample of the files in `tasks`, as one task per file.
 
     The sample starts with the last file.
     """
@@ -174,7 +175,7 @@ def _distrusted(view: ClusterView, epoch: Epoch | None) -> tuple[str, ...]:
 
 
 def _links(view: ClusterView, dataset: DatasetId, paths: Set[str]) -> Mapping[str, str]:
-    """Return signed URLs for files in the object store of the dataset's source."""
+    """Return signed URLs for the dataset's files at `paths` in the object store."""
     if not paths:  # Avoid fetching credentials unnecessarily.
         return {}
     declared = view.dataset(dataset)
@@ -183,15 +184,15 @@ def _links(view: ClusterView, dataset: DatasetId, paths: Set[str]) -> Mapping[st
 
 
 def _remote_paths(task: LoadTask) -> frozenset[str]:
-    """Return the paths of the shard's remote files, meaning the files in an object store."""
+    """Return the paths of the shard's files that are in an object store."""
     return frozenset(path for file in task.files for path in file.paths if is_remote(path))
 
 
 def _needed(view: ClusterView, epoch: Epoch | None) -> frozenset[ShardId]:
     """Return the cold shards that must be readable for the epoch to become READY.
 
-    Once the epoch is READY, no shard is required: a missing file must not prevent the executor from
-    serving the other shards.
+    The result is empty once the epoch is READY. From then on, a missing file must not stop the
+    executor from serving the other shards.
     """
     if epoch is None or epoch.state is not EpochState.VALIDATING:
         return frozenset()

@@ -1,6 +1,6 @@
-"""The part of the host agent that runs the loads in the host's `DirectLoads` record.
+"""Runs the shard loads that the master requests through the host's `DirectLoads` record.
 
-The master writes that record while the host's Dask worker is not connected to its scheduler.
+The master uses that record instead of Dask tasks while the host's Dask worker is disconnected.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class _Attempts:
 
 
 class HostDirectLoads:
-    """Runs a host's direct loads, and repeats each one until the master withdraws it."""
+    """Runs a host's direct loads. Each load is retried until the master no longer requests it."""
 
     def __init__(
         self, store: StateStore, worker: WorkerId, load: Callable[[LoadOrder], object]
@@ -47,7 +47,7 @@ class HostDirectLoads:
         self._attempts: dict[tuple[ShardId, EpochNumber], _Attempts] = {}
 
     def follow(self, view: ClusterView) -> None:
-        """Start the loads in `view` that are due. Only the agent's thread may call this method."""
+        """Start the direct loads that are due. Call this method only from the agent's thread."""
         record = view.find(DirectLoads, direct_loads_path(self._worker))
         loads = {(load.shard_id, load.epoch): load for load in record.loads} if record else {}
         self._attempts = {key: self._attempts.get(key) or _Attempts() for key in loads}
@@ -69,7 +69,8 @@ class HostDirectLoads:
         except AccelError as error:
             logger.warning("The direct load of shard %s failed: %s", load.shard_id, error)
         finally:
-            # A successful load also waits, because the master needs time to withdraw it.
+            # Delay the next attempt even after a success, because the master needs time to remove
+            # the load from the record.
             attempts.count += 1
             attempts.not_before = time.monotonic() + _BACKOFF.delay(attempts.count)
             self._running.discard(load.shard_id)

@@ -1,4 +1,4 @@
-"""The host's copy of `[executor_tls]`, which it passes on to its executors."""
+"""Loads the certificate in `[executor_tls]`, so that the host can pass it to its executors."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from accel_dask.wire.tls import ExecutorTls, watch_executor_tls
 
 
 class HostTls:
-    """The current certificate of a host's executors. Calling the object returns it, or None.
+    """The current TLS certificate of a host's executors.
 
-    Executors cannot read the files, so the host reads them and sends their contents.
+    Calling the object returns the certificate, or None if the executors do not use TLS. Executors
+    cannot read the certificate files, so the host reads the files and sends their contents.
     """
 
     def __init__(self, files: TlsFiles, other_ca_files: Iterable[str]) -> None:
@@ -23,7 +24,7 @@ class HostTls:
         `other_ca_files` names the CAs that Dask and etcd trust. Empty names are ignored.
 
         Raises:
-            ConfigError: If the files are invalid, or one of the other CAs trusts the certificate.
+            ConfigError: If the files are invalid, or Dask or etcd would trust the certificate.
         """
         self._pem: Pem | None = None
         self._other_ca_files = {file for file in other_ca_files if file and "\n" not in file}
@@ -41,7 +42,7 @@ class HostTls:
             if not ExecutorTls(other).why_untrusted():
                 raise ConfigError(
                     f"The certificate is trusted by {file}, the CA of Dask or etcd. Executors run "
-                    "tenants' SQL, so their key must not give access to either. Issue the "
+                    "tenants' SQL and must not have access to Dask or etcd. Issue the executors' "
                     "certificate from a separate CA."
                 )
         self._pem = tls.pem

@@ -1,4 +1,4 @@
-"""Has the master move a host's replicas to other hosts before the host shuts down."""
+"""Asks the master to move a host's replicas to other hosts before the host shuts down."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ logger = logging.getLogger(__name__)
 
 _POLL_SECONDS: Final = 0.1
 _ELECTION_SECONDS: Final = 10.0
-"""How long a host waits for a leader. A master on the same machine may be stopping too."""
+"""How long a host waits for a master to become the leader.
+
+The previous leader might be shutting down on the same machine.
+"""
 
 
 def hand_over(
@@ -34,7 +37,7 @@ def hand_over(
     """Mark the host as draining, and wait until its replicas have moved or cannot move.
 
     The host must keep serving during the call. `is_reachable` returns whether the metastore
-    responds. Failures are only logged, because the host shuts down in any case.
+    responds. Errors are logged rather than raised, because the host must shut down anyway.
     """
     if timeout_seconds <= 0:
         return
@@ -69,20 +72,20 @@ def hand_over(
 
 
 def _obstacle(view: ClusterView, worker: WorkerId) -> str:
-    """Return why waiting for the host's replicas to move is useless, or an empty string."""
+    """Return why the host should stop waiting for its replicas to move, or "" to keep waiting."""
     if not view.workers.keys() - draining_hosts(view) - {worker}:
         return "every other host is draining or offline"
     progress = drain_progress(view, worker)
     is_requested = view.get(drain_path(worker, DrainCause.SHUTDOWN)) is not None
     if not is_requested or not progress.is_stuck or _is_peer_loading(view, worker):
         return ""
-    return f"they cannot move: {progress.why_stuck}"
+    return f"its replicas cannot move: {progress.why_stuck}"
 
 
 def _is_peer_loading(view: ClusterView, worker: WorkerId) -> bool:
     """Return whether another host is about to serve a shard that only `worker` serves now.
 
-    This is the case during a rolling restart, while the previous host reloads its shards.
+    This happens during a rolling restart, while a restarted host reloads its shards.
     """
     staying = view.workers.keys() - draining_hosts(view) - {worker}
     for route in build_routing(view).datasets.values():

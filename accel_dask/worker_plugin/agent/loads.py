@@ -58,8 +58,10 @@ _END_SECONDS: Final = 10.0
 _REPORT_SECONDS: Final = 5.0
 """The minimum interval between progress reports to the metastore."""
 _URGENT_SECONDS: Final = 2.0
-"""If an epoch is waiting for a rollup build, the build reaches the highest urgency after this time.
-The time is short, because the epoch waits only briefly.
+"""The time after which a rollup build reaches the highest urgency.
+
+This applies only to builds that an epoch is waiting for. The time is short, because the epoch waits
+only briefly.
 """
 
 _T = TypeVar("_T")
@@ -95,7 +97,7 @@ class HostLoads:
         self._is_closing = False
 
     def clean_spill(self) -> None:
-        """Create the loaders' spill directory, and remove the files of crashed loaders from it.
+        """Create the loaders' spill directory, and delete any files left by crashed loaders.
 
         Raises:
             ConfigError: If the directory cannot be created, or other users have access to it.
@@ -116,7 +118,7 @@ class HostLoads:
             logger.error("Some loads on worker %s did not stop in time", self._worker)
 
     def load(self, order: LoadOrder) -> ShardManifest:
-        """Run a loader to build the shard file of `order`, and return its manifest.
+        """Run a loader to build the shard file for `order`. Return the file's manifest.
 
         Raises:
             LoadError: If the shard is no longer needed on this host, or the load failed.
@@ -156,8 +158,8 @@ class HostLoads:
         """Run a loader to build the files in `order.rollups`, and record the outcome of each.
 
         Args:
-            is_awaited: Whether an epoch waits for the files. Otherwise the loader's urgency does
-                not grow over time.
+            is_awaited: Whether an epoch is waiting for the files. If False, the loader's urgency
+                does not grow over time.
 
         Raises:
             AccelError: If the loader as a whole failed.
@@ -212,9 +214,9 @@ class HostLoads:
         """Run a loader process within its resource limits, and return the result of `run`.
 
         Args:
-            reported: The replica in whose record the progress is reported.
+            reported: The replica whose record shows the progress.
             is_wanted: Polled to find out whether the load should continue.
-            urgency_after: Returns the load's urgency, given the seconds for which it has run.
+            urgency_after: A function that maps the elapsed seconds to the load's urgency.
         """
         shard_id = order.task.shard_id
         order = replace(
@@ -251,9 +253,8 @@ class HostLoads:
     def _is_wanted(self, order: LoadOrder, placement: Unchanged) -> bool:
         """Return whether this host still needs the shard that it is loading.
 
-        Also return True if the host's copy of the cluster state is older than `placement`, the
-        record that requested the load. While the metastore is unreachable, the result does not
-        change.
+        `placement` identifies the record that requested the load. If the host has not seen that
+        record yet, return True. While the metastore is unreachable, the result does not change.
         """
         view = self._view()
         return (
@@ -267,14 +268,14 @@ class HostLoads:
         Return a transaction precondition that fails if the merge's record changes.
 
         Raises:
-            LoadError: If no merge needs the shard any longer.
+            LoadError: If the shard is no longer needed for a merge.
         """
         path = merge_path(DatasetId(order.tenant, order.dataset))
         found = get_record(self._store, path)
         merge = found.record if found else None
         if found is None or not isinstance(merge, Merge) or merge.shard_id != order.task.shard_id:
             raise LoadError(
-                f"The load of {order} was skipped, because no merge needs the shard any longer."
+                f"The load of {order} was skipped. The shard is no longer needed for a merge."
             )
         return Unchanged(path, found.mod_revision)
 
@@ -350,7 +351,7 @@ class StallDetector:
         self._written_bytes = 0
 
     def abort_reason(self, pid: int, file: Path) -> str:
-        """Return a reason to abort the loader if it has stalled, or an empty string otherwise."""
+        """Return an error message if the loader has stalled, and otherwise an empty string."""
         used = cpu_seconds(pid) or 0.0
         written = file.stat().st_size if file.exists() else 0
         has_computed = used - self._cpu_seconds > self._stall_seconds * _IDLE_CORES

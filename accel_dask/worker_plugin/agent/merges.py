@@ -1,7 +1,7 @@
-"""The part of the host agent that merges small shards into larger ones for the master.
+"""The part of the host agent that merges small shards when the master requests it.
 
-Merges do not run as Dask tasks. Such tasks would delay publishing, because they would occupy the
-Dask threads that load new epochs.
+Merges do not run as Dask tasks. They would occupy the Dask threads that load new epochs, and so
+delay publishes.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _RETRY_SECONDS: Final = 1.0
 
 
 class HostMerges:
-    """The merges of one host, which run one at a time with a single DuckDB thread."""
+    """Runs a host's merges, one at a time and with a single DuckDB thread."""
 
     def __init__(self, store: StateStore, loads: HostLoads) -> None:
         self._store = store

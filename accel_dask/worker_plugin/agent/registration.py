@@ -20,9 +20,9 @@ logger = logging.getLogger(__name__)
 class HostRegistration:
     """A host's `Worker` record in the metastore. If the record is lost, it is created again.
 
-    The caller must hold the lock on the host's shard directory. The lock proves that no other
-    running process uses the directory. If a record already has this host's address and directory,
-    it must therefore be stale, and is replaced immediately.
+    The caller must hold the lock on the host's shard directory. An existing record with this host's
+    address and directory can then only come from a process that has exited. Such a record is
+    replaced immediately.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class HostRegistration:
         return Revision(0) if lease is None or lease.is_lost() else self._incarnation
 
     def ensure(self, stale: Iterable[Path] = ()) -> bool:
-        """Register the host if necessary, and return whether a new registration was made.
+        """Register the host unless it is already registered. Return True for a new registration.
 
         The records at the `stale` paths are deleted in the same transaction.
 
@@ -77,7 +77,7 @@ class HostRegistration:
     def forget(self) -> None:
         """Mark the host as unregistered, so that `ensure` registers it again.
 
-        Call this if the host's record was deleted although its lease is still valid.
+        Call this method if the host's record was deleted while its lease was still valid.
         """
         self._incarnation = Revision(0)
 

@@ -43,13 +43,14 @@ largest transaction that etcd accepts.
 """
 
 Change = Callable[[Replica | None], Replica | None]
-"""A function that takes the current replica record and returns the updated record, or None to leave
-it unchanged.
+"""A function that updates a replica record.
+
+It takes the current record, and returns the new record or None for no change.
 """
 
 
 def loading(new: Replica) -> Change:
-    """Return an update function that marks a replica as LOADING and increments its attempts.
+    """Return an update function that marks a replica as LOADING and counts the attempt.
 
     A replica that is already READY is left as it is.
     """
@@ -75,7 +76,7 @@ def loading(new: Replica) -> Change:
 
 
 def ready(new: Replica) -> Change:
-    """Return an update function that marks a replica as READY, once its file is verified."""
+    """Return an update function that marks a verified replica as READY."""
 
     def change(current: Replica | None) -> Replica | None:
         if current is None:
@@ -155,7 +156,7 @@ def _fitting(stats: tuple[ColumnStats, ...]) -> tuple[ColumnStats, ...]:
 class ReplicaRecords:
     """Writes this host's `Replica` records.
 
-    A write fails if the host's registration has been lost or replaced in the meantime.
+    A write succeeds only if the host's registration is unchanged.
     """
 
     def __init__(
@@ -198,7 +199,7 @@ class ReplicaRecords:
 
         Raises:
             CommitConflict: If a placement or executor plan has changed since `view` was read. The
-                shard may then be needed again.
+                host might then need the shard again.
         """
         commit = Commit(
             requirements=(

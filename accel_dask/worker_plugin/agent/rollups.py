@@ -1,7 +1,8 @@
 """The part of the host agent that builds rollup files.
 
-One thread builds the files that a new epoch waits for, and another builds all other files at
-background priority. A publish therefore never waits behind a long background build.
+There are two threads. One builds the files that a new epoch is waiting for. The other builds the
+remaining files at background priority. A publish therefore never waits behind a long background
+build.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class HostRollups:
         self._loads = loads
         self._on_end = on_end
         self._running = {True: threading.Lock(), False: threading.Lock()}
-        """One lock for each value of `BuildRollups.is_awaited`, held while such a build runs."""
+        """One lock per priority (`BuildRollups.is_awaited`). A running build holds its lock."""
 
     def start(self, build: BuildRollups, view: ClusterView) -> None:
         """Start `build`, unless a build of the same priority is running."""

@@ -18,8 +18,9 @@ from accel_dask.worker_plugin.enforcement.pace import DEFAULT_WEIGHT, Pace
 
 DASK_WORKER: Final = "dask-worker"
 LOADERS: Final = "loaders-of-all"
-"""The name of the control group that contains all loaders. The shared group ensures that all
-loaders together get no more CPU time than a single tenant gets.
+"""The name of the control group that contains all loaders.
+
+Because they share this group, the loaders together get no more CPU time than one tenant.
 """
 
 
@@ -29,7 +30,7 @@ class BackgroundGroups:
     def __init__(self, tree: Tree, group_cpu: GroupCpu, *, yields_cpu: bool) -> None:
         """Create the controller.
 
-        If `yields_cpu` is true, background work may be put in the kernel's idle scheduling class.
+        `yields_cpu` allows background work to be put in the kernel's idle scheduling class.
         """
         self._tree = tree
         self._group_cpu = group_cpu
@@ -40,7 +41,7 @@ class BackgroundGroups:
     def weigh_loaders(self, loaders: Collection[Confinement]) -> None:
         """Set the CPU weight of each loader.
 
-        The highest of these weights is also applied to the control group that the loaders share.
+        The loaders' shared control group gets the highest of these weights.
         """
         for loader in loaders:
             self._group_cpu.apply(loader.path, GroupShare(weight=loader.weight, limit_percent=0))

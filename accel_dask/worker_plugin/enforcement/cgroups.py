@@ -1,8 +1,8 @@
 """A common interface to versions 1 and 2 of Linux control groups.
 
 A `Tree` contains one host agent's groups. These groups share a parent directory and a name prefix,
-but are deliberately not nested in one common group. A common group would compete with the machine's
-other processes as a single unit. The tenants would share its weight, and so affect each other.
+but are deliberately not nested in one common group. A common group would get a single share of the
+machine's CPU. One tenant's load would then reduce the other tenants' part of that share.
 
 A group is identified by a relative path whose first component represents the tenant. In version 1,
 each controller has its own hierarchy, so a group consists of one directory per controller.
@@ -27,8 +27,9 @@ log = logging.getLogger(__name__)
 
 PROCS: Final = "cgroup.procs"
 GROUP_PREFIX: Final = "accel-"
-"""Host agents start the name of every control group with this prefix. A full name consists of the
-prefix, the agent's name, a dot and the group's path.
+"""The prefix of the names of all control groups that host agents create.
+
+A full name consists of the prefix, the agent's name, a dot and the group's path.
 """
 PROBE: Final = "probe-0"
 """The name of a temporary control group. A host agent creates this group to test whether it has the
@@ -59,19 +60,19 @@ class Tree(Protocol):
         """Return one `Tree` for each other host agent that uses this tree's parent directory."""
 
     def lock(self, path: str) -> int | None:
-        """Lock a group, and return a descriptor that holds the lock until it is closed.
+        """Lock a group and return a file descriptor. Closing the descriptor releases the lock.
 
         Return None if the group does not exist or another process holds the lock.
         """
 
     def make(self, path: str) -> None:
-        """Create a group and its parents, unless they already exist."""
+        """Create a group and any missing parents. Do nothing if the group exists."""
 
     def remove(self, path: str) -> bool:
         """Remove a group recursively, or all groups if `path` is empty. Return True on success."""
 
     def join_files(self, path: str) -> tuple[str, ...]:
-        """Return the group's `cgroup.procs` files. A process joins by writing `0` to each file."""
+        """Return the group's `cgroup.procs` files. To join the group, write `0` to each file."""
 
     def processes(self, path: str) -> frozenset[int]: ...
 
@@ -84,18 +85,18 @@ class Tree(Protocol):
     def set_cpu_idle(self, path: str, is_idle: bool) -> None:
         """Move a group into or out of the idle scheduling class.
 
-        An idle group runs only on otherwise idle cores and is preempted immediately. Its weight
-        cannot be set while it is idle, and must be set again afterward.
+        An idle group runs only on otherwise idle cores and is preempted immediately. The group's
+        weight cannot be set in that class. Set the weight again after the group leaves the class.
 
         Raises:
             FileNotFoundError: If the kernel is older than Linux 5.15.
         """
 
     def set_cpu_limit(self, path: str, percent: int) -> None:
-        """Set a hard CPU limit as a percentage of one core, or remove the limit with 0."""
+        """Set a hard CPU limit as a percentage of one core. A value of 0 removes the limit."""
 
     def set_memory_limit(self, path: str, limit_bytes: int) -> None:
-        """Set the group's memory limit. Above this limit, the kernel kills one of its processes.
+        """Set the group's memory limit. If the group exceeds it, the kernel kills a process.
 
         Raises:
             OSError: If usage already exceeds the limit and the kernel cannot reduce it.
@@ -113,8 +114,7 @@ class CgroupV2Tree:
     version = 2
 
     def __init__(self, base: Path, prefix: str = "") -> None:
-        """Manage the groups in `base`. Only groups with names that start with `prefix` are
-        included.
+        """Manage the groups in `base` whose names start with `prefix`.
 
         The controllers must already be enabled for the children of `base`; see `find_cgroups.py`.
         """
@@ -188,8 +188,7 @@ class CgroupV1Tree:
     version = 1
 
     def __init__(self, bases: Mapping[str, Path], prefix: str = "") -> None:
-        """Manage the groups in `bases`. Only groups with names that start with `prefix` are
-        included.
+        """Manage the groups whose names start with `prefix`, in the directories `bases`.
 
         `bases` maps each usable controller (`cpu`, `memory`, `pids`) to its directory.
         """
@@ -323,7 +322,7 @@ def _lock(directory: Path) -> int | None:
 
 
 def _remove_directory(directory: Path) -> bool:
-    """Remove a control group and its children. Return False if they still contain a process."""
+    """Remove a control group and its children. Return False if a process is still in one."""
     remaining = [
         name for name in _subdirectories(directory) if not _remove_directory(directory / name)
     ]

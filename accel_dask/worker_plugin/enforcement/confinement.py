@@ -21,8 +21,9 @@ from accel_dask.worker_plugin.enforcement.pace import Pace
 log = logging.getLogger(__name__)
 
 _NAMING_KEY: Final = secrets.token_bytes(16)
-"""A random key for hashing tenant names. The hashes are used as control group names. Without a key,
-anyone could identify a tenant's group by hashing likely names.
+"""A random key for hashing tenant names into control group names.
+
+Without a key, anyone could identify a tenant's group by hashing likely names.
 """
 _MAX_THREADS: Final = 4096
 """The maximum number of threads in one process. A busy executor has hundreds."""
@@ -45,8 +46,8 @@ class Role(StrEnum):
 def group_of(tenant: TenantId) -> str:
     """Return the name of the tenant's control group.
 
-    The name is a hash, because every user of the machine can see control group names and must not
-    learn the tenants' names.
+    Every user of the machine can see control group names, so the tenant's name is hashed to keep it
+    secret.
     """
     return hashlib.blake2b(tenant.encode(), key=_NAMING_KEY, digest_size=6).hexdigest()
 
@@ -79,8 +80,9 @@ class Confinement:
         """The name that is shown to operators."""
         self.limit_bytes = limit_bytes
         self.join_files: tuple[str, ...] = ()
-        """The `cgroup.procs` files of the control group. The process must join the group, by
-        writing `0` to each file, before it does anything else.
+        """The `cgroup.procs` files of the control group.
+
+        The process's first action must be to join the group, by writing `0` to each file.
         """
         self.pid = 0
         self.pace: Final = Pace()
@@ -122,8 +124,7 @@ class Confinement:
     def watch(self, pid: int, kill: Callable[[str], None] | None = None) -> None:
         """Start monitoring the process `pid`.
 
-        `kill` terminates the process and takes the reason as its argument. Without `kill`, memory
-        use is not monitored.
+        `kill(reason)` must terminate the process. Without `kill`, memory use is not monitored.
         """
         self._cpu_seconds = cpu_seconds(pid) or 0.0
         self._kill = kill

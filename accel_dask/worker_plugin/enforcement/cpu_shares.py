@@ -1,9 +1,9 @@
 """Pure functions that divide a host's CPU time among tenants.
 
 A tenant's *entitlement* is its guaranteed cores plus a weighted share of the remaining cores. Any
-tenant may use idle cores. CPU time that a tenant uses beyond its entitlement, while other tenants
-need the CPU, counts as *debt*. A tenant with too much debt is *demoted* to a low weight until it
-has repaid the debt by using less than its entitlement.
+tenant can use idle cores. If a tenant exceeds its entitlement while other tenants need the CPU, the
+excess counts as *debt*. A tenant with too much debt is *demoted* to a low weight. It repays the
+debt by using less than its entitlement, and then regains its weight.
 """
 
 from __future__ import annotations
@@ -20,21 +20,24 @@ ACTIVE_CORES: Final = 0.02
 AVERAGE_SECONDS: Final = 2.0
 """The approximate window of the moving average."""
 TOLERANCE: Final = 1.2
-"""A tenant may use up to this multiple of its CPU share before the excess counts against it."""
+"""A tenant can use this multiple of its CPU share without penalty."""
 BURST_SECONDS: Final = 0.1
-"""A tenant's priority is lowered when its excess CPU use exceeds this amount. The unit is seconds
-at the tenant's CPU share.
+"""The amount of excess CPU use at which a tenant's priority is lowered.
+
+The value is multiplied by the tenant's CPU share in cores, which gives CPU seconds.
 """
 MAX_DEBT_SECONDS: Final = 2.0
-"""The cap on a tenant's recorded excess CPU use. The unit is seconds at the tenant's CPU share. A
-tenant therefore always regains its normal priority after being idle for this many seconds.
+"""The maximum amount of excess CPU use that is recorded for a tenant.
+
+The value is multiplied by the tenant's CPU share in cores, which gives CPU seconds. A tenant that
+is idle for this many seconds always regains its normal priority.
 """
 FULL_WEIGHT: Final = 200
 """The CPU weight of the tenant with the largest share. Unrelated processes on the host have a
 weight of 100.
 """
 DEMOTION: Final = 16
-"""While a tenant is demoted for exceeding its CPU share, its weight is divided by this factor."""
+"""The factor by which a tenant's weight is reduced after it exceeds its CPU share."""
 STARVED: Final = 0.1
 """A demoted tenant counts as starved if it gets less than this fraction of its CPU share. A starved
 tenant is taken out of the kernel's idle scheduling class, so that it still makes progress.
@@ -43,7 +46,7 @@ tenant is taken out of the kernel's idle scheduling class, so that it still make
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CpuShare:
-    """A tenant's CPU weight and guarantee on one host, from its quota."""
+    """The CPU weight and guaranteed cores that a tenant's quota gives it on one host."""
 
     weight: int
     guarantee_cores: float = 0.0
@@ -59,8 +62,9 @@ class CpuAccount:
     """The CPU seconds that the tenant used beyond its share while other tenants needed the CPU."""
     is_demoted: bool = False
     yields_cpu: bool = False
-    """Whether the tenant may use only cores that no other process needs. This is True for a demoted
-    tenant, unless the tenant is getting almost no CPU time.
+    """Whether the tenant is restricted to otherwise idle cores.
+
+    This is True for a demoted tenant, unless the tenant is getting almost no CPU time.
     """
 
 
@@ -90,8 +94,8 @@ def settle(
 
     Args:
         used: The CPU seconds that each tenant used during the interval.
-        loading: The CPU seconds used by each tenant's low-priority loaders. They make the tenant
-            count as active, but do not count against its share.
+        loading: The CPU seconds used by each tenant's low-priority loaders. These seconds mark the
+            tenant as active, but are not charged to its share.
         cores: The cores that were available to tenants, whether used or idle. This excludes the
             cores used by other processes on the host.
         is_contended: Whether any task on the host had to wait for a core.
@@ -136,7 +140,7 @@ def kernel_weights(
 
 
 def _average(before: CpuAccount | None, used: float, seconds: float) -> float:
-    """Return a moving average of the cores used, which rises immediately and decays slowly."""
+    """Return a moving average of CPU use in cores. It rises immediately and falls slowly."""
     current = used / seconds
     if before is None or current > before.used_cores:
         return current

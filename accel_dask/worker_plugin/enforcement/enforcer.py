@@ -44,8 +44,9 @@ _TICK_SECONDS: Final = 0.1
 _WATCH_SECONDS: Final = 0.02
 """The interval for polling memory use. Only processes without a control group are polled."""
 _CONTENDED: Final = 0.1
-"""The threshold for CPU contention, as a fraction of the sampling interval. The CPU counts as
-contended if tasks waited for a core for longer than this.
+"""The threshold for CPU contention, as a fraction of the sampling interval.
+
+The CPU is contended if tasks spent more than this fraction of the interval waiting for a core.
 """
 
 
@@ -136,7 +137,7 @@ class Enforcer:
     ) -> None:
         """Create the enforcer.
 
-        If control groups are not available, `tree` is None and `why` explains the reason.
+        If control groups are not available, `tree` is None and `why` gives the reason.
         """
         self._tree = tree
         self._cores = cores
@@ -150,8 +151,9 @@ class Enforcer:
         self._confinements: list[Confinement] = []
         self._exited: list[Confinement] = []
         self._leftover_groups: set[str] = set()
-        """Leftover control groups that still contained processes, and so could not be removed yet.
-        They were created by a previous run.
+        """The control groups from a previous run that could not be removed yet.
+
+        They still contained processes.
         """
         self._groups: set[str] = set()
         self._lifetime = Lifetime(tree) if tree is not None else None
@@ -223,7 +225,7 @@ class Enforcer:
         return confinement
 
     def pace_load(self, loader: Confinement, pid: int, urgency: float | None) -> None:
-        """Set how urgent a loader's work is, which determines its CPU weight (see `Pace`).
+        """Set a loader's urgency, which determines its CPU weight. See `Pace`.
 
         `pid` is the loader's process ID. The process must run in its own session (see `setsid`).
         """
@@ -233,7 +235,7 @@ class Enforcer:
             self._apply_weights()
 
     def _group_for(self, tenant: TenantId, role: Role) -> str:
-        """Return the parent control group for a new process. "" means the tenant's own group.
+        """Return the parent control group for a new process, or "" for the tenant's own group.
 
         The loaders of all tenants normally share one group. If a tenant has a hard CPU limit, its
         loaders stay in the tenant's group so that the limit covers them.

@@ -1,7 +1,6 @@
-"""Probe which control groups this process is allowed to create.
+"""Finds out where this process is allowed to create control groups.
 
-All groups are created below the process's own group, so that any limits on the host as a whole also
-apply to them.
+New groups are created below the process's own group, so they inherit any limits on the whole host.
 """
 
 from __future__ import annotations
@@ -74,7 +73,7 @@ def find_tree(name: str, parent: str = "", proc: Path = PROC) -> tuple[Tree | No
 
 
 def prove(tree: Tree) -> None:
-    """Check that control groups work, by configuring a temporary group and moving a process in.
+    """Check that control groups work: configure a temporary group and move a process into it.
 
     Raises:
         OSError: If an operation fails.
@@ -101,9 +100,9 @@ def _mounts(proc: Path) -> tuple[CgroupMount, ...]:
 
 
 def _own_directory(mount: CgroupMount, own: str) -> Path:
-    """Return the directory of a control group. The `own` argument is the group's path.
+    """Return the directory of the control group whose path is `own`.
 
-    The mount may expose only a subtree of the hierarchy, as it does in containers.
+    In a container, the mount might expose only a subtree of the hierarchy.
     """
     below = own if mount.root == "/" else own.removeprefix(mount.root)
     return Path(mount.mount_point) / below.strip("/")
@@ -184,7 +183,7 @@ def _move_to_leaf(directory: Path, proc: Path) -> None:
     cgroup v2 can distribute a group's resources only if the group itself contains no processes.
 
     Raises:
-        OSError: If the group contains unrelated processes, which are never moved.
+        OSError: If the group contains unrelated processes. This function never moves those.
     """
     pids = [int(pid) for pid in (directory / PROCS).read_text().split()]
     ours = _descendant_test(proc)
@@ -201,7 +200,7 @@ def _move_to_leaf(directory: Path, proc: Path) -> None:
 
 
 def _descendant_test(proc: Path) -> Callable[[int], bool]:
-    """Return a function that tests whether a process is this one or one of its descendants."""
+    """Return a function that tests whether a PID belongs to this process or to a descendant."""
 
     def parent_of(pid: int) -> int:
         try:

@@ -32,7 +32,7 @@ class GroupCpu:
         self._supports_idle = True
 
     def apply(self, group: str, share: GroupShare) -> None:
-        """Write the settings of `share` that have changed. Failures are logged, not raised."""
+        """Write the values in `share` that have changed. Failures are logged, not raised."""
         before = self._applied.get(group)
         if before == share:
             return

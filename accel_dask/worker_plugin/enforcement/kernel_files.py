@@ -1,4 +1,4 @@
-"""Parse the kernel's files about control groups and processes.
+"""Parsers for the `/proc` and cgroup files that describe processes and control groups.
 
 Each function takes either a file's text or the path of `/proc`, so that tests can supply fake data.
 """
@@ -87,7 +87,7 @@ def parse_pressure_us(text: str) -> int | None:
 
 
 def cpu_seconds(pid: int, proc: Path = PROC) -> float | None:
-    """Return the CPU time of all threads of a process, or None if the process does not exist."""
+    """Return a process's total CPU time, or None if the process does not exist."""
     try:
         fields = (proc / str(pid) / "stat").read_text().rpartition(")")[2].split()
     except OSError:
@@ -114,7 +114,7 @@ def private_bytes(pid: int, proc: Path = PROC) -> int | None:
 
 
 def waited_us(proc: Path = PROC) -> int | None:
-    """Return the total time since boot, in microseconds, in which any task was waiting for a core.
+    """Return how many microseconds since boot at least one task has been waiting for a core.
 
     Return None if the kernel does not report CPU pressure.
     """

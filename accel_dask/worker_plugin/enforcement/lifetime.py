@@ -2,8 +2,8 @@
 
 An agent removes its groups when it stops, but a killed agent leaves them behind. If that agent
 restarts with a new name or directory, it does not recognize its old groups. Each running agent
-therefore holds a lock on one of its groups. At startup, an agent looks for agents that do not hold
-their lock, and removes their groups.
+therefore holds a lock on one of its groups. If the lock is free, the owner has exited. The next
+agent to start then removes that owner's groups.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _PAUSE_SECONDS: Final = 0.02
 
 
 class Lifetime:
-    """A host agent's ownership of its control groups, from its start until its process exits."""
+    """Marks a host agent's control groups as in use, until the agent's process exits."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
@@ -37,8 +37,8 @@ class Lifetime:
     def begin(self) -> set[str]:
         """Take the lock, and remove the groups of previous runs and of dead agents.
 
-        A group cannot be removed while its processes are still exiting. Return the paths of such
-        groups, but only for this agent.
+        A group cannot be removed while its processes are still exiting. Return the paths of this
+        agent's groups that remain for that reason.
         """
         self._take_lock()
         left = remove_groups(self._tree, exclude={LOCK_GROUP})

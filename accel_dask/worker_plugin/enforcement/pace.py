@@ -1,7 +1,7 @@
 """Compute the CPU weight of background work from its minimum CPU rate (its *pace*).
 
-While background work gets its minimum rate, queries have priority over it. If it falls behind, it
-competes with queries until it has caught up. A more urgent load has a higher minimum rate and a
+Queries have priority as long as background work gets its minimum rate. When the work falls behind,
+it competes with queries until it has caught up. A more urgent load has a higher minimum rate and a
 higher weight (see `model.freshness.urgency`).
 """
 
@@ -27,9 +27,10 @@ LOAD_CORES: Final = 0.5
 at an urgency of 1.
 """
 _MAX_LAG_SECONDS: Final = 1.0
-"""A process counts as at most this many seconds behind or ahead of its minimum CPU rate. Without
-this cap, a loader could fall an hour behind while it waits for its source. It would then compete
-with queries for an hour to catch up.
+"""The cap on `Pace.lag_seconds`, in either direction.
+
+Without this cap, a loader could fall an hour behind while it waits for its source. It would then
+compete with queries for an hour to catch up.
 """
 
 
@@ -45,7 +46,7 @@ class Pace:
     """
 
     def update(self, used: float, seconds: float) -> None:
-        """Record the process's CPU time (`used`, in seconds) over an interval of `seconds`."""
+        """Record that the process used `used` CPU seconds during an interval of `seconds`."""
         lag = self.lag_seconds + seconds - used / self._cores
         self.lag_seconds = min(max(lag, -_MAX_LAG_SECONDS), _MAX_LAG_SECONDS)
 

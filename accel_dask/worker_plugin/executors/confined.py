@@ -48,7 +48,7 @@ class ConfinedExecutors:
         self._confinements: dict[str, tuple[ExecutorSpec, Confinement]] = {}
 
     def launch(self, spec: ExecutorSpec, timeout_seconds: float) -> RunningExecutor:
-        """Start an executor, limited to the memory that remains in its tenant's quota.
+        """Start an executor. Its memory limit is whatever remains of the tenant's quota.
 
         Raises:
             ExecutorUnavailable: If the kernel rejects the resource limits.
@@ -114,7 +114,7 @@ class ConfinedExecutors:
         return executor_limit_bytes(quota, self._shard_bytes(view, spec))
 
     def _shard_bytes(self, view: ClusterView, spec: ExecutorSpec) -> int:
-        """Return the total size of the tenant's shard files that are in use on this host."""
+        """Return the total size of the shard files that the tenant is using on this host."""
         shards = {attachment.shard_id for attachment in spec.attachments}
         shards |= attached_shards(view, self._worker, spec.tenant)
         manifests = (self._files.manifest(shard) for shard in shards)
@@ -122,6 +122,6 @@ class ConfinedExecutors:
 
 
 def attached_shards(view: ClusterView, worker: WorkerId, tenant: TenantId) -> set[ShardId]:
-    """Return the shards that are used by any of the tenant's executors on `worker`."""
+    """Return the shards that the tenant's executors use on `worker`."""
     plans: tuple[ExecutorPlan, ...] = view.plans_on(worker, tenant)
     return {attachment.shard_id for plan in plans for attachment in plan.attachments}

@@ -30,8 +30,10 @@ logger = logging.getLogger(__name__)
 _TICK_SECONDS: Final = 1.0
 _WINDOW_SECONDS: Final = 30.0
 _IMMEDIATE_STARTS: Final = 10
-"""How many times an executor is restarted without delay within `_WINDOW_SECONDS`. Fast restarts
-matter because, on this host, only that executor serves its shards to the tenant.
+"""How many times an executor is restarted without delay within `_WINDOW_SECONDS`.
+
+Restarts must be fast, because the tenant cannot query its shards on this host until the executor is
+back.
 """
 _CRASH_LOOP_DELAY_SECONDS: Final = 0.2
 """The delay before restarting an executor that keeps crashing. The delay can be short, because the
@@ -43,9 +45,7 @@ _UNANSWERED_PINGS: Final = 2
 """If an executor misses more than this many pings, its lease is no longer renewed."""
 _REPORT_SECONDS: Final = 5.0
 _REPORT_BYTES: Final = 8 * 1024 * 1024
-"""An executor's resident memory is updated in the metastore only if it has changed by at least this
-amount.
-"""
+"""The smallest change in an executor's resident memory that is written to the metastore."""
 
 
 class HostContext(Protocol):
@@ -55,7 +55,7 @@ class HostContext(Protocol):
         """Return the etcd revision at which the host registered, or 0 if it is not registered."""
 
     def is_metastore_reachable(self) -> bool:
-        """Return whether the metastore responded recently. If not, a request would likely block."""
+        """Return whether the metastore responded recently. If it did not, a request might block."""
 
     def last_change(self) -> Revision:
         """Return the revision of the latest change that gateways must not miss."""
@@ -122,7 +122,7 @@ class ExecutorKeeper:
         self._wake.set()
 
     def file_arrived(self) -> None:
-        """Retry starting the executor now, because a missing shard file may have been loaded."""
+        """Retry starting the executor now, because a missing shard file might have arrived."""
         self._retry.set()
         self._wake.set()
 
@@ -231,7 +231,7 @@ class ExecutorKeeper:
         return True
 
     def _serve(self) -> None:
-        """Keep the executor registered until it exits or must be drained."""
+        """Keep the executor registered until it exits or is told to drain."""
         running = self._running
         assert running is not None
         while not self._draining.is_set():
@@ -275,8 +275,7 @@ class ExecutorKeeper:
     def _record(self) -> Executor | None:
         """Return the `Executor` record to store in the metastore.
 
-        Return None if the host is not registered, or if the executor has neither started nor failed
-        yet.
+        Return None if the host is not registered, or if the executor is still starting.
         """
         running, incarnation = self._running, self._host.incarnation()
         if incarnation == 0 or (running is None and not self._failure):

@@ -59,8 +59,8 @@ class ExecutorHost:
     ) -> None:
         """Create the pool. No other host may use `run_dir`.
 
-        `on_exit(executor, reason)` is called on a new thread whenever an executor exits after
-        having been READY. Executors listen on `ports`, or on any free port if the range is empty.
+        `on_exit(executor, reason)` is called on a new thread whenever a READY executor exits.
+        Executors listen on `ports`. If that range is empty, they use any free port.
         """
         self._ports = ExecutorPorts(ports) if ports else None
         self._records = ProcessRecords(run_dir / "processes")
@@ -122,7 +122,7 @@ class ExecutorHost:
 
     @property
     def starting_thread(self) -> int | None:
-        """The OS thread ID of the thread that starts child processes.
+        """The ID of the operating system thread that starts child processes.
 
         The child processes inherit the nice value of this thread.
         """

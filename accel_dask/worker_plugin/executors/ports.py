@@ -1,4 +1,4 @@
-"""Assigns ports from the range `host.executor_ports` to a host's executors."""
+"""Assigns each of a host's executors a port from the range `host.executor_ports`."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from accel_dask.system.reserved_port import ReservedPort
 class ExecutorPorts:
     """The range of ports on which a host's executors listen. Thread-safe.
 
-    Ports are assigned in rotation, so a port is reused as late as possible. Reuse is safe in any
-    case, because a ticket names the executors that may run it.
+    Ports are assigned in rotation, so a port is reused as late as possible. Reusing a port is safe:
+    an executor rejects tickets that were issued for other executors.
     """
 
     def __init__(self, ports: range) -> None:

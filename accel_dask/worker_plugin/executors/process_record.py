@@ -1,4 +1,4 @@
-"""Record a host's process IDs in files, so that leftover processes are killed after a restart."""
+"""Record a host's process IDs in files, so that a restarted host can kill leftover processes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessRecord:
-    """The identity of a process, which stays unique even if its process ID is reused."""
+    """Identifies a process, even if another process later gets the same process ID."""
 
     pid: int
     start_ticks: int

@@ -41,7 +41,7 @@ class RunningExecutor:
         requested_at: float,
         port: ReservedPort | None = None,
     ) -> None:
-        """Create the handle. It releases the reservation `port` when the executor exits."""
+        """Create the handle. When the executor exits, the handle releases the reserved `port`."""
         self.spec = spec
         self._port = port
         self.incarnation = spec.incarnation
@@ -76,15 +76,15 @@ class RunningExecutor:
         self.in_flight = 0
         """The number of queries in flight at the last ping."""
         self.unread: tuple[tuple[str, str], ...] = ()
-        """The epochs whose source files the executor cannot read, as pairs of `dataset@epoch` and
-        an error message. Only cold executors report these.
+        """The epochs whose source files the executor cannot read. Each entry is a pair of
+        `dataset@epoch` and an error message. Only cold executors report such epochs.
         """
         self.inspected: tuple[InspectionResult, ...] = ()
-        """The results of the executor's startup checks on the source files of new epochs. Only cold
-        executors report these.
+        """The results of checking the source files of new epochs. Only cold executors run these
+        checks, and they do so at startup.
         """
         self.key_ids = tuple(key_id(key) for key in spec.secrets.decoded_keys())
-        """The `key_id` of each ticket key that the executor is known to accept."""
+        """The IDs of the ticket keys that the executor is known to accept."""
         self._secrets = spec.secrets
         self._pings = 0
 
@@ -94,7 +94,7 @@ class RunningExecutor:
     # Methods called by the host agent
 
     def extend_lease(self, deadline: float, last_change: int = 0) -> None:
-        """Allow the executor to serve until the monotonic `deadline` plus its grace period.
+        """Allow the executor to serve until `deadline` (monotonic time), plus a grace period.
 
         The executor reports `last_change` to the gateways that probe it; see `ProbeReply`.
         """
@@ -109,7 +109,7 @@ class RunningExecutor:
     def drain(self, seconds: float = 30.0) -> None:
         """Tell the executor to reject new queries and exit.
 
-        The executor exits as soon as it is idle, and at the latest after `seconds`.
+        The executor exits as soon as it is idle. It waits no longer than `seconds` for that.
         """
         self._send({"drain": seconds})
 

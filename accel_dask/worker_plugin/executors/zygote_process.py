@@ -1,4 +1,4 @@
-"""The host's handle to the zygote, the template process from which executors are forked."""
+"""The host's handle to the zygote. The zygote is a template process that forks executors."""
 
 from __future__ import annotations
 

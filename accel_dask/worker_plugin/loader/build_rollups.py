@@ -40,7 +40,7 @@ def build_rollup(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> N
 
 
 def _check_types(connection: duckdb.DuckDBPyConnection, table: RollupTable) -> None:
-    """Verify the type of each measure's argument: DuckDB and the planner must agree on it."""
+    """Verify that DuckDB and the planner agree on the type of each measure's argument."""
     for number, (measure, _) in enumerate(table.measures, 1):
         argument = measure.argument
         if argument is None or argument.operator == "COLUMN" or measure.function == "count":

@@ -75,9 +75,8 @@ class _Filled(NamedTuple):
 
 
 _Fill = Callable[[duckdb.DuckDBPyConnection, int], _Filled]
-"""A function that inserts a shard's rows into `main.data`. To save memory, it splits the rows into
-key ranges (slices), and sorts and inserts one slice at a time. Its second argument is the number of
-slices.
+"""A function that inserts a shard's rows into `main.data`. To save memory, it sorts and inserts one
+key range (a slice) at a time. Its second argument is the number of slices.
 """
 
 
@@ -85,7 +84,8 @@ slices.
 class _Attempt:
     """The settings of one attempt to build a shard.
 
-    `slices` is the number of key ranges that are sorted separately to save memory.
+    To save memory, the rows are split into key ranges, and each range is sorted separately.
+    `slices` is the number of ranges.
     """
 
     memory_bytes: int
@@ -104,8 +104,8 @@ def build(order: LoadOrder, file: Path, spill: Path, path_of: PathOf) -> Loaded:
 def build_from_shards(order: LoadOrder, file: Path, spill: Path) -> Loaded | None:
     """Build the shard from existing shard files on this host, without reading the source.
 
-    Return None, leaving no file behind, in any of three cases: the task lists no existing shards, a
-    listed shard is missing, or the result does not match the source's metadata.
+    Return None if the task lists no existing shards, or if a listed shard is missing. Also return
+    None if the result does not match the source's metadata. In these cases, no file is left behind.
     """
     task, shards = order.task, ShardDir(Path(order.shard_dir))
     if not task.made_of:
@@ -153,7 +153,7 @@ def _build_within_memory(order: LoadOrder, file: Path, spill: Path, fill: _Fill)
 
 
 def _attempts(order: LoadOrder) -> tuple[_Attempt, ...]:
-    """Return the memory settings to try, in order, until building the shard succeeds.
+    """Return the memory settings for each attempt to build a shard, in order.
 
     The first attempt has a memory limit of a few times the source's size. It splits the rows into
     slices that can each be sorted in memory, which is faster than spilling to disk. The second
@@ -170,7 +170,7 @@ def _attempts(order: LoadOrder) -> tuple[_Attempt, ...]:
 
 
 def _slices_within(task: LoadTask, memory_bytes: int) -> int:
-    """Estimate the number of slices into which the rows must be split for sorting.
+    """Estimate how many slices are needed to sort the rows, one slice at a time.
 
     Sorting one slice must need no more than `memory_bytes`.
     """
@@ -270,7 +270,7 @@ def _insert_sorted(
 
 @contextmanager
 def new_database(order: LoadOrder, file: Path, spill: Path) -> Iterator[duckdb.DuckDBPyConnection]:
-    """Open `file` for writing within the limits of `order`, and convert errors to load errors."""
+    """Open `file` as a DuckDB database with the limits of `order`. Errors become load errors."""
     with (
         _translated(order),
         _open_database(order, file, spill) as connection,
@@ -315,7 +315,7 @@ def _slices(
 ) -> Iterator[str]:
     """Split a query into at most `count` smaller queries, each with about the same row count.
 
-    The `rows` argument is the SQL of the original query. The smaller queries are returned in sort
+    The argument `rows` holds the original query's SQL. The smaller queries are returned in sort
     order.
     """
     if count == 1:
@@ -342,7 +342,7 @@ def _slices(
 
 
 def check_size(order: LoadOrder, file_bytes: int) -> None:
-    """Raise `QuotaExceeded` if a shard file of `file_bytes` exceeds `order.max_file_bytes`."""
+    """Raise `QuotaExceeded` if the file size `file_bytes` exceeds `order.max_file_bytes`."""
     if file_bytes > order.max_file_bytes:
         raise QuotaExceeded(
             f"A shard of {order.dataset} needs {file_bytes:,} bytes, but only "

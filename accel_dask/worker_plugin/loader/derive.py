@@ -26,10 +26,7 @@ def rows_of_parts(connection: duckdb.DuckDBPyConnection, task: LoadTask, shards:
 
 
 def delete_ranges(connection: duckdb.DuckDBPyConnection, task: LoadTask) -> None:
-    """Delete rows from a copy of an existing shard.
-
-    The field `task.without` lists the value ranges to delete.
-    """
+    """Delete the rows in the value ranges `task.without` from a copied shard."""
     types = {column.name: column.type for column in task.columns}
     ranges = (
         f"{quoted(one.column)} BETWEEN CAST({quoted_text(one.lower)} AS {types[one.column]}) "

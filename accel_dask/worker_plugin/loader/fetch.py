@@ -1,4 +1,4 @@
-"""Download a shard's source files from an object store, skipping the parts that are not needed."""
+"""Download the needed parts of a shard's source files from an object store."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _CHUNKS_SQL: Final = (
 
 
 def fetch(order: LoadOrder, directory: Path, on_progress: ProgressCallback | None = None) -> PathOf:
-    """Download the shard's remote files to `directory`, omitting the columns that are not read.
+    """Download the shard's remote files to `directory`. Unused columns are skipped.
 
     Return a function that maps each file's location to its local path. `on_progress` receives
     updates.
@@ -75,7 +75,7 @@ def _unneeded(
 ) -> Mapping[str, Sequence[Part]]:
     """Return the byte ranges to skip when downloading each file.
 
-    A range is skipped if the shard needs none of the columns in it.
+    A range is skipped if it contains only unused columns.
     """
     with duckdb.connect(config={"threads": order.threads}) as connection:
         footers = read_footers(connection, files, paths.__getitem__)

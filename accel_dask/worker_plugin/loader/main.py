@@ -1,7 +1,7 @@
 """Entry point of the loader, a short-lived process that builds one shard or its rollups.
 
 `run.py` starts it and writes a `LoadOrder` to its standard input. The loader writes progress and
-its result as JSON lines. It imports few modules, because it is started often.
+its result as JSON lines. Loaders are started often, so this module keeps its imports small.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The messages that a loader process sends to the host agent.
 
-This module is separate from the loader so that the agent can import it without importing DuckDB.
+The agent imports this module, so it must not import DuckDB.
 """
 
 from __future__ import annotations

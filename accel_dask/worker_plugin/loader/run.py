@@ -34,7 +34,7 @@ def run_loader(
 ) -> ShardManifest:
     """Build the shard file of `order` in a new process, and return its manifest.
 
-    The process's temporary files are removed however it exits.
+    The temporary files of the process are removed even if it crashes.
 
     Args:
         join_files: The files through which the process joins its control group.
@@ -83,7 +83,7 @@ def loader_result(
 
 
 def _confine(order: LoadOrder, pid: int, join_files: Sequence[str]) -> None:
-    """Move the loader process into its control groups. Call this before it starts working."""
+    """Move the loader process into its control groups. Call this before the loader starts work."""
     for file in join_files:
         try:
             Path(file).write_text(str(pid), encoding="ascii")

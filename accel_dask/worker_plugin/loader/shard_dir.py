@@ -39,7 +39,7 @@ class ShardDir:
         self.path = path
 
     def create(self) -> None:
-        """Create the directory, accessible only to its owner.
+        """Create the directory. Only its owner can access it.
 
         Raises:
             ConfigError: If it cannot be created or written, or other users could modify its
@@ -65,7 +65,7 @@ class ShardDir:
         return self.path / f"{shard_id}.json"
 
     def temporary_file(self, shard_id: str, pid: int) -> Path:
-        """Return the path at which the loader with process ID `pid` builds the shard file."""
+        """Return the path of a shard's temporary file. `pid` is the loader's process ID."""
         return self.path / f"{shard_id}.{pid}.tmp.duckdb"
 
     def manifest(self, shard_id: str) -> ShardManifest:
@@ -157,7 +157,7 @@ class ShardDir:
         return tuple(removed)
 
     def used_bytes(self) -> int:
-        """Return the total size of the directory's files, including those of running loads."""
+        """Return the total size of the files in the directory, including unfinished files."""
         used = 0
         for file in self.path.iterdir():
             with contextlib.suppress(FileNotFoundError):
@@ -171,7 +171,7 @@ class ShardDir:
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
-        """Hold an exclusive lock across processes. It is released if the process dies."""
+        """Hold a lock that excludes other processes. The lock is released if this process dies."""
         descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
@@ -212,7 +212,7 @@ def file_sha256(file: Path) -> str:
 
 
 def is_memory_fs(path: Path) -> bool:
-    """Return whether `path`, which need not exist yet, is on a memory file system."""
+    """Return whether `path` is on an in-memory file system. The path need not exist yet."""
     existing = path.resolve()
     best, kind = "", ""
     try:

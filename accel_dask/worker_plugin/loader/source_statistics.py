@@ -1,8 +1,8 @@
 """Verify the statistics of each source file against the rows of that file.
 
 A file's minimum and maximum values have two uses. They determine which rows a refresh removes from
-a shard, and which equality deletes apply to the file. These values can be wrong for one file even
-if they are correct for the shard as a whole.
+a shard. They also determine which equality deletes apply to the file. Checking the shard as a whole
+would not reveal wrong values for a single file.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def check_each_file(
 ) -> Iterator[Contradiction]:
     """Compare each source file's statistics with its rows, and yield any mismatches.
 
-    A column is checked only if at least two files have non-overlapping value ranges in that column.
+    A column is checked only if its value ranges in at least two files do not overlap.
     """
     task = source.task
     files = {source.path_of(file.path): file for file in task.files}

@@ -22,7 +22,9 @@ from accel_dask.model.type_names import fields_of, parts_of
 from accel_dask.readers.measuring import column_values, measure
 
 _MAX_FIELDS: Final = 32
-"""The maximum number of struct fields that get statistics. Shallower fields come first."""
+"""Statistics are computed for at most this many struct fields. The least deeply nested fields are
+chosen first.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,7 +82,7 @@ def validate(
 def _distinct_values(
     connection: duckdb.DuckDBPyConnection, columns: Sequence[Column]
 ) -> tuple[int, ...]:
-    """Return the estimated number of distinct values of each column, or 0 if it is unknown.
+    """Estimate how many distinct values each column has. An estimate of 0 means unknown.
 
     DuckDB maintains these estimates while rows are inserted, so no scan is needed.
     """
@@ -98,7 +100,7 @@ def row_checksum(hash_xor: int, hash_sum: int) -> str:
 
 
 def fields_in(columns: Sequence[Column]) -> dict[Column, str]:
-    """Return the scalar fields of struct columns at any depth, each with its SQL expression."""
+    """Map each scalar field of the struct columns, at any depth, to its SQL expression."""
     found = [(column, quoted(column.name)) for column in columns]
     for column, value in found:  # The list grows during this breadth-first traversal.
         found += [

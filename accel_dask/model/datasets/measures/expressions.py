@@ -1,7 +1,7 @@
 """Derives the DuckDB type of a measure's argument, and a key that identifies its value.
 
-The translators and the client write one formula with different casts. Two expressions have the same
-key if they differ only in ways that cannot change a value:
+The SQL translators and the client can each add different casts to the same formula. Two expressions
+have the same key if they differ only in ways that cannot change a value:
 
 - Arithmetic on integers and decimals is exact unless it raises an error, so a cast to a wider exact
   type is not part of the key. The types may differ, and the planner casts the result.
@@ -65,13 +65,13 @@ _SIGNATURES: Final[dict[tuple[str, ...], str]] = {
     ("NOT", "BOOLEAN"): "BOOLEAN",
     ("length", "VARCHAR"): "BIGINT",
 }
-"""The result type for each function name and argument types, for functions not in `_RULES`."""
+"""Maps a function's name and argument types to its result type. See also `_RULES`."""
 
 
 def typed(node: Expression, resolve: Callable[[Expression], Expression]) -> Expression:
-    """Return `node` with the types and keys of all its parts set.
+    """Return `node` with a type and a key assigned to every subexpression.
 
-    `resolve` receives a column reference as it was parsed, and returns the result of `column`.
+    `resolve` must convert a parsed column reference into a typed one by calling `column`.
 
     Raises:
         UnsupportedExpression: If a function or a combination of types is not supported.
@@ -179,8 +179,8 @@ def _keys(operands: Sequence[Expression], kind: str) -> list[str]:
 def _common_type(name: str, operands: Sequence[Expression], *, is_result: bool = True) -> str:
     """Return the type to which DuckDB converts `operands` to compare or combine them.
 
-    If `is_result` is False, a returned integer or decimal type may have a different width than the
-    type that DuckDB chooses.
+    If `is_result` is False, the width of an integer or decimal result can differ from DuckDB's
+    choice.
     """
     operands = [operand for operand in operands if operand.type != "NULL"]
     kinds = {operand.type for operand in operands}

@@ -29,14 +29,19 @@ from accel_dask.model.names import quoted
 from accel_dask.model.type_names import FLOATS, enum_labels
 
 MEAN: Final = "mean_of_variance"
-"""The function of the mean that is stored with a variance. It cannot be declared on its own."""
-SKETCH: Final = "approx_count_distinct"
-"""The function of a measure that stores the values that determine a HyperLogLog sketch.
+"""The internal name of the mean that a rollup stores with each variance.
 
-DuckDB's sketch has 1,024 registers. The lowest ten bits of a value's hash select a register, and
-the register keeps the largest number of trailing zeros in the remaining bits. A rollup stores one
-row for each group and register, with a value that reaches this number. These values produce the
-same sketch as all values of the group, so a query applies `approx_count_distinct` to them.
+Users cannot declare this measure on its own.
+"""
+SKETCH: Final = "approx_count_distinct"
+"""The name of the aggregate function for approximate distinct counts (HyperLogLog sketches).
+
+DuckDB's sketch has 1,024 registers. The lowest ten bits of a value's hash select a register. The
+register keeps the largest number of trailing zeros that it has seen in the remaining bits.
+
+For each group and register, a rollup stores one row with the value that had the most trailing
+zeros. The stored values produce the same sketch as all values of the group. A query can therefore
+apply `approx_count_distinct` to the stored values.
 """
 _REGISTER_BITS: Final = 10
 VARIANCES: Final = frozenset(
@@ -50,10 +55,10 @@ _STORED: Final = {
     "bool_and": ("min",),
     "bool_or": ("max",),
 }
-"""For each supported aggregate, the functions that a rollup must store to compute it."""
+"""Maps each supported aggregate to the measures that a rollup must store for it."""
 _OF_BOOLEANS: Final = frozenset(["bool_and", "bool_or", "count_if", "countif"])
 _PREFIX: Final = "rollup:"
-"""The prefix of measure column names, chosen to avoid collisions with source columns."""
+"""The prefix of measure column names. It keeps them distinct from source column names."""
 _MAX_SUMMED_DIGITS: Final = 26
 """The maximum precision of a decimal column that a rollup can sum. At this precision, even the sum
 of a trillion values cannot overflow.
@@ -76,7 +81,7 @@ class Measure:
         object.__setattr__(self, "key", _key(self.function, self.argument))
 
     def __str__(self) -> str:
-        """Return the canonical declaration that makes a rollup store this measure."""
+        """Return the measure as it is written in a canonical rollup declaration."""
         return f"{'var_pop' if self.function == MEAN else self.function}({self._argument_text})"
 
     @property
@@ -98,7 +103,7 @@ class Measure:
 
     @property
     def column(self) -> Column:
-        """The column of the rollup table that stores the measure."""
+        """The column that stores this measure in the rollup table."""
         text = self._argument_text
         if self.argument is not None and self.argument.operator != "COLUMN":
             # Column names ignore case, but the strings in an expression do not.
@@ -121,7 +126,8 @@ class Measure:
         """The SQL that computes the measure from a group of the dataset's rows."""
         value = self.argument_sql
         if self.function == SKETCH:
-            # The added bit limits the number of trailing zeros, and `xor(n, n - 1)` grows with it.
+            # The added high bit limits the number of trailing zeros. The more trailing zeros n has,
+            # the larger `xor(n, n - 1)` is.
             rest = f"CAST(hash({value}) >> {_REGISTER_BITS} AS BIGINT)"
             bits = f"({rest} | {2 ** (64 - _REGISTER_BITS)})"
             return f"arg_max({value}, xor({bits}, {bits} - 1))"
@@ -161,7 +167,8 @@ COUNT: Final = Measure("count")
 def parse_aggregate(text: str) -> tuple[str, Expression | None]:
     """Parse an aggregate call, and check that it uses only the supported functions.
 
-    Return the function's lowercase name and its untyped argument, which is None for `count(*)`.
+    Return the aggregate's lowercase name and its untyped argument. For `count(*)`, the argument is
+    None.
 
     Raises:
         UnsupportedExpression: If a rollup cannot store the aggregate.

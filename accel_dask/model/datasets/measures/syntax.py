@@ -1,7 +1,7 @@
-"""Parses and prints the subset of DuckDB's SQL in which measures are written.
+"""Parses and prints measures, which are written in a subset of DuckDB's SQL.
 
-The grammar is an allow-list. It has no subqueries, parameters or table functions, and SQL is always
-printed from the parsed tree, so no other text of a declaration reaches a loader.
+The grammar has no subqueries, parameters or table functions. A loader receives only SQL that was
+printed from the parsed tree, never the user's original text.
 """
 
 from __future__ import annotations
@@ -65,7 +65,10 @@ class Expression:
     type: str = ""
     """The DuckDB type. It is empty until `expressions.typed` sets it."""
     key: str = ""
-    """A string that is equal for expressions that have equal values. It is set with `type`."""
+    """Identifies the expression's value: expressions with the same key have the same value.
+
+    `expressions.typed` sets the key.
+    """
 
     def walk(self) -> Iterator[Expression]:
         """Yield this expression and all expressions inside it."""
@@ -84,8 +87,9 @@ NULL: Final = Expression("NULL", value="NULL")
 def parse_call(text: str) -> tuple[str, Expression | None]:
     """Parse an aggregate call, and return its lowercase function name and its argument.
 
-    The argument of `count(*)` is None. A FILTER clause becomes part of the argument, because
-    `f(x) FILTER (WHERE c)` equals `f(CASE WHEN c THEN x END)` for aggregates that ignore NULL.
+    The argument of `count(*)` is None. A FILTER clause is moved into the argument: `f(x) FILTER
+    (WHERE c)` becomes `f(CASE WHEN c THEN x END)`. The two forms are equivalent for aggregates that
+    ignore NULL.
 
     Raises:
         UnsupportedExpression: If the text is not such a call.
