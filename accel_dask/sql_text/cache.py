@@ -72,6 +72,11 @@ class BoundedCache(Generic[_K, _V]):
         with self._lock:
             return self._entries[key][0] if key in self._entries else None
 
+    def discard(self, key: _K) -> None:
+        """Remove the entry of `key`, if there is one."""
+        with self._lock:
+            self._entries.pop(key, None)
+
     def update(self, other: BoundedCache[_K, _V]) -> None:
         """Store all entries of `other`, which must have the same budget."""
         with other._lock:

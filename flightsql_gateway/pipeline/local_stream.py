@@ -29,3 +29,10 @@ class LocalStream:
 
     def close(self) -> None:
         """Do nothing, since the stream holds no resources."""
+
+
+class UnchangedStream(LocalStream):
+    """An empty stream that stands for a result which the client already has."""
+
+    def __init__(self, plan: QueryPlan) -> None:
+        super().__init__(plan, pa.table({}))

@@ -38,6 +38,7 @@ from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.requests.turns import Turns
 from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.pipeline.result_cache.stage import ResultCache
+from flightsql_gateway.pipeline.result_cache.versions import result_version
 from flightsql_gateway.pipeline.running import RunningQuery
 from flightsql_gateway.pipeline.translation.stage import TranslationStage
 from flightsql_gateway.pipeline.upkeep.background import BackgroundQueries
@@ -146,6 +147,8 @@ class Pipeline:
             if (fallback := self._fallback_for(running, None)) is None:
                 try:
                     plan = self.planner.plan_before_admission(running)
+                    if plan is not None and self._client_has_result(query, plan):
+                        return running.unchanged(plan)
                     with self.results.lookup(query, plan, running.scope) as cached:
                         if (stream := running.cached_result(cached)) is None:
                             self._admit(running)
@@ -172,6 +175,10 @@ class Pipeline:
         except AccelError as error:
             self.record_error(request.principal, request.dialect.name, request.text, error)
             raise
+
+    def version_of(self, result: QueryResult) -> str:
+        """Return the version of a result, or "" if it has none; see `result_version`."""
+        return result_version(result.record.query, result.plan, self.routing.ticket_key())
 
     def count_step(self, principal: Principal) -> None:
         """Count one parsing or translation step against the user's rate limit.
@@ -277,6 +284,17 @@ class Pipeline:
             raise
         watched = self.named_calls.watched(query.principal, query.options.name, is_cancelled)
         return RunningQuery(query, table, record, self._parts.monitor, watched, self.turns)
+
+    def _client_has_result(self, query: Query, plan: QueryPlan) -> bool:
+        """Return whether the client has named the current version of the query's result."""
+        options = query.options
+        return (
+            bool(options.known_versions)
+            and options.use_cache
+            and options.use_rollups
+            and not self.routing.may_be_outdated()
+            and result_version(query, plan, self.routing.ticket_key()) in options.known_versions
+        )
 
     def _admit(self, running: RunningQuery) -> None:
         """Wait for one of the tenant's slots."""

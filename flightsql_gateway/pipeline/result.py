@@ -11,6 +11,7 @@ from accel_dask.errors import AccelError, QueryCancelled
 from accel_dask.query_planner.plan import QueryPlan
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.admission.slots import Slot
+from flightsql_gateway.pipeline.local_stream import UnchangedStream
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelScope
 
@@ -55,6 +56,11 @@ class QueryResult:
     @property
     def record(self) -> QueryRecord:
         return self._record
+
+    @property
+    def is_unchanged(self) -> bool:
+        """Whether the client already has the result; see `Options.known_versions`."""
+        return isinstance(self._stream, UnchangedStream)
 
     @property
     def summary(self) -> Receipt | None:
@@ -115,6 +121,11 @@ class QueryResult:
                     QueryCancelled("The client closed the result before reading all of it.")
                 )
             )
+
+    def fail(self, error: BaseException) -> None:
+        """Cancel the query, and record `error` as its outcome unless it has already finished."""
+        if not self._is_closed:
+            self._close(error)
 
     def _close(self, error: BaseException | None) -> None:
         self._is_closed = True

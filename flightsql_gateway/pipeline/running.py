@@ -10,8 +10,10 @@ from typing import Final
 from accel_dask.model.ids import TenantId
 from accel_dask.model.routing import RoutingTable
 from accel_dask.model.tenant import Quota
+from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.system.logs import logged_query
 from flightsql_gateway.pipeline.admission.slots import Slot
+from flightsql_gateway.pipeline.local_stream import UnchangedStream
 from flightsql_gateway.pipeline.record import BatchStream, QueryRecord
 from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor, ClientLimit
 from flightsql_gateway.pipeline.requests.limits import limit_origin, lowered
@@ -138,6 +140,12 @@ class RunningQuery:
             self.record,
             partial(self._turns.pause, self.query.principal.tenant),
         )
+
+    def unchanged(self, plan: QueryPlan) -> QueryResult:
+        """Return the empty result for a client whose own copy is current. It counts as a hit."""
+        self.record.saved_cpu_ms = 0.0
+        self.record.note = "the client already has the result"
+        return self.result(UnchangedStream(plan))
 
     def __enter__(self) -> RunningQuery:
         logged_query.set((self.record.query_id, self.query.principal.tenant))

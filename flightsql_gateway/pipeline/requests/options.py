@@ -79,6 +79,11 @@ class Options:
     """The name by which the user can cancel the query, or empty."""
     traceparent: str = ""
     """The W3C trace context of the client's span, or empty."""
+    known_versions: frozenset[str] = frozenset()
+    """The versions of the result that the client already has; see `result_version`.
+
+    If the current version is one of them, the query does not run.
+    """
 
     def restricted(self, *, use_cache: bool, use_rollups: bool) -> Options:
         """Return a copy of these options that can have the result cache or rollups disabled.
