@@ -279,6 +279,16 @@ class GatewaySettings:
     """Whether the gateway also serves the MySQL protocol. Requires the `mysql` extra."""
     mysql_port: int = 13306
     """Port for the MySQL protocol."""
+    http: bool = True
+    """Whether the gateway also serves HTTP: the API, the web console and MCP."""
+    http_port: int = 18080
+    """Port for HTTP."""
+    http_origins: tuple[str, ...] = ()
+    """Origins of the web applications that may call the HTTP API from a browser, such as
+    `https://app.example.com`. The value `*` allows all origins.
+    """
+    http_max_request_bytes: int = 1024 * 1024
+    """Maximum size of the body of an HTTP request."""
     max_connections: int = 4096
     """Maximum total number of PostgreSQL and MySQL connections to one gateway."""
     max_tenant_connections: int = 1024

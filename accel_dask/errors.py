@@ -11,8 +11,8 @@ AccelError
 │                           SchemaIncompatible · LoaderCrashed
 ├─ AdmissionError           QuotaExceeded · ResourceExhausted
 ├─ AuthError                Unauthenticated · PermissionDenied · ProviderUnavailable
-├─ QueryError               InvalidQuery · UnknownTable · UnsupportedQuery ·
-│  │                        ReadOnly
+├─ QueryError               UnknownTable · UnsupportedQuery · ReadOnly
+│  ├─ InvalidQuery          InvalidRequest
 │  └─ LimitExceeded         RowLimit · ByteLimit · ScanLimit · CpuLimit · MemoryLimit ·
 │                           DeadlineExceeded · TextLimit
 ├─ RoutingError             NotResident · StaleEpoch · EpochRetired ·
@@ -366,6 +366,16 @@ class InvalidQuery(QueryError):
     """The statement is not valid SQL, or its names or types cannot be resolved."""
 
     advice = "Correct the SQL at the position given in the message."
+
+
+class InvalidRequest(InvalidQuery):
+    """An HTTP request has an unknown route, an invalid header or an invalid body."""
+
+    advice = "Correct the request. The gateway describes its API at `/openapi.json`."
+
+    def __init__(self, message: str, status: int = 400) -> None:
+        super().__init__(message)
+        self.status = status
 
 
 class UnknownTable(QueryError):

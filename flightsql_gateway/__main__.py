@@ -38,6 +38,8 @@ _OVERRIDES = (
     "postgres_port",
     "mysql",
     "mysql_port",
+    "http",
+    "http_port",
     "metrics_port",
     "drain_seconds",
 )
@@ -52,7 +54,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--config", help="TOML settings file (default: $ACCEL_CONFIG)")
     parser.add_argument("--host", help="address to listen on")
     parser.add_argument("--port", type=int, help="Flight SQL port; 0 picks a free port")
-    for flag, name in (("--postgres", "PostgreSQL"), ("--mysql", "MySQL")):
+    for flag, name in (("--postgres", "PostgreSQL"), ("--mysql", "MySQL"), ("--http", "HTTP")):
         parser.add_argument(
             flag, action=argparse.BooleanOptionalAction, help=f"also serve the {name} protocol"
         )
@@ -115,7 +117,7 @@ def _serve(options: argparse.Namespace, stop: threading.Event) -> int:
     overrides = {
         name: value for name in _OVERRIDES if (value := getattr(options, name)) is not None
     }
-    for protocol in ("postgres", "mysql"):
+    for protocol in ("postgres", "mysql", "http"):
         if f"{protocol}_port" in overrides:
             overrides.setdefault(protocol, True)
     store = open_store(settings.store, renew_in_subprocess=True)

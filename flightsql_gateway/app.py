@@ -68,6 +68,7 @@ from flightsql_gateway.pipeline.requests.cancellation import CancelMonitor
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.protocols.flight_sql.endpoint import FlightEndpoint
+from flightsql_gateway.protocols.http.server import HttpServer
 from flightsql_gateway.protocols.tcp.listener import Endpoint, Listener
 from flightsql_gateway.routing.cache import RoutingCache
 from flightsql_gateway.routing.prober import Prober
@@ -83,7 +84,7 @@ _PROBE_SECONDS: Final = 5.0
 
 
 class GatewayApp:
-    """A gateway that serves Flight SQL and, if enabled, the PostgreSQL and MySQL protocols.
+    """A gateway that serves Flight SQL and, if enabled, HTTP, PostgreSQL and MySQL.
 
     All protocols share one routing table, authenticator, query pipeline and registration.
     """
@@ -192,6 +193,7 @@ class GatewayApp:
         self._health_server: HealthServer | None = None
         self._flight: FlightEndpoint | None = None
         self._listener: Listener | None = None
+        self._http: HttpServer | None = None
         self._has_started = self._is_leaving = False
         self.urls: Final[dict[WireProtocol, str]] = {}
         """The URL of each enabled protocol, Flight SQL first. Set by `start`."""
@@ -239,6 +241,9 @@ class GatewayApp:
         self._flight = FlightEndpoint(parts)
         self.urls[WireProtocol.FLIGHT_SQL] = self._flight.url
         self.urls.update(self._listener.urls if self._listener else {})
+        if self._settings.http:
+            self._http = HttpServer(parts)
+            self.urls[WireProtocol.HTTP] = self._http.url
         self._registration = Registration(
             self._store,
             self._statistics,
@@ -292,6 +297,8 @@ class GatewayApp:
         return encode(GatewayReport(why_not_ready=reason, record=record))
 
     def _why_not_alive(self) -> str:
+        if self._http is not None and not self._http.is_alive():
+            return "The HTTP server has stopped."
         return "" if self.routing.is_progressing() else "The routing table has stopped updating."
 
     def why_not_ready(self) -> str:
@@ -414,7 +421,7 @@ class GatewayApp:
 
         Set `hands_over` if clients are expected to continue on another gateway.
         """
-        shutdowns = [self._listener.shutdown] if self._listener else []
+        shutdowns = [server.shutdown for server in (self._listener, self._http) if server]
         if self._flight is not None:
             flight = self._flight
             shutdowns.append(flight.shut_down_between_calls if hands_over else flight.shutdown)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from accel_dask import admin
 from accel_dask.admin.restore import mark_restored
@@ -63,6 +63,9 @@ if TYPE_CHECKING:
 
 Progress = Callable[[str], None]
 
+_SCHEMES: Final = {"postgres": "postgresql", "mysql": "mysql", "http": "http"}
+"""The URL scheme of each optional protocol."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalOptions:
@@ -87,6 +90,10 @@ class LocalOptions:
     """Whether the first gateway also serves the MySQL protocol."""
     mysql_port: int | None = None
     """Port of the MySQL protocol. See `gateway_port` for the meaning of None and 0."""
+    http: bool = True
+    """Whether the first gateway also serves HTTP: the API, the web console and MCP."""
+    http_port: int | None = None
+    """Port for HTTP. See `gateway_port` for the meaning of None and 0."""
     host_memory_bytes: int = 0
     """Memory per worker host. With 0, half of the machine's memory is divided among the hosts."""
     directory: Path | None = None
@@ -162,6 +169,7 @@ class LocalAccelCluster:
                     defaults.postgres_port,
                 ),
                 (WireProtocol.MYSQL, options.mysql, options.mysql_port, defaults.mysql_port),
+                (WireProtocol.HTTP, options.http, options.http_port, defaults.http_port),
             )
             if is_enabled
         }
@@ -458,7 +466,7 @@ class LocalAccelCluster:
     def _start_gateways(self) -> None:
         for index, port in enumerate(self._ports.gateways):
             argv = [sys.executable, "-m", "flightsql_gateway", "--port", str(port)]
-            for protocol, scheme in (("postgres", "postgresql"), ("mysql", "mysql")):
+            for protocol, scheme in _SCHEMES.items():
                 if index == 0 and (protocol_port := self._ports.protocols.get(protocol)):
                     argv += [f"--{protocol}-port", str(protocol_port)]
                     self.protocol_urls[protocol] = f"{scheme}://127.0.0.1:{protocol_port}"

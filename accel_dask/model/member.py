@@ -192,6 +192,7 @@ class WireProtocol(StrEnum):
     FLIGHT_SQL = "flight_sql"
     POSTGRES = "postgres"
     MYSQL = "mysql"
+    HTTP = "http"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,6 +28,11 @@ PACKAGES: Final = (
     "prometheus_client",
     "cryptography",
     "jwt",
+    "uvicorn",
+    "httptools",
+    "starlette",
+    "anyio",
+    "mcp",
     "psutil",
     "yaml",
 )

@@ -21,7 +21,7 @@ class GatewayCertificate:
     def __init__(self, settings: GatewaySettings) -> None:
         """Load the certificate, if there is one. Raise `ConfigError` if it is invalid."""
         self.context: ssl.SSLContext | None = None
-        """The context for new PostgreSQL and MySQL connections, or None if TLS is not used."""
+        """The context for new HTTP, PostgreSQL and MySQL connections, or None without TLS."""
         self.for_flight = Pem()
         """The certificate and key with which Flight SQL starts. Empty if TLS is not used."""
         self.use_in_flight: Callable[[Pem], None] | None = None
@@ -33,7 +33,7 @@ class GatewayCertificate:
         if files.key_file and not files.cert_file:
             raise ConfigError("gateway.tls_key_file is set, so tls_cert_file must be set too.")
         self._watched = [watch_tls("flight_sql", files, self._use_in_flight, "gateway.tls_")]
-        if settings.postgres or settings.mysql:
+        if settings.postgres or settings.mysql or settings.http:
             self._watched.append(watch_tls("gateway", files, self._use, "gateway.tls_"))
 
     def close(self) -> None:

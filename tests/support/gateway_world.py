@@ -164,6 +164,8 @@ class World:
     result_cache: bool = False
     """Whether to cache results. Most tests repeat a statement to see how it is executed."""
     query_log: QueryLogSettings | None = None
+    http: bool = False
+    """Whether the gateway serves HTTP in addition to `protocol`."""
 
     def __post_init__(self) -> None:
         self.meta = ensure_meta(self.store, "test")
@@ -173,6 +175,8 @@ class World:
             self.settings,
             postgres_port=0,
             mysql_port=0,
+            http=self.protocol is WireProtocol.HTTP or self.http,
+            http_port=0,
             result_cache=self.result_cache,
             verify_cpu_percent=0,  # Samples would disturb the tests that count tickets.
         )

@@ -76,12 +76,14 @@ class Listener:
         self._listening: dict[socket.socket, tuple[WireProtocol, Conversation]] = {}
         with ExitStack() as sockets:
             for protocol, endpoint in endpoints.items():
-                listening, self.urls[protocol] = _bind(
-                    settings.host, endpoint, is_shared=parts.siblings.share_ports
+                listening, self.urls[protocol] = bind(
+                    settings.host,
+                    endpoint.scheme,
+                    endpoint.port,
+                    is_shared=parts.siblings.share_ports,
                 )
                 self._listening[sockets.enter_context(listening)] = protocol, endpoint.converse
             self._sockets = sockets.pop_all()
-        _raise_open_file_limit()
         self._connections = ConnectionLimiter(settings, parts.authenticator, parts.logins)
         self._selector = selectors.DefaultSelector()
         self._wakeup, self._waker = socket.socketpair()
@@ -233,18 +235,23 @@ class Listener:
             self._wake()
 
 
-def _bind(host: str, endpoint: Endpoint, *, is_shared: bool) -> tuple[socket.socket, str]:
-    """Open a listening socket for `endpoint`. Return the socket and its URL."""
+def bind(host: str, scheme: str, port: int, *, is_shared: bool) -> tuple[socket.socket, str]:
+    """Open a listening socket, and return the socket and its URL.
+
+    Raises:
+        ConfigError: If the port cannot be bound.
+    """
+    _raise_open_file_limit()
     is_v6 = ":" in host
-    address = f"{endpoint.scheme}://[{host}]" if is_v6 else f"{endpoint.scheme}://{host}"
+    address = f"{scheme}://[{host}]" if is_v6 else f"{scheme}://{host}"
     family = socket.AF_INET6 if is_v6 else socket.AF_INET
     try:
         listening = socket.create_server(
-            (host, endpoint.port), family=family, backlog=MAX_PENDING, reuse_port=is_shared
+            (host, port), family=family, backlog=MAX_PENDING, reuse_port=is_shared
         )
     except OSError as error:
         raise ConfigError(
-            f"Cannot listen on {address}:{endpoint.port}: {error}. Check that the host address "
+            f"Cannot listen on {address}:{port}: {error}. Check that the host address "
             "is correct and that the port is free."
         ) from error
     listening.setblocking(False)

@@ -1,0 +1,100 @@
+"""The routes of the HTTP protocol."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final
+
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.middleware.cors import CORSMiddleware
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import BaseRoute, Route
+from starlette.types import ASGIApp
+
+from accel_dask import __version__
+from accel_dask.errors import InvalidRequest
+from flightsql_gateway.protocols.base import GatewayParts
+from flightsql_gateway.protocols.http.calls import (
+    Authenticated,
+    Callers,
+    Handler,
+    RequestLimit,
+    json_response,
+)
+from flightsql_gateway.protocols.http.problems import problem_response
+from flightsql_gateway.protocols.http.query import query
+
+_EXPOSED_HEADERS: Final = (
+    "etag",
+    "retry-after",
+    "x-accel-data-as-of",
+    "x-accel-epochs",
+    "x-accel-query-id",
+    "x-accel-source",
+)
+_PREFLIGHT_SECONDS: Final = 7200
+
+
+class Application:
+    """The ASGI application of one gateway."""
+
+    def __init__(self, parts: GatewayParts) -> None:
+        self._callers = Callers(parts)
+        self._requests = RequestLimit(
+            parts, "HTTP requests", "max_tenant_connections", "max_connections"
+        )
+        self.routes: Final[list[BaseRoute]] = [
+            self._route("/v1/query", query, "POST", "GET"),
+            Route("/v1/version", _version),
+        ]
+        self.asgi: Final = _with_cors(
+            Starlette(routes=self.routes, exception_handlers={HTTPException: _no_route}),
+            parts.settings.http_origins,
+        )
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Run the application's background tasks. The server enters this on its event loop."""
+        yield
+
+    def stop(self) -> None:
+        """End the responses that would otherwise never end, because the server is shutting down."""
+
+    def _route(
+        self, path: str, handler: Handler, *methods: str, limit: RequestLimit | None = None
+    ) -> Route:
+        endpoint = Authenticated(handler, self._callers, limit or self._requests)
+        return Route(path, endpoint, methods=methods)
+
+
+async def _version(_: Request) -> Response:
+    """Return the gateway's version. This route needs no token."""
+    return json_response({"version": __version__})
+
+
+async def _no_route(request: Request, error: Exception) -> Response:
+    assert isinstance(error, HTTPException)
+    message = (
+        f"The gateway has no route {request.method} {request.scope['path'][:100]}. The routes are "
+        "listed at /openapi.json."
+    )
+    response = problem_response(InvalidRequest(message, status=error.status_code))
+    response.headers.update(error.headers or {})
+    return response
+
+
+def _with_cors(application: ASGIApp, origins: tuple[str, ...]) -> ASGIApp:
+    """Let the pages of `origins` call the API from a browser."""
+    if not origins:
+        return application
+    return CORSMiddleware(
+        application,
+        allow_origins=origins,
+        allow_methods=("GET", "POST"),
+        allow_headers=("*",),
+        expose_headers=_EXPOSED_HEADERS,
+        max_age=_PREFLIGHT_SECONDS,
+    )

@@ -1,0 +1,1 @@
+"""The formats of results over HTTP, and the conversion of JSON parameters."""

@@ -1,0 +1,31 @@
+"""The interface of a result format."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+
+import pyarrow as pa
+
+from flightsql_gateway.protocols.http.messages import Provenance
+
+Encoder = Callable[[pa.Schema, Iterable[pa.RecordBatch], Provenance], Iterator[bytes]]
+"""A generator function that yields the body of a response in pieces.
+
+If reading a batch raises an error, the generator lets that error propagate.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Format:
+    """A format in which a client can receive a result."""
+
+    name: str
+    media_type: str
+    encode: Encoder
+    invalid_ending: bytes = b""
+    """Bytes that make readers reject a body that ends after any piece.
+
+    They protect clients that save a failed response and ignore the HTTP error.
+    """
+    is_compressed: bool = False

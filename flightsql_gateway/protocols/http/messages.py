@@ -1,0 +1,67 @@
+"""The JSON bodies that several routes share. The OpenAPI document is generated from them."""
+
+from __future__ import annotations
+
+import datetime as dt
+from typing import Any, Literal
+
+from msgspec import Struct
+
+
+class Statement(Struct, frozen=True, forbid_unknown_fields=True):
+    """A query in DuckDB's SQL, with the values of its parameters."""
+
+    sql: str
+    parameters: list[Any] | dict[str, Any] | None = None
+    """A list for `?` and `$1` placeholders, or an object for `$name` placeholders."""
+
+
+class ResultColumn(Struct, frozen=True):
+    """A column of a result or of a dataset."""
+
+    name: str
+    type: str
+    """The name of the type in DuckDB's SQL, such as `BIGINT` or `DECIMAL(12,2)`."""
+
+
+class DatasetVersion(Struct, frozen=True):
+    """The version of a dataset that a query read."""
+
+    dataset: str
+    epoch: int
+    data_as_of: dt.datetime | None
+    """The time at which the source committed the data, or else the time at which it was read.
+
+    It is null if a fallback engine read the source's current data.
+    """
+
+
+class ResultSource(Struct, frozen=True):
+    """Where a result came from."""
+
+    kind: Literal["cache", "rollup", "scan", "cold", "fallback", "gateway"]
+    reason: str
+    """Why the result did not come from a faster source."""
+
+
+class Provenance(Struct, frozen=True):
+    """The data that a query read, and how its result was produced."""
+
+    datasets: tuple[DatasetVersion, ...]
+    source: ResultSource | None
+    """It is null for a user with restricted access, because it depends on hidden data."""
+
+
+class Problem(Struct, frozen=True, omit_defaults=True):
+    """An error, in the format of RFC 9457."""
+
+    title: str
+    status: int
+    detail: str
+    """What failed, and what to do about it."""
+    code: str
+    """The stable name of the error, such as `UNKNOWN_TABLE`."""
+    retryable: bool
+    """Whether the same request can succeed later."""
+    query_id: str = ""
+    retry_after_ms: int = 0

@@ -1,0 +1,57 @@
+"""Fixtures for the HTTP protocol: an in-process gateway with a result cache, and its clients."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import httpx
+import pyarrow as pa
+import pytest
+from gateway_world import World, flights
+
+from accel_dask.config import GatewaySettings
+from accel_dask.model.member import WireProtocol
+from accel_dask.model.tenant import Quota
+
+
+@contextmanager
+def http_world(quota: Quota | None = None, **settings: Any) -> Iterator[World]:
+    """Start a gateway for `acme` (flights in two shards, carriers) and `rival` (secrets)."""
+    world = World(
+        settings=GatewaySettings(port=0, **settings), protocol=WireProtocol.HTTP, result_cache=True
+    )
+    world.tenant("acme", quota)
+    world.tenant("rival")
+    carriers = pa.table({"carrier": ["C0", "C1", "C2"], "name": ["Ann", "Ben", "Cat"]})
+    rows = flights()
+    world.serve(
+        "acme", {"flights": (1, [rows.slice(0, 60), rows.slice(60)]), "carriers": (1, [carriers])}
+    )
+    world.serve("rival", {"secrets": (1, [pa.table({"secret": [42]})])})
+    world.start()
+    try:
+        yield world
+    finally:
+        world.close()
+
+
+def client_of(url: str, token: str = "secret-of-acme") -> httpx.Client:
+    """Return a client for a gateway without TLS. It sends `token` with every request."""
+    headers = {"authorization": f"Bearer {token}"}
+    # Loading the trust store would take longer than most tests.
+    return httpx.Client(base_url=url, headers=headers, timeout=60, trust_env=False, verify=False)
+
+
+@pytest.fixture
+def world() -> Iterator[World]:
+    with http_world() as made:
+        yield made
+
+
+@pytest.fixture
+def client(world: World) -> Iterator[httpx.Client]:
+    """Return a client of the user `acme`."""
+    with client_of(world.url) as made:
+        yield made
