@@ -21,6 +21,7 @@ from accel_dask.model.datasets.epoch import (
     Epoch,
     EpochState,
     LastEpoch,
+    ShardSummary,
     epoch_path,
 )
 from accel_dask.model.datasets.polls import POLLS_PATH, Poll, Polls
@@ -205,6 +206,11 @@ class ClusterView(View):
         A replica is excluded if its host has registered again since reporting the replica.
         """
         return tuple(filter(self.is_ready, self.replicas_of(shard_id)))
+
+    def rows_of(self, shard: ShardSummary) -> int | None:
+        """Return the number of rows in a shard, or None if it is unknown."""
+        ready = self.ready_replicas(shard.shard_id)
+        return ready[0].rows if ready else shard.rows
 
     def is_ready(self, replica: Replica) -> bool:
         """Return whether `replica` is READY.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any
 
 import httpx
@@ -12,8 +13,11 @@ import pytest
 from gateway_world import World, flights
 
 from accel_dask.config import GatewaySettings
+from accel_dask.metastore.records import put_record
+from accel_dask.model.access.roles import Grant, Role
+from accel_dask.model.ids import TenantId
 from accel_dask.model.member import WireProtocol
-from accel_dask.model.tenant import Quota
+from accel_dask.model.tenant import Quota, User
 
 
 @contextmanager
@@ -35,6 +39,19 @@ def http_world(quota: Quota | None = None, **settings: Any) -> Iterator[World]:
         yield world
     finally:
         world.close()
+
+
+def add_user(world: World, name: str, *rights: str | Grant) -> str:
+    """Create a user of `acme` with the given built-in roles and grants, and return the token."""
+    tenant, token = TenantId("acme"), f"secret-of-{name}"
+    roles = [one for one in rights if isinstance(one, str)]
+    if grants := tuple(one for one in rights if isinstance(one, Grant)):
+        roles.append(f"role_of_{name}")
+        put_record(world.store, Role(tenant=tenant, name=roles[-1], grants=grants))
+    user = User.with_token(name, tenant, token)
+    put_record(world.store, replace(user, roles=tuple(sorted(roles))))
+    world.wait_applied()
+    return token
 
 
 def client_of(url: str, token: str = "secret-of-acme") -> httpx.Client:

@@ -228,6 +228,14 @@ class Epoch:
         """The time at which the epoch entered its current state."""
         return self.story[-1].at_ns if self.story else 0
 
+    @property
+    def data_as_of_ns(self) -> int:
+        """The Unix time at which the source committed the epoch's data, or 0 if it is unknown.
+
+        If the source does not report commit times, this is the time at which the publish began.
+        """
+        return self.committed_ns or (self.story[0].at_ns if self.story else 0)
+
     def __str__(self) -> str:
         return f"{self.tenant}.{self.dataset}@{self.number}"
 

@@ -130,7 +130,7 @@ def _dataset(
     serving = view.serving(dataset.dataset_id)
     epoch = view.serving_epoch(dataset.dataset_id)
     shards = epoch.shards if epoch else ()
-    rows = [_rows_of(view, shard.shard_id, shard.rows) for shard in shards]
+    rows = [view.rows_of(shard) or 0 for shard in shards]
     sizes = [_bytes_of(view, shard.shard_id) for shard in shards]
     failed = view.last_failure(dataset.dataset_id)
     merge = view.find(Merge, merge_path(dataset.dataset_id))
@@ -146,7 +146,7 @@ def _dataset(
         epoch=epoch.number if epoch else None,
         snapshot=epoch.snapshot_id.snapshot if epoch and epoch.snapshot_id else "",
         since_seconds=_age(serving.since_ns, now_ns) if serving else None,
-        data_seconds=_data_seconds(epoch, now_ns) if epoch else None,
+        data_seconds=_age(epoch.data_as_of_ns, now_ns) if epoch and epoch.data_as_of_ns else None,
         stale_seconds=round(stale, 1),
         max_staleness_seconds=dataset.max_staleness_seconds,
         is_late=stale > dataset.max_staleness_seconds,
@@ -175,16 +175,6 @@ def _dataset(
     )
 
 
-def _data_seconds(epoch: Epoch, now_ns: int) -> float | None:
-    """Return the age of the epoch's data in seconds, or None if it is unknown.
-
-    The age counts from the snapshot's commit time in the source. If the commit time is unknown, the
-    publish time is used.
-    """
-    since_ns = epoch.committed_ns or (epoch.story[0].at_ns if epoch.story else 0)
-    return _age(since_ns, now_ns) if since_ns else None
-
-
 def _state(view: ClusterView, dataset: Dataset, route: DatasetRoute | None) -> DatasetState:
     key = dataset.dataset_id
     if route is not None:
@@ -202,11 +192,6 @@ def _hold(dataset: Dataset, now_ns: int) -> HoldStatus | None:
         since_seconds=_age(dataset.hold.since_ns, now_ns),
         because=dataset.hold.because,
     )
-
-
-def _rows_of(view: ClusterView, shard_id: ShardId, declared_rows: int | None) -> int:
-    ready = view.ready_replicas(shard_id)
-    return ready[0].rows if ready else declared_rows or 0
 
 
 def _bytes_of(view: ClusterView, shard_id: ShardId) -> int:

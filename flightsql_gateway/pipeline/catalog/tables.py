@@ -58,6 +58,10 @@ def declarations(tenant: TenantId, routes: Sequence[DatasetRoute]) -> Iterator[s
             yield f"CREATE TABLE {name} ({', '.join(map(_definition, route.columns))})"
 
 
+def is_nullable(column: Column) -> bool:
+    """Return whether a query can find NULL in `column`."""
+    return column.nullable or column.type in FLOATS  # NaN is loaded as NULL
+
+
 def _definition(column: Column) -> str:
-    is_nullable = column.nullable or column.type in FLOATS  # NaN is loaded as NULL
-    return f"{quoted(column.name)} {column.type}{'' if is_nullable else ' NOT NULL'}"
+    return f"{quoted(column.name)} {column.type}{'' if is_nullable(column) else ' NOT NULL'}"

@@ -24,6 +24,7 @@ from flightsql_gateway.protocols.http.calls import (
     RequestLimit,
     json_response,
 )
+from flightsql_gateway.protocols.http.datasets import dataset, datasets, me
 from flightsql_gateway.protocols.http.problems import problem_response
 from flightsql_gateway.protocols.http.query import query
 
@@ -48,6 +49,9 @@ class Application:
         )
         self.routes: Final[list[BaseRoute]] = [
             self._route("/v1/query", query, "POST", "GET"),
+            self._route("/v1/me", me, "GET"),
+            self._route("/v1/datasets", datasets, "GET"),
+            self._route("/v1/datasets/{name}", dataset, "GET"),
             Route("/v1/version", _version),
         ]
         self.asgi: Final = _with_cors(

@@ -102,6 +102,19 @@ def decoded(body: bytes | str, kind: type[T], what: str = "The request body") ->
         ) from error
 
 
+def url_fields(call: HttpCall, kind: type[T]) -> T:
+    """Parse the fields of the URL as a value of type `kind`, or raise `InvalidRequest`."""
+    fields = call.request.query_params
+    if len(fields) != len(fields.multi_items()):
+        raise InvalidRequest("The URL repeats a field. Send each field only once.")
+    try:
+        return msgspec.convert(dict(fields), kind, strict=False)
+    except ValueError as error:
+        raise InvalidRequest(
+            f"The URL is not valid: {str(error)[:300]}. The format is described at /openapi.json."
+        ) from error
+
+
 def json_response(value: object, status: int = 200) -> Response:
     """Return a response with `value` as its JSON body."""
     headers = {"cache-control": "no-store"}

@@ -30,7 +30,7 @@ class DatasetVersion(Struct, frozen=True):
     dataset: str
     epoch: int
     data_as_of: dt.datetime | None
-    """The time at which the source committed the data, or else the time at which it was read.
+    """The time at which the source committed the data, or else the time of the publish.
 
     It is null if a fallback engine read the source's current data.
     """

@@ -32,9 +32,7 @@ def provenance_of(record: QueryRecord, view: ClusterView) -> Provenance:
 def data_as_of(view: ClusterView, dataset: DatasetId, number: int) -> dt.datetime | None:
     """Return the time up to which an epoch has the source's data, or None if that is unknown."""
     epoch = view.epoch(dataset, EpochNumber(number))
-    if epoch is None:
-        return None
-    at_ns = epoch.committed_ns or epoch.noticed_ns or (epoch.story[0].at_ns if epoch.story else 0)
+    at_ns = epoch.data_as_of_ns if epoch else 0
     return dt.datetime.fromtimestamp(at_ns // 10**9, dt.UTC) if at_ns else None
 
 
