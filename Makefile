@@ -15,14 +15,19 @@ export ACCEL_ETCD_ALLOW_FAULTY ?= 1
 HANGS = -o timeout_method=signal -o faulthandler_timeout=700 -o faulthandler_exit_on_timeout=true
 
 .DEFAULT_GOAL := help
-.PHONY: help demo examples test test-fast test-slow coverage parity check chaos catalogs tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
+.PHONY: help demo web examples test test-fast test-slow coverage parity check chaos catalogs tools deploy-test bench docs reference prose format hooks lock upgrade setup clean
 
 help: ## show this help
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-11s %s\n", $$1, $$2}'
 
 demo: ## run the demo on real flight data (ONCE=1 exits afterwards; DATA=local uses no object store)
 	@scripts/setup.sh $(VENV) demo
+	@$(BIN)/python web/bundle.py || echo "The demo continues without its web pages. To retry, run: make web" >&2
 	@$(BIN)/accel-dask demo $(DEMO_FLAGS)
+
+web: ## build the web console and the example application (installs Node.js if it is missing)
+	@scripts/setup.sh $(VENV)
+	@$(BIN)/python web/bundle.py
 
 examples: ## run the notebooks in examples/ on the demo's data and save their output
 	@scripts/setup.sh $(VENV) test
@@ -121,3 +126,4 @@ setup: ## create the virtual environment and install the test servers
 
 clean: ## remove the environment and caches
 	rm -rf $(VENV) build dist site *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .coverage htmlcov
+	rm -rf web/node_modules web/.node flightsql_gateway/protocols/http/static accel_dask/demo/app/static

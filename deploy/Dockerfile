@@ -20,6 +20,7 @@ ARG EXTRAS=server,mysql,olap
 ARG PIP_NO_INDEX=false
 WORKDIR /source
 COPY LICENSE README.md pyproject.toml requirements.lock ./
+COPY web web
 COPY accel_dask accel_dask
 COPY flightsql_gateway flightsql_gateway
 # The dependencies are listed separately, so that a change to the code does not reinstall them.

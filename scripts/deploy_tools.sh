@@ -52,6 +52,7 @@ if [ ! -e base.done ]; then
 fi
 
 # The image is built without a network, from wheels for the base image's Python.
+"$python" "$here/web/bundle.py"
 "$python" - "$here/pyproject.toml" >requirements.txt <<'END'
 import sys, tomllib
 file = tomllib.load(open(sys.argv[1], "rb"))

@@ -61,6 +61,9 @@ def _build_product() -> None:
             if (ROOT / name).is_file():
                 (context / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy2(ROOT / name, context / name)
+        # The image is built without a network, so it needs the bundles of scripts/deploy_tools.sh.
+        for bundle in ("flightsql_gateway/protocols/http/static", "accel_dask/demo/app/static"):
+            shutil.copytree(ROOT / bundle, context / bundle)
         for wheel in (TOOLS / "wheels").iterdir():
             os.link(wheel, context / "deploy/wheels" / wheel.name)
         _build(
