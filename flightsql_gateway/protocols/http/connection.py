@@ -36,15 +36,13 @@ class Connections:
         self.waiting: Final[dict[Connection, float]] = {}
         """The connections that are waiting for a request, with their monotonic deadlines."""
 
-    def create(self) -> Connection:
-        """Return the protocol for a new connection.
+    def make_room(self) -> None:
+        """At the limit of connections, close the one that has waited longest for a request.
 
-        At the limit, the connection that has waited longest is closed. Clients that never send a
-        request therefore cannot lock out other clients.
+        Clients that never send a request therefore cannot lock out other clients.
         """
         if len(self.waiting) >= self.settings.max_connections:
             next(iter(self.waiting)).abort()
-        return Connection(self)
 
     def close_overdue(self) -> None:
         """Close the connections that have not sent a complete request in time."""
@@ -58,7 +56,7 @@ class Connection(HttpToolsProtocol):
 
     def __init__(self, connections: Connections) -> None:
         super().__init__(connections.config, connections.state, {"connection": self})
-        self._waiting = connections.waiting
+        self._waiting, self._make_room = connections.waiting, connections.make_room
         self._request_seconds = connections.settings.login_seconds
         self.write_seconds = self._request_seconds
         """How long the client may leave the response unread."""
@@ -104,6 +102,7 @@ class Connection(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        self._make_room()
         self._wait_for_request(self._request_seconds)
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -68,7 +68,9 @@ async def query(call: HttpCall) -> ASGIApp:
     result, response = await call.in_thread(_run, call, body)
     if isinstance(response, _Complete) and is_repeatable:
         shortcuts.add(key, None, table, result.record, msgspec.msgpack.encode(response))
-    response.headers.append((b"x-accel-query-id", result.record.query_id.encode()))
+    # A stored response has no ID, so the header would reveal cache hits to a restricted user.
+    if not call.principal.is_restricted:
+        response.headers.append((b"x-accel-query-id", result.record.query_id.encode()))
     return response
 
 

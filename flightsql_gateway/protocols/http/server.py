@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import ssl
 import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from email.utils import formatdate
+from functools import partial
 from typing import Final
 
 from uvicorn import Config
@@ -16,7 +18,7 @@ from uvicorn import Config
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.protocols.http.application import Application
-from flightsql_gateway.protocols.http.connection import KEEP_ALIVE_SECONDS, Connections
+from flightsql_gateway.protocols.http.connection import KEEP_ALIVE_SECONDS, Connection, Connections
 from flightsql_gateway.protocols.tcp.connection_limiter import MAX_PENDING
 from flightsql_gateway.protocols.tcp.listener import bind
 
@@ -56,6 +58,8 @@ class HttpServer:
             settings.http_port,
             is_shared=parts.siblings.share_ports,
         )
+        # Connections inherit this option. Without it, each body waits 40 ms behind its headers.
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.url: Final = url
         self._stop: Final = Future[None]()
         self._thread = threading.Thread(target=self._run, name="http", daemon=True)
@@ -84,7 +88,7 @@ class HttpServer:
         state, stopped = self._connections.state, asyncio.wrap_future(self._stop)
         async with self.application.running():
             server = await asyncio.get_running_loop().create_server(
-                self._connections.create,
+                partial(Connection, self._connections),
                 sock=self._socket,
                 backlog=MAX_PENDING,
                 ssl=self._tls,
