@@ -116,8 +116,9 @@ class MasterSettings:
     """An epoch fails if its executors do not start within this time."""
     reach_seconds: float = 10.0
     """Time limit for gateways to reach a new epoch's executors. The epoch fails if more than half
-    of the gateways cannot reach them in this time. The same limit applies when replicas move to
-    another host. With 0, the master does not check whether gateways can reach new executors.
+    of the gateways cannot reach them in this time. When replicas move to another host, gateways
+    have the same amount of time to reach the executor on that host. With 0, the master does not
+    check whether gateways can reach new executors.
     """
     retire_grace_seconds: float = 0.0
     """Minimum time that a replaced epoch stays loaded after all gateways have switched to the new

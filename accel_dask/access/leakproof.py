@@ -1,6 +1,6 @@
 """Decides whether a condition may be evaluated on rows that the user must not see.
 
-An optimizer may evaluate a statement's conditions before a row policy. That is harmless if the
+An optimizer can evaluate a statement's conditions before a row policy. That is harmless if the
 conditions cannot fail on any row. PostgreSQL calls such conditions *leakproof*. With any other
 condition, an error could reveal something about a hidden row.
 
@@ -174,7 +174,7 @@ class Conditions:
             case exp.Pivot() | exp.Lateral():
                 return False
             case exp.Intersect() | exp.Except():
-                # A condition on one side may be applied to the other side too.
+                # A condition on one side can be applied to the other side too.
                 output = self._names.columns_of(node)
                 return output.is_complete and all(map(self._plain_type, output.columns))
             case exp.Column():
@@ -357,7 +357,7 @@ class Conditions:
         always runs after the filters.
         """
         if id(node) not in self._on_groups:
-            self._on_groups[id(node)] = False  # An alias may refer to itself.
+            self._on_groups[id(node)] = False  # An alias can refer to itself.
             self._on_groups[id(node)] = self._reads_only_groups(node)
         return self._on_groups[id(node)]
 

@@ -302,7 +302,7 @@ def _where_offset(select: exp.Select, text: SplicedText) -> tuple[int, int] | No
         span = text.span(where)
         return (span[0] + len("WHERE"), span[1]) if span else None
     last = text.span(select.args["joins"][-1]) if select.args.get("joins") else source
-    if last is None or text.start_of(select) in {None, source[0]}:  # FROM may precede SELECT.
+    if last is None or text.start_of(select) in {None, source[0]}:  # FROM can precede SELECT.
         return None
     has_trailing_comma = text.text[last[1] :].lstrip().startswith(",")
     return None if has_trailing_comma else (last[1], last[1])

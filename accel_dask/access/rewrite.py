@@ -1,4 +1,4 @@
-"""Rewrites a statement so that it reads only what the user may see.
+"""Rewrites a statement so that it reads only what the user can see.
 
 Each table name is replaced in one of three ways. The first that applies is used:
 

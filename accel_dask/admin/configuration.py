@@ -286,7 +286,7 @@ def _apply_batch(store: StateStore, expected: Plan, total: int, view: ClusterVie
         done = total - len(expected.differences)
         raise ConcurrentChange(
             "Another command changed the same tenants at the same time. "
-            + (f"Only {done} of {total} changes were applied." if done else "Nothing was changed.")
+            + (f"Only {done} of {total} changes were applied." if done else "Nothing was applied.")
             + " Review the differences with `accel-dask diff`, and apply the files again."
         )
     for _, (_, error) in plan_errors(view, plan):

@@ -358,7 +358,7 @@ def _parse_claims(options: list[str] | None) -> dict[str, list[str]]:
     claims: dict[str, list[str]] = {}
     for name, value in map(parse_key_value, options or ()):
         if not name:
-            raise ConfigError(f"The claim with the value {value!r} has no name. Use NAME=VALUE.")
+            raise ConfigError(f"--claim {'=' + value!r} has no name before the =. Use NAME=VALUE.")
         claims.setdefault(name, []).append(value)
     return claims
 

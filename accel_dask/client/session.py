@@ -621,7 +621,7 @@ def _check_fields(source: Scan | Text, now: tuple[Field, ...]) -> None:
         elif new.dtype != old.dtype:
             change = f"{name!r} was {_type_name(old)} and is now {_type_name(new)}"
         elif (new.may_null and not old.may_null) or (new.may_nan and not old.may_nan):
-            change = f"{name!r} may now have missing values"
+            change = f"{name!r} might now have missing values"
         else:
             continue
         constructor = (

@@ -288,7 +288,7 @@ class FlightTransport:
                 if is_unanswered(error):
                     raise ExecutorUnavailable(
                         f"The gateway at {self.where[0]} is not responding ({failure}). If it was "
-                        "restarted, its address may have changed. Call connect() again."
+                        "restarted, its address might have changed. Call connect() again."
                     ) from error
                 if is_last or not isinstance(failure, Unauthenticated):
                     raise failure from error

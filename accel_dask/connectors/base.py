@@ -51,7 +51,7 @@ class SnapshotSource(Protocol):
     Only `current_version` and `plan` are required. The defaults of the other methods suit a source
     that has no history.
 
-    Any method may raise `SourceUnavailable`. Every error must be a `LoadError` or a `ConfigError`,
+    Any method can raise `SourceUnavailable`. Every error must be a `LoadError` or a `ConfigError`,
     and its message should name the dataset, the table and a remedy.
     """
 

@@ -86,7 +86,7 @@ class Connector:
 
     A subclass must implement `open`; everything else has a default. The subclass's docstring is
     shown to users as help. Import drivers inside the methods, because the CLI and the gateway load
-    the module but may not have the drivers.
+    the module but might not have the drivers.
     """
 
     options: ClassVar[tuple[Option, ...]] = ()

@@ -32,8 +32,7 @@ def select_columns(
         if name in refused:
             raise SchemaUnsupported(
                 f"{dataset.dataset_id}: {source}: Column {name!r} {refused[name]}. "
-                "To skip it, list only the other columns in "
-                f"--columns{_for_example(available)}."
+                f"Remove this column from --columns.{_some_supported(available)}"
             )
         if name not in available:
             hint = did_you_mean(name, available) or f". Available columns: {', '.join(available)}."
@@ -93,5 +92,5 @@ def stored_value_notices(columns: Sequence[Column], caveats: Mapping[str, str]) 
     return tuple(notices)
 
 
-def _for_example(available: Sequence[str]) -> str:
-    return f", for example {', '.join(available[:5])}" if available else ""
+def _some_supported(available: Sequence[str]) -> str:
+    return f" Supported columns include {', '.join(available[:5])}." if available else ""

@@ -18,6 +18,6 @@ def objects_of(dataset: Dataset, on_progress: ProgressCallback | None = None) ->
     Raises:
         ConfigError: If the connector is unknown, or a referenced secret is missing.
     """
-    # Resolve only the storage options: a host may not have the catalog's secrets.
+    # Resolve only the storage options: a host might not have the catalog's secrets.
     options = resolve_secrets(str(dataset.dataset_id), storage_options(dataset.source.options))
     return Objects(options, connector_of(dataset).credential_provider(dataset), on_progress)

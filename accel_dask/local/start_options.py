@@ -95,6 +95,6 @@ def variable_notices(last: StartOptions, now: StartOptions) -> Iterator[str]:
         if name not in now.variables:
             yield (
                 f"{name} was set at the previous start but is not set now, so its default "
-                "applies. To restore it, run `accel-dask down`, set the variable and start "
-                "again."
+                "applies. To restore the previous value, run `accel-dask down`, set the variable "
+                "and start again."
             )

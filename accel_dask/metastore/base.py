@@ -197,7 +197,7 @@ class Watch(Protocol):
 class StateStore(Protocol):
     """A connection to the metastore. It is thread-safe, but must not be used across a fork.
 
-    Every method may raise `StoreMismatch` or `StoreUnavailable`. `StoreUnavailable` guarantees that
+    Every method can raise `StoreMismatch` or `StoreUnavailable`. `StoreUnavailable` guarantees that
     the call changed nothing.
     """
 

@@ -19,13 +19,13 @@ def check_transaction(transaction: Transaction) -> None:
     if len(set(puts)) != len(puts):
         twice = sorted(key for key in set(puts) if puts.count(key) > 1)
         raise StoreError(
-            f"A transaction may write each key only once, but this one writes {twice} twice."
+            f"A transaction can write each key only once, but this one writes {twice} twice."
         )
     for op in transaction.ops:
         if isinstance(op, DeleteOp):
             clash = [key for key in puts if covers(op, key)]
             if clash:
-                raise StoreError(f"A transaction may not both write and delete {clash}.")
+                raise StoreError(f"A transaction cannot both write and delete {clash}.")
 
 
 def covers(op: DeleteOp, key: str) -> bool:

@@ -45,6 +45,6 @@ def check_compatible(view: ClusterView) -> None:
         if not are_compatible(PROTOCOL, other.protocol):
             raise VersionMismatch(
                 f"This process uses protocol {PROTOCOL}, but {other.process} runs {other.release}. "
-                "Protocol versions in one cluster may differ by at most 1. Upgrade the whole "
+                "Protocol versions in one cluster can differ by at most 1. Upgrade the whole "
                 "cluster one protocol version at a time."
             )

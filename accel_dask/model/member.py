@@ -62,7 +62,7 @@ class ClusterMeta:
     derived from it.
     """
     first_epoch: int = 1
-    """The lowest number that a new epoch may have. It is raised when a backup is restored."""
+    """The lowest number that a new epoch can have. It is raised when a backup is restored."""
     accepted_keys: tuple[AcceptedKey, ...] = ()
     """The old or upcoming keys that are also accepted during a key rotation. See `admin.keys`."""
 
@@ -145,7 +145,7 @@ class TenantLoad:
 
     tenant: TenantId
     share: int
-    """The number of queries that may run concurrently."""
+    """The number of queries that can run concurrently."""
     in_use: int
     queued: int
     shed: int
@@ -284,7 +284,7 @@ class Gateway:
 class Share:
     """One gateway's share of a tenant's concurrency limit.
 
-    The gateway may run this many of the tenant's queries at once. The record is attached to the
+    The gateway can run this many of the tenant's queries at once. The record is attached to the
     gateway's lease. See `model/slot_shares.py`.
     """
 

@@ -13,7 +13,7 @@ PROCESS_BYTES: Final = 64 * MIB
 MIN_EXECUTOR_BYTES: Final = 2 * PROCESS_BYTES
 """The minimum memory with which an executor can start."""
 LOADER_SLACK_BYTES: Final = 2 * PROCESS_BYTES
-"""The memory that a loader may use in addition to DuckDB's memory and the shard file."""
+"""The memory that a loader can use in addition to DuckDB's memory and the shard file."""
 
 
 def executor_limit_bytes(quota: Quota, shard_bytes: int) -> int:

@@ -59,7 +59,7 @@ def spread_of(view: ClusterView, placement: Placement) -> Spread | None:
 
 
 def open_hosts(view: ClusterView, tenant: TenantId) -> tuple[WorkerId, ...]:
-    """Return the live hosts on which the tenant's new replicas may be placed.
+    """Return the live hosts on which the tenant's new replicas can be placed.
 
     A draining host is included until the tenant's last replica has left it. Publishes can then
     still succeed if the drain cannot finish.

@@ -42,7 +42,7 @@ class ProbeReply:
 class LastChange:
     """Tracks the latest change that makes older routing tables unsafe to use.
 
-    Such a change affects who may run queries, what they may read, or where the data is. Heartbeats,
+    Such a change affects who can run queries, what they can read, or where the data is. Heartbeats,
     statistics and the progress of loads do not count.
     """
 

@@ -44,7 +44,7 @@ def rollup_bytes_on(view: ClusterView, worker: WorkerId, /) -> Mapping[TenantId,
 
 @derived(Tenant)
 def rollup_room(view: ClusterView, tenant: TenantId, /) -> Mapping[WorkerId, int]:
-    """Return how many more bytes of rollup files a tenant may store on each of its live hosts.
+    """Return how many more bytes of rollup files a tenant can store on each of its live hosts.
 
     A negative value means that the existing files take memory that is needed for something else.
     """

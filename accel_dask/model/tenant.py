@@ -261,7 +261,7 @@ def _with_seal(
 ) -> tuple[str, Verifiers | None]:
     """Seal a token's hash and verifiers if `is_sealed` is True. Otherwise, unseal them.
 
-    The arguments may be in either form. See `User` for the purpose of the seal.
+    The arguments can be in either form. See `User` for the purpose of the seal.
     """
     if sha256.startswith(_SEAL) == is_sealed:
         return sha256, verifiers

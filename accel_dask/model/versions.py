@@ -1,4 +1,4 @@
-"""The protocol version, and the rule that decides which versions may run in one cluster.
+"""The protocol version, and the rule that decides which versions can run in one cluster.
 
 The protocol covers everything that the cluster's processes exchange: the records in the metastore,
 load orders, tickets and frames. Processes whose protocol versions differ by at most 1 work
@@ -16,5 +16,5 @@ FIRST_PROTOCOL: Final = 1
 
 
 def are_compatible(protocol: int, other: int) -> bool:
-    """Return whether processes with these two protocol versions may run in one cluster."""
+    """Return whether processes with these two protocol versions can run in one cluster."""
     return abs(protocol - other) <= 1

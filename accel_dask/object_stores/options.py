@@ -314,7 +314,7 @@ def credentials_from(
 ) -> str:
     """Describe where the credentials for `location` come from. The text contains no secrets.
 
-    `options` may contain unresolved references to secrets.
+    `options` can contain unresolved references to secrets.
     """
     family = family_of(location)
     for name, value in options.items():

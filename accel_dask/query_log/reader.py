@@ -1,4 +1,4 @@
-"""Reads the log, and decides which of its rows and values a user may see."""
+"""Reads the log, and decides which of its rows and values a user can see."""
 
 from __future__ import annotations
 

@@ -326,7 +326,11 @@ def _shifted(node: exp.Add | exp.Sub, moment: _Moment, written: str) -> _Moment 
 
 
 def _gives_local_hour_or_day(node: exp.Expr) -> bool:
-    """Return whether `node` is converted to local time and truncated to hours or a larger unit."""
+    """Return whether the query uses only the local hour or date of `node`.
+
+    This is the case if the query converts `node` to a time zone, and then either casts the result
+    to DATE or truncates it to an hour or a larger unit.
+    """
     zoned = node.parent
     is_call = isinstance(zoned, exp.Anonymous) and folded(zoned.name) == "timezone"
     is_operator = isinstance(zoned, exp.AtTimeZone) and node.arg_key == "this"

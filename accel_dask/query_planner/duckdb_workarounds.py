@@ -22,7 +22,7 @@ from accel_dask.query_planner.plan import Edit, ParsedQuery, PlanContext, QueryD
 _TIMES: Final = TYPES | {"TIMESTAMP", "TIMESTAMP WITH TIME ZONE"}
 _DATES: Final = frozenset(["DATE"])
 _NEEDS_PART: Final = re.compile(r"timestamp\s*[_(]", re.IGNORECASE)
-"""Matches a cast or function call that may return TIMESTAMP_S, TIMESTAMP_MS or TIMESTAMP_NS."""
+"""Matches a cast or function call that can return TIMESTAMP_S, TIMESTAMP_MS or TIMESTAMP_NS."""
 
 _DATE_TRUNC_REASON: Final = (
     "date_trunc is hidden from DuckDB's optimizer, which mishandles it for dates"

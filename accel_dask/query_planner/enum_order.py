@@ -86,9 +86,9 @@ def keep_enum_order(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         return rewritten(draft, [*edits, *name_preserving_edits(draft.parsed, edits)], context)
     except TextLimit as error:
         raise TextLimit(
-            f"{error} ENUM casts made the query longer. Each string that is used with an "
-            "ENUM is cast to a type that lists all of the ENUM's labels. Use fewer such "
-            "strings, or use = and IN, which need no cast."
+            f"{error} The planner made the query longer by adding ENUM casts. It casts each "
+            "string that is compared or combined with an ENUM, and each cast lists all of the "
+            "ENUM's labels. Use fewer such strings, or compare with = or IN, which need no cast."
         ) from error
 
 
@@ -211,7 +211,7 @@ class _Casts:
             if isinstance(node, exp.Placeholder) or (node.is_string and node.name in self._labels):
                 raise UnsupportedQuery(
                     f"{node.sql('duckdb')[:60]} is used with an expression whose type cannot be "
-                    "determined and may be an ENUM. Cast that expression to its type, such as "
+                    "determined and might be an ENUM. Cast that expression to its type, such as "
                     "VARCHAR or ENUM('low', 'high')."
                 )
 

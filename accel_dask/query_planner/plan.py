@@ -35,7 +35,7 @@ class PlanContext:
     requested_limits: tuple[tuple[str, int], ...] = ()
     """The limits that the client set for this query. `quota` already includes them."""
     use_rollups: bool = True
-    """Whether the plan may read rollups instead of the datasets' rows."""
+    """Whether the plan can read rollups instead of the datasets' rows."""
     seed: str = ""
     """A string that is hashed to decide the order in which executors are tried.
 
@@ -364,7 +364,7 @@ class EdgeBucket:
     `physical.parameter_edits`.
     """
     shards: tuple[int, ...]
-    """The indexes of the shards that may have rows in the bucket."""
+    """The indexes of the shards that might have rows in the bucket."""
     is_lower: bool | None
     """Which end of the bucket the query's WHERE clause is known to exclude.
 

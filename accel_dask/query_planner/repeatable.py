@@ -29,7 +29,7 @@ _SUSPECTS: Final = frozenset(
     {*FUNCTIONS, *SIZED} - {*REPEATABLE} | {*CLOCK_WORDS, "make_time", "timezone"}
 )
 """Words that can make a statement unrepeatable. Statements without them are not tokenized."""
-_TODAYS_OFFSET: Final = "it may convert a time of day to a time zone, which uses today's offset"
+_TODAYS_OFFSET: Final = "it might convert a time of day to a time zone, which uses today's offset"
 
 
 class _Findings:

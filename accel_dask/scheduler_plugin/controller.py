@@ -248,7 +248,7 @@ class Controller:
             self._wake.wait(self._settings.master.tick_seconds)
 
     def _lead(self, token: FencingToken | None, view: ClusterView) -> bool:
-        """Update the leadership state, and return whether this master may make decisions on `view`.
+        """Update the leadership state, and return whether this master can make decisions on `view`.
 
         `token` is the current fencing token:
 

@@ -187,7 +187,7 @@ class AccelSchedulerPlugin(SchedulerPlugin):
             await asyncio.to_thread(self._store.close)
 
     def valid_workers_downscaling(self, scheduler: Any, workers: list[Any]) -> list[Any]:
-        """Return the workers that Dask may remove when it scales the cluster down.
+        """Return the workers that Dask can remove when it scales the cluster down.
 
         A worker without Dask tasks is not always idle, because its host might be serving queries.
         See `removable_hosts`.

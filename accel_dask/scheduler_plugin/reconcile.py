@@ -424,7 +424,7 @@ def _orphaned_shards(view: ClusterView, placement: Placement) -> tuple[ShardId, 
 
 
 def _may_stay_cold(epoch: Epoch, failed: Replica) -> bool:
-    """Return whether a shard that failed to load may be read from the source instead.
+    """Return whether a shard that failed to load can be read from the source instead.
 
     This is allowed only if the load ran out of memory and the epoch allows cold reads.
     """

@@ -10,7 +10,7 @@ BATCH contain Arrow IPC encapsulated messages without dictionaries. END contains
 measurements and ERROR a code and a message, both as JSON. A response that has neither END nor ERROR
 is incomplete, and means that the executor was lost. A connection carries one ticket at a time, and
 closing the connection cancels the query. The connection can be encrypted; see the `tls` module. The
-ticket states the sender's protocol version, and the response may contain only frames that this
+ticket states the sender's protocol version, and the response can contain only frames that this
 version knows.
 
 Unauthenticated callers can use few resources. A large ticket is authenticated from its first bytes

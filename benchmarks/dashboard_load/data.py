@@ -139,7 +139,7 @@ class Source:
 
 @contextmanager
 def open_source(cache: Path, rows: int) -> Iterator[Source]:
-    """Yield a copy of the generated tables, with rows for today, that the caller may change."""
+    """Yield a copy of the generated tables, with rows for today, that the caller can change."""
     generated = generate(cache, rows)
     with TemporaryDirectory(dir=cache) as temporary:
         directory = shutil.copytree(generated, Path(temporary, "source").absolute())

@@ -132,7 +132,7 @@ class Query:
     period: Period
     zone: str = "UTC"
     filters: tuple[tuple[str, tuple[str, ...]], ...] = ()
-    """Pairs of a column and the values that it may have."""
+    """Pairs of a column and the values that it can have."""
     min_cents: int = 0
     """A lower limit on the price, which only agents use."""
 

@@ -102,7 +102,7 @@ class DatasetFailures:
                 known = self._entries.get((receipt.tenant, dataset))
                 if known is None:
                     continue
-                # One successful query does not always resolve the failure. The query may not have
+                # One successful query does not always resolve the failure. The query might not have
                 # used the failing executor or fallback engine.
                 read_all_shards = (
                     used is not None and receipt.executor and used.shards == used.total_shards

@@ -22,7 +22,7 @@ from flightsql_gateway.pipeline.upkeep.verification import Verifier
 from flightsql_gateway.pipeline.upkeep.warming import Warmer
 
 _GAUGES: Final = {
-    "share": "Number of concurrent queries that the tenant may run in this gateway",
+    "share": "Number of concurrent queries that the tenant can run in this gateway",
     "in_use": "Number of running queries",
     "queued": "Number of queries waiting for a slot",
 }

@@ -126,8 +126,9 @@ def apply(
         plan = _checked_plan(read_view(store), files, policy, check, saved_users)
         if expect is not None and expect != plan.version:
             raise ConcurrentChange(
-                f"The cluster has version {plan.version}, not {expect}, so it was changed after "
-                "`accel-dask diff` ran. Nothing was changed. Review the differences again."
+                "The configuration has changed since `accel-dask diff` ran: its version is "
+                f"{plan.version}, not {expect}. The files were not applied. Run `accel-dask diff` "
+                "again and review the differences."
             )
         _show(plan)
         if deleted := [one for one in plan.differences if one.after is None]:

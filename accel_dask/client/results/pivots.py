@@ -40,7 +40,7 @@ def pivoted(pivot: Pivot, dtypes: Sequence[DType]) -> Callable[[Any], Any]:
     def apply(frame: Any) -> Any:
         import pandas as pd
 
-        # Use positions as labels, because one column may be both a key and a value.
+        # Use positions as labels, because one column can be both a key and a value.
         frame = frame.set_axis(range(frame.shape[1]), axis=1)
         groups = frame if pivot.margins is None else _groups(frame, 0, dtypes)
         places = list(groups.columns)

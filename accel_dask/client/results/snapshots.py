@@ -82,7 +82,7 @@ class ResultCache:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        # `put` enforces the size limit, because the option may change at any time.
+        # `put` enforces the size limit, because the option can change at any time.
         self._results: LRUCache[_Key, tuple[pa.Table, Provenance]] = LRUCache(
             math.inf, getsizeof=lambda entry: entry[0].nbytes
         )

@@ -56,7 +56,7 @@ _REQUESTS: Final = 8
 class DeltaLog:
     """The transaction log of a Delta Lake table.
 
-    `files` is a file system whose root is the table's directory. All methods may raise `OSError`
+    `files` is a file system whose root is the table's directory. All methods can raise `OSError`
     and the errors of `deltalake` and `pyarrow`.
     """
 

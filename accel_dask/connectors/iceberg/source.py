@@ -115,7 +115,7 @@ class IcebergSource(SnapshotSource):
             self._set_tag(name, snapshot_id)
         except Exception as error:  # noqa: BLE001 - pinning is best effort
             logger.warning(
-                "%s: Could not pin snapshot %s, so its files may expire while it is served: %s",
+                "%s: Could not pin snapshot %s, so its files might expire while it is served: %s",
                 self._dataset.dataset_id,
                 snapshot_id,
                 error,

@@ -40,7 +40,7 @@ _TABLE_FUNCTIONS: Final = re.compile(
     r"(?:duckdb|pragma)_\w+|generate_series|range|unnest|json_each|json_tree|pg_timezone_names"
     r"|icu_calendar_names|seq_scan"
 )
-"""The table functions that catalog queries may call. The other table functions are unsafe. Some run
+"""The table functions that catalog queries can call. The other table functions are unsafe. Some run
 SQL that the query plan does not show. Others change DuckDB's state, which would affect the next
 user.
 """

@@ -75,7 +75,7 @@ def restrict_file_access(
         files: The files that the process can read.
         listed: The directories that the process can list.
         version: The kernel's Landlock version, if already known. Version 0 restricts nothing.
-        port: The only port that the process may bind. With 0, the operating system chooses.
+        port: The only port that the process can bind. With 0, the operating system chooses.
 
     Raises:
         ExecutorUnavailable: If the kernel supports Landlock but rejects the rules.

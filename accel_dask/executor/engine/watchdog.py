@@ -80,7 +80,7 @@ class Watchdog:
         """Start the watchdog thread.
 
         Args:
-            stuck_seconds: The CPU time that a query may use after being stopped; see `is_stuck`.
+            stuck_seconds: The CPU time that a query can use after being stopped; see `is_stuck`.
             on_stuck: Called with the reason when a query is stuck.
             die_frozen: Whether the kernel should terminate a frozen process. A process is frozen if
                 another thread holds the GIL and keeps the watchdog from running.

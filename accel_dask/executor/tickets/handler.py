@@ -24,7 +24,7 @@ from accel_dask.system.logs import logged_query
 
 
 class LeaseStatus:
-    """Tracks whether this executor may still accept new queries.
+    """Tracks whether this executor can still accept new queries.
 
     The executor stops accepting queries when it is being replaced. It also stops if its host's
     metastore lease has expired and the grace period has passed.
@@ -118,7 +118,7 @@ class TicketHandler:
             self._in_flight -= 1
 
     def _check_ticket(self, signed: bytes) -> Ticket:
-        """Decode a signed ticket and check that this executor may run it; see `start_query`."""
+        """Decode a signed ticket and check that this executor can run it; see `start_query`."""
         self._lease_status.check()
         try:
             ticket = decode_ticket(verify(signed, *self._engine.peers.keys))

@@ -142,8 +142,8 @@ def _warning(version: Version) -> str:
     text = ".".join(map(str, version))
     if _FAULTY[0] <= version <= _FAULTY[1]:
         return (
-            f"etcd {text} has a known data inconsistency (members that were killed under load may "
-            "silently diverge) and is past its end of life; for tests and demos only"
+            f"etcd {text} has a known data inconsistency (members that were killed under load "
+            "might silently diverge) and is past its end of life; for tests and demos only"
         )
     if version[:2] == (3, 4):
         return (

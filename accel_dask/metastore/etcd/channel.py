@@ -368,7 +368,7 @@ class EtcdChannel:
 
     def _verify(self, member: Member) -> None:
         if not member.verified:
-            # Probe under the cluster's prefix, because the user may not be allowed to read
+            # Probe under the cluster's prefix, because the user might not be allowed to read
             # elsewhere.
             probe = pb.RangeRequest(key=prefix_bytes(self._settings.prefix), count_only=True)
             self._read_once(member, "Range", probe)

@@ -94,7 +94,7 @@ class EtcdStore:
         if repeated:
             # The first attempt may have been applied, and so made the comparison fail.
             raise OutcomeUnknown(
-                "The outcome of a retried transaction is unknown: its first attempt may "
+                "The outcome of a retried transaction is unknown: its first attempt might "
                 "already have been applied. The retry failed because one of these conditions "
                 f"no longer holds: {compares}"
             )

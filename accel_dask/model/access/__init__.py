@@ -1,1 +1,1 @@
-"""The records that decide who may read what: roles, grants and views. Start with `roles`."""
+"""The records that decide who can read what: roles, grants and views. Start with `roles`."""

@@ -28,10 +28,10 @@ CALENDAR_KEYS: Final = (
 )  # fmt: skip
 """The footer keys that `calendar_of` reads, in addition to Spark's schema."""
 AMBIGUOUS: Final = (
-    "dates before 1582-10-15 or timestamps before 1900 that Spark or Hive may have written in the "
-    "Julian calendar, and whose exact value cannot be determined (rewrite the file with Spark 3 or "
-    "later, with spark.sql.parquet.datetimeRebaseModeInWrite and int96RebaseModeInWrite set to "
-    "CORRECTED)"
+    "dates before 1582-10-15 or timestamps before 1900 that Spark or Hive might have written in "
+    "the Julian calendar, and whose exact value cannot be determined (rewrite the file with "
+    "Spark 3 or later, with spark.sql.parquet.datetimeRebaseModeInWrite and "
+    "int96RebaseModeInWrite set to CORRECTED)"
 )
 """The error text for an old date or timestamp that `Calendar.sql` cannot convert reliably."""
 

@@ -120,16 +120,16 @@ class Dataset:
     automatic_rollups: tuple[Rollup, ...] = ()
     """The rollups that the master has derived from the tenant's queries."""
     allows_automatic_rollups: bool = True
-    """Whether the master may create rollups for this dataset."""
+    """Whether the master can create rollups for this dataset."""
     cold: ColdPolicy = ColdPolicy.REFUSE
-    """Whether queries may read the source's files when a shard is not in memory."""
+    """Whether queries can read the source's files when a shard is not in memory."""
     hot_shards: int | None = None
     """The number of shards to load into memory, taken from the end of the sort order. By default,
     memory is filled with the shards that save the most query time. Requires `cold=allow`.
     """
     pin_where: str | None = None
-    """A SQL condition that pins shards in memory. Every shard that may contain matching rows stays
-    loaded, even if it is never queried. `true` pins all shards. Requires `cold=allow`.
+    """A SQL condition that pins shards in memory. Every shard that might contain matching rows
+    stays loaded, even if it is never queried. `true` pins all shards. Requires `cold=allow`.
     """
     guaranteed_bytes: int = 0
     """The memory guaranteed to this dataset's shards, not counting replicas. The dataset keeps this

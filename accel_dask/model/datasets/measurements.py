@@ -143,7 +143,7 @@ def contradiction_notices(contradictions: Sequence[Contradiction]) -> tuple[str,
     return (
         (
             f"The source's statistics{subject} are wrong ({first.detail}){more}. They are "
-            "ignored, so queries may read more cold shards. Rewrite the files or recompute "
+            "ignored, so queries might read more cold shards. Rewrite the files or recompute "
             "their statistics."
         ),
     )

@@ -90,7 +90,7 @@ class Input:
     """
     enough_rows: int | None = None
     """The number of rows that the query needs from this input, or None if it needs all of them.
-    Once the completed pieces contain this many rows, the executor may skip the remaining pieces.
+    Once the completed pieces contain this many rows, the executor can skip the remaining pieces.
     """
 
 
@@ -166,7 +166,7 @@ def _check_version(version: int) -> None:
     if not are_compatible(version, PROTOCOL):
         raise VersionMismatch(
             f"The gateway uses protocol {version}, but the executor's host uses protocol "
-            f"{PROTOCOL}. Protocol versions may differ by at most 1. Upgrade the older process."
+            f"{PROTOCOL}. Protocol versions can differ by at most 1. Upgrade the older process."
         )
 
 

@@ -12,7 +12,7 @@ from typing import Final
 
 PREFIX: Final = "WHEN 'accel_days "
 ZONE: Final = re.compile(r"[A-Za-z][\w+/-]{0,63}", re.ASCII)
-"""Matches the names of time zones that a hint may contain."""
+"""Matches the names of time zones that a hint can contain."""
 _NAME: Final = r'"(?:[^"]|"")+"'
 MAX_DAYS: Final = 8 * 366
 """The maximum number of days that a hint can cover.

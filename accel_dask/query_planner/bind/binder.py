@@ -85,7 +85,7 @@ _TAIL_ARGS: Final = ("order", "limit", "offset")
 
 
 class Filter(NamedTuple):
-    """A condition together with the tables that it may filter."""
+    """A condition together with the tables that it can filter."""
 
     expression: exp.Expr
     resolver: Resolver
@@ -494,7 +494,7 @@ class _Binder:
             "INNER": both.members,
             "LEFT": right.members,
             "ANTI": right.members,
-            # After a comma, ON may refer only to the tables that follow the comma.
+            # After a comma, ON can refer only to the tables that follow the comma.
             "RIGHT": () if has_comma else left.members,
             "SEMI": both.members,
         }

@@ -59,7 +59,7 @@ class Place(NamedTuple):
 
 
 Step = tuple[str, ...]
-"""A function applied to a column, such as `("year",)` or `("trunc", "month")`. The first step may
+"""A function applied to a column, such as `("year",)` or `("trunc", "month")`. The first step can
 select a struct field by its path, as in `(FIELD, "address", "city")`.
 """
 FIELD: Final = "field"

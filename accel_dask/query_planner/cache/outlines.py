@@ -1,12 +1,14 @@
-"""Outlines: the executor's SQL for a statement form, with slots for its literals and its tables.
+"""Builds outlines, which let the planner reuse the SQL that it generates for executors.
+
+An *outline* is that SQL with a placeholder for each literal and each table. Statements that differ
+only in their literals can share an outline.
 
 The planner has two groups of passes. The first group decides what to read: the shards, the rollups
 and the executors. The second group rewrites the statement's text, and depends only on the columns
 and on the chosen rollups.
 
-An outline stores the result of the second group. The outline therefore remains valid for other
-shards, other edges, other executors and later epochs. The first group still runs for each
-statement.
+An outline stores the result of the second group. It therefore remains valid when the shards, the
+time period, the executors or the epoch change. The first group still runs for each statement.
 """
 
 from __future__ import annotations

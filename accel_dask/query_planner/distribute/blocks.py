@@ -213,14 +213,14 @@ class BlockReader:
         self._check_subqueries(parts)
         self._check_columns(block, parts)
         if any(not _is_equi_join(join, block.scope) for join in select.args.get("joins") or ()):
-            raise NotMergeable("a join may produce more rows than its tables have")
+            raise NotMergeable("a join has no equality condition, so its result can be very large")
         block.kind = BlockKind.SOURCE
         return block
 
     def _rows_of(self, select: exp.Select, clauses: frozenset[str], parts: list[exp.Expr]) -> Block:
         """Check that `select` can be split across executors at all, and return its `Block`.
 
-        `clauses` names the clauses that the SELECT may have. `parts` are the syntax nodes that the
+        `clauses` names the clauses that the SELECT can have. `parts` are the syntax nodes that the
         executors will evaluate.
         """
         for clause, value in select.args.items():
@@ -292,7 +292,7 @@ class BlockReader:
                 for word in _WORDS.findall(self._text.text[slice(*span_of(node, self._text))])
             }
             if unrepeatable := words & UNREPEATABLE:
-                raise NotMergeable(f"{min(unrepeatable)} may differ between executors")
+                raise NotMergeable(f"{min(unrepeatable)} might differ between executors")
 
     def _check_functions(self, *parts: exp.Expr) -> None:
         for node in (node for part in parts for node in own_nodes(part)):

@@ -1,6 +1,6 @@
 """Optimizes LIMIT without ORDER BY.
 
-Such a query may return any of the matching rows, so it can finish without reading all shards.
+Such a query can return any of the matching rows, so it can finish without reading all shards.
 """
 
 from __future__ import annotations

@@ -98,7 +98,7 @@ def coerced(node: Node, kind: SqlType) -> Node:  # noqa: PLR0911 - a table of ty
         if digits > MAX_DIGITS:
             refuse(
                 f"a cast from {node.type} to {kind}",
-                f"the result may have more than {MAX_DIGITS} digits",
+                f"the result might have more than {MAX_DIGITS} digits",
             )
         if node.op == "literal":
             return replace(

@@ -539,34 +539,34 @@ def _sum(value: Node, text: str) -> Node:
     size = value.size + (_SUM_BITS if kind.kind is TypeKind.INT else _SUM_DIGITS)
     digits = digits_of_bits(size) if kind.kind is TypeKind.INT else size
     if digits > MAX_DIGITS:
-        refuse(f"a sum of {value.type}", f"the result may have more than {MAX_DIGITS} digits")
+        refuse(f"a sum of {value.type}", f"the result might have more than {MAX_DIGITS} digits")
     return Node("sum", kind, (value,), text=text, size=size)
 
 
 def _number_arithmetic(op: str, sign: str, left: Node, right: Node, construct: str) -> Node:
     kind = arithmetic_type(sign, left.type, right.type)
     if kind is None:
-        return refuse(construct, f"the result may have more than {MAX_DIGITS} digits")
+        return refuse(construct, f"the result might have more than {MAX_DIGITS} digits")
     if kind == DOUBLE:
         left, right = coerced(left, DOUBLE), coerced(right, DOUBLE)
         return Node(op, DOUBLE, (left, right), is_exact=left.is_exact and right.is_exact)
     if kind.kind is TypeKind.INT:
         size = left.size + right.size if op == "mul" else max(left.size, right.size) + 1
         if digits_of_bits(size) > MAX_DIGITS:
-            refuse(construct, f"the result may have more than {MAX_DIGITS} digits")
+            refuse(construct, f"the result might have more than {MAX_DIGITS} digits")
         return Node(op, kind, (left, right), size=size)
     if _decimal_digits(op, left, right) > MAX_DIGITS:
         left, right = _narrowed(left), _narrowed(right)
     size = _decimal_digits(op, left, right)
     if size > MAX_DIGITS:
         refuse(
-            construct, f"a fallback engine may need more than {MAX_DIGITS} digits for the result"
+            construct, f"a fallback engine might need more than {MAX_DIGITS} digits for the result"
         )
     return Node(op, kind, (_decimal_operand(left), _decimal_operand(right)), size=size)
 
 
 def _decimal_digits(op: str, left: Node, right: Node) -> int:
-    """Return how many digits a fallback engine may need for the result of `left op right`."""
+    """Return how many digits a fallback engine might need for the result of `left op right`."""
     if op == "mul":
         return left.digits + right.digits + 1
     scales = left.type.scale, right.type.scale

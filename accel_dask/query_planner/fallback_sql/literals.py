@@ -50,7 +50,7 @@ def text(value: str) -> Node:
 
 
 def integer(value: int) -> Node:
-    """Return the node for an integer literal, which may be negative."""
+    """Return the node for an integer literal, which can be negative."""
     bits = (value if value >= 0 else ~value).bit_length()
     if bits > _MAX_BITS:
         refuse(f"the number {value}", "the value does not fit in 64 bits")

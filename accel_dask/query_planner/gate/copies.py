@@ -13,7 +13,7 @@ from accel_dask.query_planner.plan import FormFacts, ParsedQuery
 def copy_parsed(parsed: ParsedQuery) -> ParsedQuery:
     """Return a deep copy of `parsed`, with its own syntax nodes.
 
-    Another thread may change the original's literals during the copy. The caller must therefore set
+    Another thread can change the original's literals during the copy. The caller must therefore set
     the copy's literals afterward. sqlglot's `copy` method is not used, because it would never
     terminate for a recursive CTE.
     """

@@ -1,4 +1,4 @@
-"""The allowlist of functions, and the keywords that may precede a parenthesis.
+"""The allowlist of functions, and the keywords that can precede a parenthesis.
 
 The gate rejects every function that is not listed here. Three kinds of function are deliberately
 omitted. The first kind can allocate any amount of memory without DuckDB tracking it. The second
@@ -135,7 +135,7 @@ CLOCK_FUNCTIONS: Final = frozenset(_names(_CLOCK))
 """The functions that can read the clock."""
 RANDOM_FUNCTIONS: Final = _names(_UUIDS, "random")
 UNREPEATABLE: Final = CLOCK_WORDS.union(CLOCK_FUNCTIONS, RANDOM_FUNCTIONS)
-"""Volatile functions, whose results may differ between executors or between calls."""
+"""Volatile functions, whose results can differ between executors or between calls."""
 
 TYPES_WITH_ARGUMENTS: Final = frozenset(
     [
@@ -161,7 +161,7 @@ TYPES_WITH_ARGUMENTS: Final = frozenset(
         "varying",
     ]
 )
-"""Types that may have arguments, as in `DECIMAL(12, 2)`."""
+"""Types that can have arguments, as in `DECIMAL(12, 2)`."""
 
 KEYWORDS_BEFORE_PARENTHESIS: Final = frozenset(
     [
@@ -219,7 +219,7 @@ KEYWORDS_BEFORE_PARENTHESIS: Final = frozenset(
     ]
 )
 
-"""The keywords that may precede a parenthesis.
+"""The keywords that can precede a parenthesis.
 
 Do not add a keyword that is also the name of a forbidden function. DuckDB could read it as a call
 of that function.
@@ -246,7 +246,7 @@ KEYWORDS_BEFORE_TEXT: Final = KEYWORDS_BEFORE_PARENTHESIS | frozenset(
         "zone",
     ]
 )
-"""The keywords that may directly precede a string, as in `x LIKE 'a%'` and `DATE '2013-01-01'`.
+"""The keywords that can directly precede a string, as in `x LIKE 'a%'` and `DATE '2013-01-01'`.
 
 The gate rejects any other word before a string. DuckDB could read such a word as an unsupported
 type, or as a string prefix like the E in `E'...'`.

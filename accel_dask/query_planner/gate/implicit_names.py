@@ -86,7 +86,7 @@ def name_preserving_edits(parsed: ParsedQuery, edits: Sequence[Edit]) -> Iterato
             name = last.name if last is not None else derived_name(written)
             if name is None and _may_use_names(owner):
                 raise UnsupportedQuery(
-                    f"The column {written[:80]} needs an alias, because the query's result may "
+                    f"The column {written[:80]} needs an alias, because the query's result might "
                     "depend on column names (as with UNPIVOT or UNION BY NAME). Name the "
                     "column with AS."
                 )

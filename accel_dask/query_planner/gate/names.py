@@ -112,9 +112,10 @@ _SHOWN_TYPES: Final = {
         "SMALLINT", "TIME", "TIMESTAMP", "VARCHAR", "VARIANT",
     )
 }  # fmt: skip
-"""How DuckDB spells built-in type names when it names a column that contains a cast.
+"""Maps a type name in a cast to DuckDB's spelling of that type in a column name.
 
-Type names that are not listed keep the spelling that the query uses.
+For example, DuckDB names the column `x::int` as `CAST(x AS INTEGER)`. A type that is not listed
+here keeps the spelling that the query uses.
 """
 _NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
 

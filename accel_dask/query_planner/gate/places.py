@@ -27,7 +27,7 @@ _CONDITIONS: Final = (
 )  # fmt: skip
 _AROUND_SELECTS: Final = (exp.Subquery, exp.From, exp.Join, exp.CTE, exp.With)
 _CLAUSES: Final = frozenset(["where", "from_", "joins", "with_"])
-"""The SELECT clauses in which literals may be replaced without parsing again.
+"""The SELECT clauses in which literals can be replaced without parsing again.
 
 In other clauses, a literal may determine a column name, or its value may need to be validated.
 """

@@ -15,7 +15,7 @@ from accel_dask.errors import InvalidQuery, TextLimit, UnsupportedQuery
 from accel_dask.query_planner.gate.functions import SERIES, SIZED
 
 MAX_WIDTH: Final = 1000
-"""The maximum width that `lpad`, `rpad`, `format` or `printf` may request, in characters.
+"""The maximum width that `lpad`, `rpad`, `format` or `printf` can request, in characters.
 
 For a format string, the limit applies to the sum of all widths and precisions.
 """

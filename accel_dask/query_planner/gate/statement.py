@@ -192,7 +192,7 @@ def _syntax_error(error: ParseError) -> str:
 
 _CHANGING: Final = (exp.DML, exp.DDL, exp.Command, exp.Into, exp.Lock, exp.Merge, exp.Set)
 
-# A tree may contain only functions, operators and the nodes below. Function names are checked
+# A tree can contain only functions, operators and the nodes below. Function names are checked
 # separately, on the lexemes.
 _ALLOWED_NODES: Final = """
     Alias All Any AtTimeZone Bracket CTE Case Column ColumnDef Cube DataType DataTypeParam
@@ -234,7 +234,7 @@ TYPE_NAMES: Final = """
     TIMESTAMPNTZ TIMESTAMPTZ TIMESTAMP_MS TIMESTAMP_NS TIMESTAMP_S TIMETZ TINYINT UBIGINT UINT
     UINT128 USMALLINT UTINYINT UUID VARBINARY VARCHAR
 """
-"""The types that a query may use."""
+"""The types that a query can use."""
 _ALLOWED_TYPES: Final = frozenset(exp.DType[name] for name in TYPE_NAMES.split())
 _CHECKS: Final[dict[type[exp.Expr], Callable[[Any], None]]] = {
     exp.Anonymous: check_sized_call,

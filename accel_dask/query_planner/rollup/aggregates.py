@@ -30,7 +30,7 @@ _ROOTS: Final = frozenset(["stddev", "stddev_pop", "stddev_samp"])
 
 
 class Contents(Protocol):
-    """The measures and dimensions that a rewrite may use."""
+    """The measures and dimensions that a rewrite can use."""
 
     def stored(self, measure: Measure) -> Column | None:
         """Return the rollup column that stores `measure`, or None if there is none."""

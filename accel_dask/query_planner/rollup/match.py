@@ -167,7 +167,7 @@ class RollupMatch:
         if len(self._text.parsed.find_all(exp.Query)) > 1:
             for query in (child for node in nodes for child in node.iter_expressions()):
                 if isinstance(query, exp.Query) and not self._is_closed(query):
-                    raise NoMatch("a subquery may be correlated")
+                    raise NoMatch("a subquery might be correlated")
 
     def _is_closed(self, query: exp.Expr) -> bool:
         inner = query.this if isinstance(query, exp.Subquery) else query
@@ -353,7 +353,7 @@ class RollupMatch:
     def _counted(self, argument: exp.Expr, suffix: str, fact: Fact) -> str:
         """Return SQL that computes `count(argument)` from the row counts that the rollup stores.
 
-        `argument` may use only the rollup's dimensions and the columns of other tables.
+        `argument` can use only the rollup's dimensions and the columns of other tables.
         """
         own = self._own_column(argument, fact)
         if own not in fact.dimensions:  # truncating a time value does not change whether it is NULL

@@ -58,13 +58,16 @@ _CONSTANT_WORD: Final = re.compile(
 
 
 class Edge(NamedTuple):
-    """A bucket that is read from the dataset's rows."""
+    """A time bucket that a query's period covers only in part.
+
+    The query reads this bucket from the dataset's rows instead of from the rollup.
+    """
 
     start: str
     end: str
     """The exclusive end of the bucket. Both `start` and `end` are SQL expressions."""
     shards: tuple[int, ...]
-    """The indexes of the shards that may have rows in the bucket."""
+    """The indexes of the shards that might have rows in the bucket."""
     is_literal: bool
     """Whether `start` and `end` are string literals. Otherwise DuckDB computes the bucket."""
     is_lower: bool | None = None

@@ -20,7 +20,7 @@ def without_failed_hold(
     `failed` is the ID of that snapshot. Return the updated dataset and a note for operators. Return
     `(None, "")` if the dataset is not held at that snapshot or already serves it.
 
-    The hold is removed automatically because the operator may not notice the failure. If the hold
+    The hold is removed automatically because the operator might not notice the failure. If the hold
     remained, the dataset would never be refreshed again.
     """
     declared = view.dataset(dataset)

@@ -1,6 +1,7 @@
 """Finds the shards that a refresh can reuse.
 
-These are the shards of the current epoch, and the result of a finished merge.
+A refresh can reuse the shards of the current epoch. If a background merge has combined some of them
+into a larger shard, the refresh can also reuse that shard.
 """
 
 from __future__ import annotations

@@ -117,7 +117,7 @@ class Ledger:
         self._view = view
         self.hosts: tuple[WorkerId, ...] = tuple(view.workers)
         self.open_hosts = open_hosts(view, tenant)
-        """The hosts that may receive new replicas. See `model.moves.open_hosts`."""
+        """The hosts that can receive new replicas. See `model.moves.open_hosts`."""
         used = _tenant_usage(view, tenant)
         self.sizes: Mapping[ShardId, int] = used.sizes | {
             shard.shard_id: expected_bytes(view, shard) for shard in shards
@@ -204,7 +204,7 @@ class Ledger:
         return self._host(host).memory_bytes - self._promised(host).memory_bytes - rollups
 
     def room(self, host: WorkerId) -> int:
-        """Return how many more bytes of shards the tenant may place on `host`.
+        """Return how many more bytes of shards the tenant can place on `host`.
 
         The result is negative if the tenant already exceeds its quota there.
         """
@@ -215,7 +215,7 @@ class Ledger:
 
     @property
     def room_in_all(self) -> int:
-        """How many more bytes of shards the tenant may place on all hosts together.
+        """How many more bytes of shards the tenant can place on all hosts together.
 
         The value is negative if the tenant already exceeds its quota.
         """

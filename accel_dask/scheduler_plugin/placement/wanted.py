@@ -111,7 +111,7 @@ def _loads_of(view: ClusterView, epoch: Epoch, placement: Placement) -> Iterator
         loading[worker] = loading.get(worker, 0) + 1
     for worker, shard_id in missing:
         replica = view.find(Replica, replica_path(worker, shard_id))
-        # Loads run concurrently. Each may grow by its share of the remaining memory, so that
+        # Loads run concurrently. Each can grow by its share of the remaining memory, so that
         # together they stay within the budget.
         left = ledger.quota.shard_bytes_per_host - ledger.tenant_bytes(worker)
         left = min(left, ledger.host_free_bytes(worker))

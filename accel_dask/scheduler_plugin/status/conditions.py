@@ -60,7 +60,7 @@ class Condition(Enum):
     PUBLISH_WAITING = _WARNING, "A publish request has been pending for more than a minute."
     PUBLISH_LATE = _WARNING, "A running publish has exceeded the dataset's max_staleness."
     POLL_FAILED = _WARNING, "A dataset's source could not be polled."
-    DATA_INCOMPLETE = _WARNING, "A served snapshot may be missing data."
+    DATA_INCOMPLETE = _WARNING, "A served snapshot might be missing data."
     HOLD_NOT_SERVED = _WARNING, "A dataset is held at a snapshot that it does not serve."
 
     # Configuration

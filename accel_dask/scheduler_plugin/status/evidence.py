@@ -125,7 +125,7 @@ def check_metastore(probes: Probes) -> Iterator[Problem]:
     else:
         yield Condition.ETCD_UNREACHABLE.problem(
             "etcd",
-            "does not respond to this master, so this status may be out of date",
+            "does not respond to this master, so this status might be out of date",
             f"check {silent}, and the network between this master and etcd",
         )
 

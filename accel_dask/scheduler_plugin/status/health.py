@@ -242,7 +242,7 @@ def _check_dataset(
         if epoch is not None and epoch.incomplete:
             yield Condition.DATA_INCOMPLETE.problem(
                 key,
-                f"may be missing data: {epoch.incomplete}",
+                f"might be missing data: {epoch.incomplete}",
                 f"rewrite or remove the affected data, then run: {publish}",
             )
         if dataset.hold is not None and dataset.hold.snapshot != served and not is_publishing:

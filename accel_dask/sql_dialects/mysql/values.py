@@ -203,11 +203,11 @@ def null_of(*operands: object) -> Value:
 
 def constant_integer(value: Value, what: str) -> int:
     if not isinstance(value.constant, int):
-        raise refused(f"{what} that is not an integer constant", "use an integer literal")
+        raise refused(f"{what} that is not an integer constant", "use a constant such as 2")
     return value.constant
 
 
 def constant_text(value: Value, what: str) -> str:
     if not isinstance(value.constant, str):
-        raise refused(f"{what} that is not a string constant", "use a string literal")
+        raise refused(f"{what} that is not a string constant", "use a constant in single quotes")
     return value.constant

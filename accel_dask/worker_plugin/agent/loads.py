@@ -361,7 +361,7 @@ class StallDetector:
             return ""
         return (
             f"the loader was aborted after making no progress for {self._stall_seconds:g} s. Its "
-            "source may be unresponsive."
+            "source might be unresponsive."
         )
 
 

@@ -392,7 +392,7 @@ def _translated(order: LoadOrder) -> Iterator[None]:
     try:
         yield
     except duckdb.OutOfMemoryException:
-        raise  # The caller may retry with other settings.
+        raise  # The caller can retry with other settings.
     except (duckdb.ConversionException, duckdb.OutOfRangeException) as error:
         raise SchemaUnsupported(
             f"{where}: a value does not fit its column's type: {error}"

@@ -242,7 +242,7 @@ def default_shard_dir(worker_id: str) -> Path:
     plain = Path(tempfile.gettempdir()) / f"accel-dask-{os.getuid()}" / name
     logger.warning(
         "Worker %s stores its shard files in %s because /dev/shm is not a writable memory file "
-        "system. Queries may wait for the disk; set [host] shard_dir to avoid this.",
+        "system. Queries might wait for the disk; set [host] shard_dir to avoid this.",
         worker_id,
         plain,
     )

@@ -1,6 +1,6 @@
 """Maintains this gateway's share of each tenant's concurrency limit in the background.
 
-A *share* is the number of a tenant's queries that one gateway may run at a time.
+A *share* is the number of a tenant's queries that one gateway can run at a time.
 `model/slot_shares.py` defines how the shares are divided. To admit a query, the gateway only reads
 the share from memory and checks that its lease has not expired.
 
@@ -94,7 +94,7 @@ class Shares:
     # Called by queries
 
     def limit(self, tenant: TenantId, quota: Quota) -> int:
-        """Return the number of queries that `tenant` may currently run in this gateway."""
+        """Return the number of queries that `tenant` can currently run in this gateway."""
         lease = self._lease
         if lease is None or lease.is_lost():
             return 0

@@ -160,12 +160,12 @@ class AdmissionController:
             return slot
 
     def share(self, tenant: TenantId, quota: Quota) -> int:
-        """Return the number of queries that the tenant may currently run in this gateway."""
+        """Return the number of queries that the tenant can currently run in this gateway."""
         with self._lock:
             return self._queue.limit_of(self._queue.line(tenant, quota))
 
     def _check_queue(self, line: Line[_Waiter], seconds_left: float) -> None:
-        """Check that the query may join the queue.
+        """Check that the query can join the queue.
 
         Raises:
             ResourceExhausted: If the queue is full or the predicted wait is too long.
@@ -184,7 +184,7 @@ class AdmissionController:
                 line,
                 ShedReason.PREDICTED_WAIT,
                 f"The expected wait is {wait * 1000:.0f} ms (queries ahead: {waiting}). "
-                f"This query may wait only {allowed * 1000:.0f} ms, as limited by queue_wait_ms "
+                f"This query can wait only {allowed * 1000:.0f} ms, as limited by queue_wait_ms "
                 "or by its deadline.",
             )
 

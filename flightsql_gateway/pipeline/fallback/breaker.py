@@ -36,7 +36,7 @@ class Breaker:
     def state(self, now: float) -> str:
         """Return the state of the breaker: `closed`, `open` or `probing`.
 
-        `probing` means that one query at a time may test whether the fallback engine has recovered.
+        `probing` means that one query at a time can test whether the fallback engine has recovered.
         """
         if self.rest_until is None:
             return "closed"

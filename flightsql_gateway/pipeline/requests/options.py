@@ -70,11 +70,11 @@ class Options:
     shard: ShardRef | None = None
     """If set, the query reads this shard alone. The shard's epoch is also included in `pins`."""
     may_fall_back: bool = True
-    """Whether the query may run on the fallback engine."""
+    """Whether the query can run on the fallback engine."""
     use_cache: bool = True
-    """Whether the result may come from the result cache, and may be stored in it."""
+    """Whether the result can come from the result cache, and can be stored in it."""
     use_rollups: bool = True
-    """Whether the query may read rollups. If False, the result cache is also bypassed."""
+    """Whether the query can read rollups. If False, the result cache is also bypassed."""
     name: str = ""
     """The name by which the user can cancel the query, or empty."""
     traceparent: str = ""

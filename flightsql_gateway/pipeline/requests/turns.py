@@ -41,7 +41,7 @@ share of CPU time for compiling large statements.
 FREE_SECONDS: Final = 0.05
 """The CPU time that each compilation can use without counting against the tenant's share."""
 BURST_SECONDS: Final = 0.5
-"""The CPU time by which a tenant may exceed its share before it is throttled."""
+"""The CPU time by which a tenant can exceed its share before it is throttled."""
 ACTIVE_SECONDS: Final = 1.0
 """How long a tenant counts as active after it sends a statement."""
 SHORT_QUERY_SECONDS: Final = 0.025

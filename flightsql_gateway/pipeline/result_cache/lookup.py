@@ -216,7 +216,7 @@ class Lookup:
         if reason := why_unusable(entry, self._plan):
             self.reason, self._may_store = reason, False
         elif entry.stored_at < self._stored_since:
-            self.reason = "the gateway cannot reach the metastore, so the result may be outdated"
+            self.reason = "the gateway cannot reach the metastore, so the result might be outdated"
             return False
         else:
             entry.hits += 1

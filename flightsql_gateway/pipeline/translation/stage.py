@@ -90,7 +90,7 @@ class TranslationStage:
         """Replace calls such as `now()` with constants after views and policies are expanded."""
         principal, length = query.principal, len(query.sql)
         context = self.context(principal, (), None, is_cancelled, length)
-        # The statement now names datasets and columns that the user may not see.
+        # The statement now names datasets and columns that the user must not see.
         context = context._replace(routing=self._routing.current)
         return self._clock.replace(query, context, is_cancelled)
 

@@ -42,7 +42,10 @@ class CpuBudget:
     def __init__(
         self, share: float, burst_seconds: float = 0.0, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        """Create a budget of `share` of one core. It saves up to `burst_seconds` of CPU time."""
+        """Create a budget that allows `share` CPU seconds per second.
+
+        Unused CPU time accumulates, up to `burst_seconds`, and can be spent later.
+        """
         self._share = share
         self._burst_seconds = burst_seconds
         self._clock = clock
@@ -52,7 +55,7 @@ class CpuBudget:
         self._seconds, self._updated_at = self._left() - cpu_seconds, self._clock()
 
     def is_available(self) -> bool:
-        """Return whether more work may start."""
+        """Return whether more work can start."""
         return self._share > 0 and self._left() >= 0
 
     def _left(self) -> float:

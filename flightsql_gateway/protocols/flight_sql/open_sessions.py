@@ -83,7 +83,7 @@ class OpenSessions:
             raise InvalidQuery(
                 "Cannot commit, because no transaction is active. If you began a transaction, "
                 "it was lost when the gateway restarted or the client reconnected to another "
-                "gateway. Its queries may have read different versions of the data. Retry the "
+                "gateway. Its queries might have read different versions of the data. Retry the "
                 "transaction."
             )
         elif command is not Command.NOTHING:

@@ -384,7 +384,7 @@ def _command(descriptor: flight.FlightDescriptor) -> tuple[str, Any]:
 def _query_info(
     descriptor: flight.FlightDescriptor, handle: StatementHandle, call: FlightCall
 ) -> flight.FlightInfo:
-    if call.apply_command(handle.sql):  # Run it now: clients may not fetch an empty result.
+    if call.apply_command(handle.sql):  # Run it now: clients might not fetch an empty result.
         return _info(descriptor, _DONE, _NO_ROWS)
     ticket = statement_query.ticket(handle, call)
     if _ADBC in call.user_agent:

@@ -28,7 +28,11 @@ from accel_dask.model.type_names import FLOATS, INTEGERS, abbreviated, enum_labe
 MAX_DIGITS: Final = 38
 _INT64_DIGITS: Final = 18
 _DOUBLE_DIGITS: Final = 15
-"""A decimal number with at most this many digits always converts to the nearest DOUBLE."""
+"""The maximum number of digits for which a DECIMAL literal's key uses Python's `float`.
+
+Up to this length, DuckDB and Python both convert the literal to the nearest DOUBLE. DuckDB might
+round a longer literal differently.
+"""
 _DECIMAL: Final = re.compile(r"DECIMAL\((\d+),(\d+)\)")
 _EXACT_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?")
 _INTEGER_DIGITS: Final = {
@@ -309,4 +313,4 @@ _RULES: Final[dict[str, Callable[[Expression], tuple[str, list[str]]]]] = {
 OPERATORS: Final = frozenset(
     [*_RULES, *(name for name, *_ in _SIGNATURES), *LITERALS, "CAST", "COLUMN"]
 )
-"""The operators and functions that a measure may contain."""
+"""The operators and functions that a measure can contain."""

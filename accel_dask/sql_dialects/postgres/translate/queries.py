@@ -206,7 +206,7 @@ class _Queries:
         if len(set(map(len, rows))) > 1 or len(rows[0]) > MAX_COLUMNS:
             raise State.SYNTAX_ERROR.error(
                 "All rows of a VALUES list or set operation must have the same number of "
-                f"columns, and no row may have more than {MAX_COLUMNS} columns."
+                f"columns, and no row can have more than {MAX_COLUMNS} columns."
             )
         columns = [unified(self._context, column) for column in zip(*rows, strict=True)]
         return list(zip(*columns, strict=True))

@@ -72,7 +72,7 @@ _INFO: Final[dict[int, Any]] = {
     519: False,
     520: True,  # expressions in ORDER BY
     521: True,
-    522: _Flags(3),  # GROUP BY may use columns that are not selected
+    522: _Flags(3),  # GROUP BY can use columns that are not selected
     523: True,  # LIKE ... ESCAPE
     524: True,
     525: _Flags(7),  # grammar: minimum, core, extended
