@@ -286,7 +286,10 @@ class Pipeline:
         return RunningQuery(query, table, record, self._parts.monitor, watched, self.turns)
 
     def _client_has_result(self, query: Query, plan: QueryPlan) -> bool:
-        """Return whether the client has named the current version of the query's result."""
+        """Return whether the query can be skipped, because the client has its current result.
+
+        A cached result takes the usual path instead. It then stays popular, so it is warmed.
+        """
         options = query.options
         return (
             bool(options.known_versions)
@@ -294,6 +297,7 @@ class Pipeline:
             and options.use_rollups
             and not self.routing.may_be_outdated()
             and result_version(query, plan, self.routing.ticket_key()) in options.known_versions
+            and not self.results.has(query, plan)
         )
 
     def _admit(self, running: RunningQuery) -> None:

@@ -59,7 +59,7 @@ class QueryResult:
 
     @property
     def is_unchanged(self) -> bool:
-        """Whether the client already has the result; see `Options.known_versions`."""
+        """Whether the rows are omitted, because of `Options.known_versions`."""
         return isinstance(self._stream, UnchangedStream)
 
     @property

@@ -46,12 +46,14 @@ def test_stored_response_is_not_sent_to_another_tenant(world: World, client: htt
         assert rival.post("/v1/query", json=COUNT).json()["code"] == "UNKNOWN_TABLE"
 
 
-def test_matching_etag_runs_nothing(world: World, client: httpx.Client) -> None:
+@pytest.mark.parametrize("is_cached", [False, True])
+def test_matching_etag_runs_nothing(world: World, client: httpx.Client, is_cached: bool) -> None:
     headers = {"if-none-match": client.post("/v1/query", json=COUNT).headers["etag"]}
-    world.app.pipeline.results.discard(TenantId("acme"), lambda _: True)
-    response = client.post("/v1/query", json=COUNT, headers=headers)
-    assert (response.status_code, response.content) == (304, b"")
-    assert response.headers["etag"] == headers["if-none-match"]
+    world.app.pipeline.results.discard(TenantId("acme"), lambda _: not is_cached)
+    for _ in range(3):
+        response = client.post("/v1/query", json=COUNT, headers=headers)
+        assert (response.status_code, response.content) == (304, b"")
+        assert response.headers["etag"] == headers["if-none-match"]
     assert len(world.executors[0].tickets) == 1
 
     other = client.post("/v1/query", json=COUNT | {"parameters": [11]}, headers=headers)

@@ -82,7 +82,8 @@ class Options:
     known_versions: frozenset[str] = frozenset()
     """The versions of the result that the client already has; see `result_version`.
 
-    If the current version is one of them, the query does not run.
+    If the current version is one of them, the query does not run. Its result then comes
+    from the result cache, or is empty; see `QueryResult.is_unchanged`.
     """
 
     def restricted(self, *, use_cache: bool, use_rollups: bool) -> Options:

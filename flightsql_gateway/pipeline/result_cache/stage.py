@@ -101,6 +101,11 @@ class ResultCache:
         """Return the cache entry for `query` and its `plan`, if any. No hit is counted."""
         return self._caches[plan.tenant].results.find(statement_of(query), version_of(plan))
 
+    def has(self, query: Query, plan: QueryPlan) -> bool:
+        """Return whether `query` would be a hit."""
+        entry = None if self._why_bypassed(query, plan, None) else self.find(query, plan)
+        return entry is not None and not why_unusable(entry, plan)
+
     def explain(self, query: Query, plan: QueryPlan) -> str:
         """Return a line for EXPLAIN that predicts a cache hit, or gives the reason for a miss."""
         reason = self._why_bypassed(query, plan, None)

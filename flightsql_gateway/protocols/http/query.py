@@ -115,8 +115,9 @@ def _response(call: HttpCall, result: QueryResult, form: Format) -> _Complete | 
     if version := call.parts.pipeline.version_of(result):
         # The tag is weak, because the same rows can come with a newer epoch or in another order.
         headers["etag"] = f'W/"{version}-{form.name}"'
-    if result.is_unchanged:
-        result.read()
+    if result.is_unchanged or version in result.record.query.options.known_versions:
+        while result.read() is not None:
+            pass
         return _Complete(304, _encoded(headers), b"")
     headers["content-type"] = form.media_type
     body = _Body(form.encode(result.schema, result.batches(), provenance))
