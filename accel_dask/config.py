@@ -8,6 +8,7 @@ to the file's directory.
 from __future__ import annotations
 
 import os
+import re
 import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -249,6 +250,11 @@ class HostSettings:
 
 
 MAX_WARM_SECONDS: Final = 2.0
+_ORIGIN: Final = re.compile(
+    r"(?!http://.*:80$|https://.*:443$)"
+    r"[a-z][a-z0-9+.-]*://([a-z0-9_.-]+|\[[0-9a-f:]+\])(:[1-9][0-9]{0,4})?"
+)
+"""An origin as browsers send it. Origins are compared as strings, so no other spelling matches."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -359,6 +365,7 @@ class GatewaySettings:
             "cache_entries_per_tenant",
             "cache_bytes_per_tenant",
             "compile_cpu_percent",
+            "http_max_request_bytes",
         ):
             if not (value := getattr(self, name)) > 0:
                 raise ConfigError(f"gateway.{name} must be greater than 0, but is {value}.")
@@ -366,6 +373,14 @@ class GatewaySettings:
             if not 0 <= (value := getattr(self, name)) <= limit:
                 raise ConfigError(
                     f"gateway.{name} must be between 0 and {limit:g}, but is {value}."
+                )
+        for origin in self.http_origins:
+            if origin != "*" and not _ORIGIN.fullmatch(origin):
+                raise ConfigError(
+                    f"gateway.http_origins contains {origin!r}, which is not an origin. Write it "
+                    "in lowercase and without a path, a trailing slash or a default port, as in "
+                    "https://app.example.com or http://localhost:5173. To allow all origins, "
+                    "write *."
                 )
 
 

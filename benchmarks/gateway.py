@@ -109,6 +109,7 @@ def gateway(settings: StoreSettings) -> Iterator[str]:
         env={
             **os.environ,
             **WITHOUT_REUSE,
+            "ACCEL_GATEWAY_HTTP": "false",
             "ACCEL_STORE_ENDPOINTS": ",".join(settings.endpoints),
             "ACCEL_STORE_PREFIX": settings.prefix,
         },

@@ -82,6 +82,7 @@ def run_gateway(tree: Path, store: StoreSettings) -> Iterator[int]:
     python = sys.executable if tree == HERE else tree / ".venv" / "bin" / "python"
     environment = os.environ | {
         "PYTHONPATH": str(tree),
+        "ACCEL_GATEWAY_HTTP": "false",
         "ACCEL_STORE_ENDPOINTS": ",".join(store.endpoints),
         "ACCEL_STORE_PREFIX": store.prefix,
     }

@@ -85,11 +85,17 @@ services:
   gateway-1:
     <<: *gateway
     hostname: gateway-1
-    ports: ["${ACCEL_LISTEN:-127.0.0.1}:31337:31337", "${ACCEL_LISTEN:-127.0.0.1}:15432:15432"]
+    ports:
+      - "${ACCEL_LISTEN:-127.0.0.1}:31337:31337"
+      - "${ACCEL_LISTEN:-127.0.0.1}:15432:15432"
+      - "${ACCEL_LISTEN:-127.0.0.1}:18080:18080"
   gateway-2:
     <<: *gateway
     hostname: gateway-2
-    ports: ["${ACCEL_LISTEN:-127.0.0.1}:31338:31337", "${ACCEL_LISTEN:-127.0.0.1}:15433:15432"]
+    ports:
+      - "${ACCEL_LISTEN:-127.0.0.1}:31338:31337"
+      - "${ACCEL_LISTEN:-127.0.0.1}:15433:15432"
+      - "${ACCEL_LISTEN:-127.0.0.1}:18081:18080"
 
   # Runs one command, for example: docker compose run --rm admin status
   admin:

@@ -56,6 +56,7 @@ class Siblings:
         optional = (
             (settings.postgres, settings.postgres_port),
             (settings.mysql, settings.mysql_port),
+            (settings.http, settings.http_port),
         )
         if not settings.port or any(is_enabled and not port for is_enabled, port in optional):
             raise ConfigError(

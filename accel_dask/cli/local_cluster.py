@@ -69,6 +69,7 @@ UP_EXAMPLES = examples(
     "accel-dask up --detach",
     "accel-dask up --detach -f tenants.yaml",
     "accel-dask up --detach --postgres --mysql",
+    "accel-dask up --detach --http-port 8080 --http-origin http://localhost:5173",
     "accel-dask up --detach --workers 2 --directory /data/accel",
 )
 
@@ -182,6 +183,25 @@ def up(
         int | None,
         typer.Option(help=f"MySQL port {_PORT_HELP.format(_DEFAULTS.mysql_port)}", min=0),
     ] = None,
+    http: Annotated[
+        bool | None,
+        typer.Option(
+            help=f"Serve the HTTP API, the web console and MCP {_LAST_HELP.format('yes')}"
+        ),
+    ] = None,
+    http_port: Annotated[
+        int | None,
+        typer.Option(help=f"HTTP port {_PORT_HELP.format(_DEFAULTS.http_port)}", min=0),
+    ] = None,
+    http_origins: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--http-origin",
+            metavar="URL",
+            help="Origin of a web application that may call the HTTP API from a browser "
+            f"{_LAST_HELP.format('none')} Can be repeated. An empty string removes all origins.",
+        ),
+    ] = None,
     detach: Annotated[
         bool, typer.Option("--detach", help="Run the cluster in the background.")
     ] = False,
@@ -219,6 +239,9 @@ def up(
         "postgres_port": postgres_port,
         "mysql": mysql,
         "mysql_port": mysql_port,
+        "http": http,
+        "http_port": http_port,
+        "http_origins": tuple(filter(None, http_origins)) if http_origins else None,
     }
     last_options = load_options(directory)
     used = last_options.updated(given, os.environ)
@@ -245,6 +268,9 @@ def up(
         postgres_port=used.postgres_port,
         mysql=used.mysql,
         mysql_port=used.mysql_port,
+        http=used.http,
+        http_port=used.http_port,
+        http_origins=used.http_origins,
     )
     cluster = LocalAccelCluster(options)
     is_up = False
@@ -394,8 +420,12 @@ def _print_up(
     console.print(f"gateway    {', '.join(current.gateways)}")
     for protocol, url in current.protocols.items():
         console.print(f"{protocol:<10} {url}")
+    if "http" in current.protocols:
+        console.print(f"console    {current.protocols['http']}/")
+        console.print("           Sign in with the token that `accel-dask tenant create` or")
+        console.print("           `accel-dask user create` prints.")
     console.print(f"dashboard  {current.dashboard}")
-    given_ports = {"postgres": options.postgres_port, "mysql": options.mysql_port}
+    given_ports = {name: getattr(options, f"{name}_port") for name in current.protocols}
     for notice in (
         *port_notices(requested, last, current.gateways[0], current.dashboard),
         *protocol_notices(given_ports, last, current.protocols),

@@ -57,7 +57,7 @@ from accel_dask.system.logs import redact_logs
 
 app = typer.Typer(
     name="accel-dask",
-    help="Serve lakehouse tables from memory over Flight SQL, PostgreSQL and MySQL protocols.",
+    help="Serve lakehouse tables from memory over Flight SQL, PostgreSQL, MySQL and HTTP.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,  # Print help and usage errors as plain text.

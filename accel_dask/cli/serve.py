@@ -116,6 +116,16 @@ def cluster_init(
         bool, typer.Option("--postgres", help="Also serve the PostgreSQL protocol.")
     ] = False,
     mysql: Annotated[bool, typer.Option("--mysql", help="Also serve the MySQL protocol.")] = False,
+    http: Annotated[bool, typer.Option(help="Serve the HTTP API, the web console and MCP.")] = True,
+    http_origins: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--http-origin",
+            metavar="URL",
+            help="Origin of a web application that may call the HTTP API from a browser. Can be "
+            "repeated.",
+        ),
+    ] = None,
     client_tls: Annotated[bool, typer.Option(help="Whether gateways require TLS.")] = True,
     data_dir: Annotated[
         str, typer.Option(help="Directory on each master in which etcd stores its data.")
@@ -143,6 +153,8 @@ def cluster_init(
         has_client_tls=client_tls,
         postgres=postgres,
         mysql=mysql,
+        http=http,
+        http_origins=tuple(http_origins or ()),
         data_dir=data_dir,
     )
     create_cluster(directory, layout)

@@ -94,6 +94,8 @@ class LocalOptions:
     """Whether the first gateway also serves HTTP: the API, the web console and MCP."""
     http_port: int | None = None
     """Port for HTTP. See `gateway_port` for the meaning of None and 0."""
+    http_origins: tuple[str, ...] = ()
+    """Origins of the web applications that may call the HTTP API from a browser."""
     host_memory_bytes: int = 0
     """Memory per worker host. With 0, half of the machine's memory is divided among the hosts."""
     directory: Path | None = None
@@ -136,7 +138,7 @@ class LocalAccelCluster:
         self.settings = Settings()
         self.gateway_urls: tuple[str, ...] = ()
         self.protocol_urls: dict[str, str] = {}
-        """The first gateway's `postgres` and `mysql` URLs, if those protocols are enabled."""
+        """The first gateway's `postgres`, `mysql` and `http` URLs, for the enabled protocols."""
         self.dashboard_url = ""
         self._schedulers: dict[str, str] = {}
         """Maps each scheduler's address to the process name of its master."""
@@ -198,7 +200,7 @@ class LocalAccelCluster:
             master=MasterSettings(extract_dir=str(self.directory / "extracts")),
             # The hosts stop together, so moving replicas between them would only take time.
             host=HostSettings(memory_bytes=self._host_memory(), shutdown_seconds=0),
-            gateway=GatewaySettings(),
+            gateway=GatewaySettings(http_origins=self.options.http_origins),
             web=WebSettings(token_file=str(self._web_token_file())),
             query_log=QueryLogSettings(log_dir=str(self.directory / "query-log")),
             dask=tls,
@@ -464,9 +466,11 @@ class LocalAccelCluster:
         )
 
     def _start_gateways(self) -> None:
+        has_tls = bool(os.environ.get("ACCEL_GATEWAY_TLS_CERT_FILE"))
+        schemes = _SCHEMES | {"http": "https"} if has_tls else _SCHEMES
         for index, port in enumerate(self._ports.gateways):
             argv = [sys.executable, "-m", "flightsql_gateway", "--port", str(port)]
-            for protocol, scheme in _SCHEMES.items():
+            for protocol, scheme in schemes.items():
                 if index == 0 and (protocol_port := self._ports.protocols.get(protocol)):
                     argv += [f"--{protocol}-port", str(protocol_port)]
                     self.protocol_urls[protocol] = f"{scheme}://127.0.0.1:{protocol_port}"

@@ -43,7 +43,7 @@ class Ports:
     dashboard: int = 0
     scheduler: int = 0
     protocols: dict[str, int] = field(default_factory=dict)
-    """The first gateway's PostgreSQL and MySQL ports, by protocol."""
+    """The first gateway's PostgreSQL, MySQL and HTTP ports, by protocol."""
 
 
 def load_ports(directory: Path) -> Ports:
@@ -85,7 +85,7 @@ def port_notices(
 def protocol_notices(
     given: Mapping[str, int | None], last: Ports, urls: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield a notice if the PostgreSQL or MySQL port changed because the old port was in use."""
+    """Yield a notice for each protocol whose port changed because the old port was in use."""
     for protocol, url in urls.items():
         port, before = urlsplit(url).port, last.protocols.get(protocol)
         if given.get(protocol) is None and before not in (None, port):
@@ -138,7 +138,7 @@ class ReservedPorts:
     def reserve_protocol(
         self, protocol: str, requested: int | None, last: Ports, default: int
     ) -> int:
-        """Reserve the PostgreSQL or MySQL port. See `reserve_all` for how the port is chosen.
+        """Reserve an optional protocol's port. See `reserve_all` for how the port is chosen.
 
         Raises:
             ConfigError: If the requested port is in use.

@@ -6,18 +6,19 @@ for the first gateway's port and the dashboard's port.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, Final
 
-from accel_dask.config import Settings
+from accel_dask.config import GatewaySettings, Settings
 from accel_dask.errors import ConfigError, InvariantViolated
 from accel_dask.local.ports import load_ports
 from accel_dask.model.codec import decode, encode
 
 _FILE: Final = "options.json"
-_PROTOCOLS: Final = ("postgres", "mysql")
+_PROTOCOLS: Final = ("postgres", "mysql", "http")
 _SETTING_PREFIXES: Final = tuple(f"ACCEL_{section.name.upper()}_" for section in fields(Settings))
 
 
@@ -32,6 +33,9 @@ class StartOptions:
     postgres_port: int | None = None
     mysql: bool = False
     mysql_port: int | None = None
+    http: bool = True
+    http_port: int | None = None
+    http_origins: tuple[str, ...] = ()
     variables: tuple[str, ...] = ()
     """Names of the environment variables that overrode settings. The values are not saved, because
     they may be secrets.
@@ -41,7 +45,8 @@ class StartOptions:
         """Return a copy of these options, updated from `given`. Values of None are ignored.
 
         Raises:
-            ConfigError: If a port is given for a protocol that is explicitly disabled.
+            ConfigError: If a port is given for a protocol that is explicitly disabled, or an
+                origin is not valid.
         """
         changes = {name: value for name, value in given.items() if value is not None}
         for protocol in _PROTOCOLS:
@@ -49,6 +54,8 @@ class StartOptions:
                 raise ConfigError(
                     f"--no-{protocol} conflicts with --{protocol}-port. Omit one of them."
                 )
+        if origins := changes.get("http_origins"):
+            GatewaySettings(http_origins=origins)  # Validate before any process starts.
         variables = tuple(sorted(name for name in environ if name.startswith(_SETTING_PREFIXES)))
         return replace(self, **changes, variables=variables)
 
@@ -59,6 +66,8 @@ class StartOptions:
             words.append(f"--{protocol}" if is_on else f"--no-{protocol}")
             if is_on and port:
                 words.append(f"--{protocol}-port {port}")
+        if self.http:
+            words += [f"--http-origin {shlex.quote(origin)}" for origin in self.http_origins]
         return " ".join(words)
 
 
@@ -84,7 +93,10 @@ def save_options(directory: Path, options: StartOptions) -> None:
     chosen for this start.
     """
     saved = replace(
-        options, postgres_port=options.postgres_port or None, mysql_port=options.mysql_port or None
+        options,
+        postgres_port=options.postgres_port or None,
+        mysql_port=options.mysql_port or None,
+        http_port=options.http_port or None,
     )
     (directory / _FILE).write_bytes(encode(saved))
 

@@ -55,10 +55,13 @@ class Layout:
     has_client_tls: bool = True
     postgres: bool = False
     mysql: bool = False
+    http: bool = True
+    http_origins: tuple[str, ...] = ()
     data_dir: str = MasterSettings().data_dir
 
     def check(self) -> None:
         """Raise a ConfigError if this layout cannot work."""
+        GatewaySettings(http_origins=self.http_origins)  # Validates the origins.
         if not re.fullmatch(_LABEL, self.name):
             raise ConfigError(
                 f"{self.name!r} is not a valid cluster name. Use lowercase letters, digits and "
@@ -175,6 +178,8 @@ class Layout:
             "processes": 1,
             "postgres": self.postgres,
             "mysql": self.mysql,
+            "http": self.http,
+            "http_origins": self.http_origins,
             "metrics_port": 9464,
             "shutdown_delay_seconds": 5,
         }

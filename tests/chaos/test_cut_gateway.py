@@ -24,7 +24,7 @@ from flightsql_gateway.app import GatewayApp
 pytestmark = [pytest.mark.chaos, pytest.mark.cluster, pytest.mark.timeout(600)]
 
 SETTINGS = GatewaySettings(
-    port=0, postgres=True, postgres_port=0, lease_seconds=3, result_cache=False
+    port=0, postgres=True, postgres_port=0, http_port=0, lease_seconds=3, result_cache=False
 )
 
 

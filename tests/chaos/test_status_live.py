@@ -58,7 +58,7 @@ def test_status_agrees_with_the_queries(tmp_path: Path, monkeypatch: pytest.Monk
             proxy.refuse = True
             proxy.cut()
 
-        settings = GatewaySettings(port=0, metrics_port=free_port(), lease_seconds=3)
+        settings = GatewaySettings(port=0, http_port=0, metrics_port=free_port(), lease_seconds=3)
         with (
             closing(
                 open_store(replace(cluster.settings.store, endpoints=(proxy.address,)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import threading
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -28,6 +29,8 @@ def up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Up:
     def start(cluster: LocalAccelCluster, _: object) -> None:
         cluster.directory.mkdir(exist_ok=True)
         cluster.gateway_urls = ("grpc://127.0.0.1:31337",)
+        if cluster.options.http:
+            cluster.protocol_urls["http"] = "http://127.0.0.1:18080"
         cluster.dashboard_url = "http://127.0.0.1:8787"
         started.append(replace(cluster.options, directory=None))
 
@@ -40,7 +43,7 @@ def up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Up:
     monkeypatch.setattr(local_cluster, "_serving_errors", lambda _: [])
 
     def run(arguments: str) -> tuple[LocalOptions, str]:
-        result = CliRunner().invoke(app, ["up", *arguments.split()], catch_exceptions=False)
+        result = CliRunner().invoke(app, ["up", *shlex.split(arguments)], catch_exceptions=False)
         return started[-1], " ".join(result.output.split())
 
     return run
@@ -72,7 +75,29 @@ def test_options_belong_to_their_directory(up: Up, tmp_path: Path) -> None:
     assert str(tmp_path / "cluster") in output
 
 
-@pytest.mark.parametrize("arguments", ["--masters 2", "--no-mysql --mysql-port 3307"])
+def test_http_is_on_by_default_and_its_options_are_remembered(up: Up) -> None:
+    assert "console http://127.0.0.1:18080/ Sign in" in up("")[1]
+    arguments = "--http --http-port 8080 --http-origin https://a.example --http-origin '*'"
+    expected = LocalOptions(http_port=8080, http_origins=("https://a.example", "*"))
+    assert up(arguments)[0] == expected
+    options, output = up("")
+    assert options == expected
+    assert arguments in output
+    up("--no-http --http-origin ''")
+    options, output = up("")
+    assert options == LocalOptions(http=False, http_port=8080)
+    assert "Sign in" not in output
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "--masters 2",
+        "--no-mysql --mysql-port 3307",
+        "--no-http --http-port 8080",
+        "--http-origin https://a.example/",
+    ],
+)
 def test_refused_options_are_not_remembered(up: Up, arguments: str) -> None:
     up("--postgres")
     with pytest.raises(ConfigError):

@@ -248,7 +248,7 @@ def test_frozen_gateway_loses_its_share_and_rejoins(cluster: LocalAccelCluster, 
 def gateway_behind(proxy: FaultyProxy, cluster: LocalAccelCluster) -> Iterator[str]:
     """Start another gateway that reaches the metastore through `proxy`, and yield its URL."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "flightsql_gateway", "--port", "0"],
+        [sys.executable, "-m", "flightsql_gateway", "--port", "0", "--no-http"],
         stdout=subprocess.PIPE,
         text=True,
         env={

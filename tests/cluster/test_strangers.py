@@ -238,6 +238,7 @@ def test_every_port_requires_credentials(site: Site) -> None:
         *site.etcd_ports(),
         *(port_of(address) for address in site.dask_addresses()),
         *(port_of(url) for url in site.cluster.gateway_urls),
+        port_of(site.cluster.protocol_urls["http"]),
         port_of(site.cluster.dashboard_url),
         *(port_of(executor.address) for executor in executors),
         # Its pages are disabled. See `test_pages_and_metrics_require_token`.
@@ -251,9 +252,11 @@ def test_every_port_requires_credentials(site: Site) -> None:
 def test_pages_and_metrics_require_token(started: Started) -> None:
     for port in started.listening(STORE):
         speaks_http = http_get(port, "/metrics")[0] != 0
+        is_gateway = speaks_http and http_get(port, "/v1/version")[0] == 200
         for page in PAGES if speaks_http else ():
             status, body = http_get(port, page)
-            assert status != 200, (port, page)
+            # The console's page is the same for all users, and contains no data.
+            assert status != 200 or (is_gateway and page == "/"), (port, page)
             assert started.tenant.encode() not in body
 
 
@@ -318,6 +321,8 @@ def test_gateway_and_executor_reject_unauthenticated_queries(site: Site) -> None
             client.do_get(flight.Ticket(b"SELECT 1"), options).read_all()
         with pytest.raises((flight.FlightError, NotImplementedError)):
             list(client.list_flights(options=options))
+    http_port = port_of(site.cluster.protocol_urls["http"])
+    assert http_get(http_port, "/v1/query?sql=SELECT+1")[0] == 401
     (executor,) = site.cluster.view.records(Executor)
     with pytest.raises(Unauthenticated):
         query_executor(executor.address, b"SELECT 1")

@@ -7,7 +7,7 @@ import struct
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import psycopg
@@ -90,7 +90,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
             world.serve(tenant, {"flights": (1, [flights(rows=7)])})
         ports = {
             name: stack.enter_context(closing(ReservedPort())).port
-            for name in ("port", "postgres_port", "mysql_port", "metrics_port")
+            for name in ("port", "postgres_port", "mysql_port", "http_port", "metrics_port")
         }
         settings = GatewaySettings(
             processes=2,
@@ -176,6 +176,11 @@ def test_one_port_reports_on_all_processes(machine: Machine) -> None:
     assert {fetch(port, "/readyz")[0] for _ in range(16)} == {503}
     machine.apps[1].close()  # A process that has exited receives no connections.
     wait_until(lambda: fetch(port, "/readyz")[0] == 200)
+
+
+def test_processes_require_a_fixed_http_port(machine: Machine) -> None:
+    with pytest.raises(ConfigError, match="a port is 0"):
+        GatewayApp(replace(machine.settings, http_port=0), machine.world.store, process=0)
 
 
 def test_a_second_gateway_cannot_share_the_ports_by_accident(machine: Machine) -> None:

@@ -390,7 +390,7 @@ def test_gateway_record_is_maintained_and_removed(world: World) -> None:
 
 
 def test_gateways_accept_each_others_tokens_tickets_and_handles(world: World) -> None:
-    other = GatewayApp(GatewaySettings(port=0), world.store)
+    other = GatewayApp(GatewaySettings(port=0, http=False), world.store)
     url = other.start(10)
     try:
         client, options = world.client("acme", "secret-of-acme")

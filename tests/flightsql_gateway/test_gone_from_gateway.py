@@ -94,7 +94,7 @@ def test_stopped_executor_is_not_restored() -> None:
 def test_tenant_state_is_removed_with_tenant(is_there_again: bool) -> None:
     """The state is also removed if the next view has a new tenant with the same name."""
     world = World().begin()
-    app = GatewayApp(GatewaySettings(port=0), MemoryStore())
+    app = GatewayApp(GatewaySettings(port=0, http=False), MemoryStore())
     app._applied(world.view)
     tenant = TenantId("acme")
     principal = Principal(user="ann", tenant=tenant, roles=("admin",))
@@ -144,7 +144,7 @@ def test_new_tenant_sees_no_receipts_while_its_predecessor_still_runs_a_query() 
             started_at_ms=int(started_at * 1000),
         )  # fmt: skip
 
-    with closing(GatewayApp(GatewaySettings(port=0), MemoryStore())) as app:
+    with closing(GatewayApp(GatewaySettings(port=0, http=False), MemoryStore())) as app:
         app._applied(world.view)
         started_at = time.time()
         app._observe(principal, receipt("finished", started_at))

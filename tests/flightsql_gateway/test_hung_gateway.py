@@ -34,7 +34,7 @@ def test_gateway_with_hung_routing_does_not_retain_replaced_epochs(
     monkeypatch.setattr(GatewayApp, "_forget_deleted", hang)
     with MemoryStore() as store:
         ensure_meta(store)
-        app = GatewayApp(GatewaySettings(port=0, lease_seconds=1.0), store)
+        app = GatewayApp(GatewaySettings(port=0, http=False, lease_seconds=1.0), store)
         app.start()
         try:
 

@@ -26,14 +26,14 @@ from accel_dask.model.member import Gateway, WireProtocol
 from accel_dask.model.tenant import Quota, User
 from flightsql_gateway.app import GatewayApp
 
-ALL = GatewaySettings(port=0, postgres=True, postgres_port=0, mysql=True, mysql_port=0)
+ALL = GatewaySettings(port=0, postgres=True, postgres_port=0, mysql=True, mysql_port=0, http_port=0)
 TOKEN = "secret-of-acme"
 ERRORS = (dbapi.Error, psycopg.Error, pymysql.Error)
 
 
 @contextmanager
 def gateway(quota: Quota | None = None, **settings: Any) -> Iterator[World]:
-    with closing(World(settings=replace(ALL, **settings))) as world:
+    with closing(World(settings=replace(ALL, **settings), http=True)) as world:
         world.tenant("acme", quota)
         world.serve("acme", {"flights": (1, [flights(rows=7)])})
         world.start()
@@ -179,7 +179,7 @@ def test_busy_sessions_get_only_correct_results_and_the_shutdown_error(
     assert set(counts) == {7}
 
 
-@pytest.mark.parametrize("setting", ["port", "mysql_port"])
+@pytest.mark.parametrize("setting", ["port", "mysql_port", "http_port"])
 def test_port_in_use_fails_and_releases_the_other_ports(setting: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken, socket.socket() as reserved:
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

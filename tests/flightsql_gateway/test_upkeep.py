@@ -400,7 +400,7 @@ def test_wrong_rollup_is_disabled_everywhere_with_its_results(site: Site, sample
 
     executor.database.execute(f"INSERT INTO {table} FROM {table}")
     assert [site.run(sql)[0] for sql in (total, first)] == [14, 6]
-    with closing(GatewayApp(GatewaySettings(port=0), site.world.store)) as other:
+    with closing(GatewayApp(GatewaySettings(port=0, http=False), site.world.store)) as other:
         other.start(10)
         wait_until(lambda: site.pipeline.admission.share(ACME, Quota()) > 1)
         other.pipeline.results.is_enabled = True  # type: ignore[misc]

@@ -55,8 +55,10 @@ DOCS = Path(__file__).parents[2] / "docs"
 ACME = TenantId("acme")
 ADMIN = Principal("acme", ACME, roles=("admin",))
 QUOTA = Quota(deadline_ms=100_000, queue_wait_ms=100_000, logins_per_second=10_000)
-SETTINGS = GatewaySettings(port=0, postgres=True, postgres_port=0, mysql=True, mysql_port=0)
-PROTOCOLS = list(WireProtocol)
+SETTINGS = GatewaySettings(
+    port=0, postgres=True, postgres_port=0, mysql=True, mysql_port=0, http=False
+)
+PROTOCOLS = [WireProtocol.FLIGHT_SQL, WireProtocol.POSTGRES, WireProtocol.MYSQL]
 Rows = list[tuple[Any, ...]]
 
 

@@ -89,7 +89,7 @@ class AccessSite(ServingWorld):
         self._connections: dict[tuple[str, str], Any] = {}
         settings = GatewaySettings(
             port=0, postgres=True, postgres_port=0, mysql=True, mysql_port=0, result_cache=True,
-            verify_cpu_percent=0, warm_seconds=0, compile_cpu_percent=100,
+            verify_cpu_percent=0, warm_seconds=0, compile_cpu_percent=100, http_port=0,
         )  # fmt: skip
         stack.callback(self._store.close)
         self._executors = stack.enter_context(ExitStack())

@@ -63,7 +63,8 @@ class SpreadSite:
         self.host.start()
         self.executors: dict[str, RunningExecutor] = {}
         self.app = GatewayApp(
-            GatewaySettings(port=0, result_cache=False, verify_cpu_percent=0), self.store
+            GatewaySettings(port=0, http_port=0, result_cache=False, verify_cpu_percent=0),
+            self.store,
         )
         put_record(self.store, Tenant(tenant=TENANT, quota=quota))
         put_record(self.store, User(name="ann", tenant=TENANT, token_sha256=hash_token(TOKEN)))

@@ -53,3 +53,28 @@ def test_a_bad_setting_is_named(tmp_path: Path, text: str, named: str) -> None:
 def test_a_missing_file_is_named() -> None:
     with pytest.raises(ConfigError, match="no-such-file"):
         load_settings("no-such-file.toml", {})
+
+
+@pytest.mark.parametrize(
+    "origin", ["*", "https://app.example.com", "http://localhost:5173", "http://[::1]:8080"]
+)
+def test_origins_are_accepted_as_browsers_send_them(origin: str) -> None:
+    settings = load_settings(environ={"ACCEL_GATEWAY_HTTP_ORIGINS": origin})
+    assert settings.gateway.http_origins == (origin,)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("http_origins", "app.example.com"),
+        ("http_origins", "https://app.example.com/"),
+        ("http_origins", "https://App.example.com"),
+        ("http_origins", "https://app.example.com:443"),
+        ("http_origins", "https://*.example.com"),
+        ("http_origins", "null"),
+        ("http_max_request_bytes", "0"),
+    ],
+)
+def test_invalid_http_settings_are_rejected(name: str, value: str) -> None:
+    with pytest.raises(ConfigError, match=name):
+        load_settings(environ={f"ACCEL_GATEWAY_{name.upper()}": value})

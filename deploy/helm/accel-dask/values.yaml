@@ -61,6 +61,8 @@ gateway:
   replicas: 2
   postgres: true
   mysql: false
+  # The HTTP API, the web console and MCP. List browser origins in settings.gateway.http_origins.
+  http: true
   # How long a terminating gateway accepts connections, while Kubernetes removes it from the Service.
   shutdownDelaySeconds: 5
   service:

@@ -24,12 +24,14 @@ spec:
             - {name: ACCEL_GATEWAY_PROCESSES, value: "1"}
             - {name: ACCEL_GATEWAY_POSTGRES, value: "{{ $gateway.postgres }}"}
             - {name: ACCEL_GATEWAY_MYSQL, value: "{{ $gateway.mysql }}"}
+            - {name: ACCEL_GATEWAY_HTTP, value: "{{ $gateway.http }}"}
             - {name: ACCEL_GATEWAY_SHUTDOWN_DELAY_SECONDS, value: "{{ int $gateway.shutdownDelaySeconds }}"}
           ports:
             - {name: http, containerPort: 9464}
             - {name: flight, containerPort: 31337}
             - {name: postgres, containerPort: 15432}
             - {name: mysql, containerPort: 13306}
+            - {name: api, containerPort: 18080}
           resources: {{- toYaml $gateway.resources | nindent 12 }}
           volumeMounts: {{- include "accel.volumeMounts" . | nindent 12 }}
       volumes: {{- include "accel.volumes" . | nindent 8 }}
@@ -51,4 +53,7 @@ spec:
     {{- end }}
     {{- if $gateway.mysql }}
     - {name: mysql, port: 13306, targetPort: mysql}
+    {{- end }}
+    {{- if $gateway.http }}
+    - {name: api, port: 18080, targetPort: api}
     {{- end }}

@@ -22,7 +22,7 @@ spec:
     {{- end }}
     {{- if and (eq $name "gateway") $policy.clients }}
     - from: {{- toYaml $policy.clients | nindent 8 }}
-      ports: [{port: flight}, {port: postgres}, {port: mysql}]
+      ports: [{port: flight}, {port: postgres}, {port: mysql}, {port: api}]
     {{- end }}
 {{- end }}
 {{- end }}
