@@ -119,7 +119,7 @@ def _response(call: HttpCall, result: QueryResult, form: Format) -> _Complete | 
         while result.read() is not None:
             pass
         return _Complete(304, _encoded(headers), b"")
-    headers["content-type"] = form.media_type
+    headers["content-type"] = form.content_type
     body = _Body(form.encode(result.schema, result.batches(), provenance))
     chunk = body.read()
     if (

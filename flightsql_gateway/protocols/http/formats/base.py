@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from typing import Final
 
 import pyarrow as pa
 
 from flightsql_gateway.protocols.http.messages import Provenance
+
+PIECE_BYTES: Final = 256 * 1024
+"""The approximate maximum size of a piece. A piece with a single row can be larger."""
 
 Encoder = Callable[[pa.Schema, Iterable[pa.RecordBatch], Provenance], Iterator[bytes]]
 """A generator function that yields the body of a response in pieces.
@@ -26,6 +30,13 @@ class Format:
     invalid_ending: bytes = b""
     """Bytes that make readers reject a body that ends after any piece.
 
-    They protect clients that save a failed response and ignore the HTTP error.
+    They protect clients that save a failed response and ignore the HTTP error. A format needs none
+    if its body is invalid until the last piece.
     """
     is_compressed: bool = False
+
+    @property
+    def content_type(self) -> str:
+        """The value of the `Content-Type` header."""
+        is_text = self.media_type.startswith("text/")
+        return f"{self.media_type}; charset=utf-8" if is_text else self.media_type

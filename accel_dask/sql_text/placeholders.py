@@ -1,0 +1,70 @@
+"""Finds and replaces the parameter placeholders `?`, `$1` and `$name` in DuckDB's SQL."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from accel_dask.errors import InvalidQuery
+from accel_dask.sql_text.tokens import tokens
+
+_NUMBER: Final = re.compile(r"[0-9]{1,9}")
+_NAME: Final = re.compile(r"[^\W\d]\w*")
+
+
+class Placeholder(NamedTuple):
+    """One occurrence of a parameter in a statement."""
+
+    start: int
+    end: int
+    key: int | str
+    """The parameter's 1-based number, or its name in lower case."""
+
+
+def placeholders(sql: str) -> list[Placeholder]:
+    """Return the placeholders of `sql` in order, ignoring strings, quoted names and comments.
+
+    Raises:
+        InvalidQuery: If the statement mixes `?`, numbered and named placeholders.
+    """
+    found, styles = [], set()
+    for start, end, label in _marks(sql):
+        is_name = bool(label) and not _NUMBER.fullmatch(label)
+        key: int | str = label.lower() if is_name else int(label or len(found) + 1)
+        styles.add("$name" if is_name else "$1" if label else "?")
+        found.append(Placeholder(start, end, key))
+    if len(styles) > 1:
+        raise InvalidQuery(
+            f"The statement mixes the placeholder styles {' and '.join(sorted(styles))}. Use only "
+            "one style."
+        )
+    return found
+
+
+def replaced(sql: str, replacements: Mapping[int | str, str]) -> str:
+    """Return `sql` with each placeholder replaced by the SQL text for its key.
+
+    >>> replaced("SELECT $b, '$a', $a + $b", {"a": "$1", "b": "$2"})
+    "SELECT $2, '$a', $1 + $2"
+    """
+    parts, position = [], 0
+    for start, end, key in placeholders(sql):
+        parts += sql[position:start], replacements[key]
+        position = end
+    return "".join(parts) + sql[position:]
+
+
+def _marks(sql: str) -> Iterator[tuple[int, int, str]]:
+    """Yield the start and end of each placeholder, and its text after the first character."""
+    start, previous = 0, ""
+    for _, text in tokens(sql):
+        end = start + len(text)
+        is_numbered = previous in {"?", "$"} and _NUMBER.fullmatch(text)
+        if is_numbered or (previous == "$" and _NAME.fullmatch(text)):
+            yield start - 1, end, text
+        elif previous == "?":
+            yield start - 1, start, ""
+        start, previous = end, text
+    if previous == "?":
+        yield start - 1, start, ""
