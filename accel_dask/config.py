@@ -296,6 +296,20 @@ class GatewaySettings:
     """
     http_max_request_bytes: int = 1024 * 1024
     """Maximum size of the body of an HTTP request."""
+    max_subscriptions: int = 10_000
+    """Maximum number of open subscriptions at one gateway."""
+    max_tenant_subscriptions: int = 5000
+    """Maximum number of open subscriptions of one tenant at one gateway."""
+    max_subscription_tiles: int = 64
+    """Maximum number of tiles in one subscription."""
+    max_tile_bytes: int = 1024 * 1024
+    """Maximum size of the rows of one tile, in JSON."""
+    subscription_bytes_per_tenant: int = 128 * 1024 * 1024
+    """Memory for the statements and results of one tenant's tiles. A shared tile counts once."""
+    subscription_refresh_seconds: float = 60.0
+    """How often a tile runs again if its result can change without a publish, as with `now()`."""
+    subscription_heartbeat_seconds: float = 15.0
+    """How long a subscription can be idle before the gateway sends a heartbeat."""
     max_connections: int = 4096
     """Maximum total number of PostgreSQL and MySQL connections to one gateway."""
     max_tenant_connections: int = 1024

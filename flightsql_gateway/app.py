@@ -50,6 +50,7 @@ from flightsql_gateway.observability.shared_health import (
     combined_metrics,
     share_documents,
 )
+from flightsql_gateway.observability.subscription_metrics import SubscriptionMetrics
 from flightsql_gateway.pipeline.admission.slot_shares import Shares
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.catalog.processes import Catalogs
@@ -177,6 +178,8 @@ class GatewayApp:
         )
         self._metrics.registry.register(ResultCacheCollector(self.pipeline.results))
         self._metrics.registry.register(CertificateCollector())
+        self._subscription_metrics = SubscriptionMetrics(tenants)
+        self._metrics.registry.register(self._subscription_metrics)
         self.routing.preparation = self.pipeline.warmer
         self._metrics.registry.register(
             UpkeepCollector(self.pipeline.warmer, self.pipeline.verifier)
@@ -222,6 +225,7 @@ class GatewayApp:
             logins=LoginAudit(self.query_log),
             certificate=watch(closing(GatewayCertificate(self._settings))),
             siblings=self._siblings,
+            subscription_metrics=self._subscription_metrics,
         )
         endpoints = _tcp_endpoints(parts)
         self._serve_health()

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Container
 from typing import Final
 
 from accel_dask.model.names import quoted_text
-from accel_dask.model.principal import Principal
+from accel_dask.model.principal import Claims, Principal
 from accel_dask.model.type_names import INTEGERS
 
 _SUBJECT: Final = "sub"
@@ -30,6 +31,22 @@ def claim_use(name: str, column_type: str, *, is_list: bool) -> str:
     return f"{kind}{_LIST if is_list else _ONE}{name}"
 
 
+def claim_name(use: str) -> str:
+    """Return the name of the claim in `use`, which comes from `claim_use`."""
+    return use[2:]
+
+
+def only_claims(principal: Principal, names: Container[str]) -> Claims:
+    """Return the user's claims that are in `names`, in a form that is independent of the user name.
+
+    The claim `sub` is always included, so that it does not default to the user's name. It has no
+    value unless it is in `names`.
+    """
+    known = {_SUBJECT: (principal.user,), **dict(principal.claims)}
+    used = {name: values for name, values in known.items() if name in names}
+    return tuple(sorted({_SUBJECT: (), **used}.items()))
+
+
 def is_checked(column_type: str) -> bool:
     """Return whether a claim can be compared with a column of this type without failing."""
     return column_type in {*INTEGERS, "UUID", "VARCHAR"} or column_type.startswith("ENUM(")
@@ -43,7 +60,7 @@ def claim_sql(use: str, principal: Principal) -> str | None:
     Return None if the claim is missing, is an empty list, or has the wrong type. Also return None
     if the policy needs one value and the claim has several.
     """
-    kind, count, name = use[0], use[1], use[2:]
+    kind, count, name = use[0], use[1], claim_name(use)
     default = (principal.user,) if name == _SUBJECT else ()
     values = next((values for claim, values in principal.claims if claim == name), default)
     if not values or (len(values) > 1 and count == _ONE):

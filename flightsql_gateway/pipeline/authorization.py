@@ -16,7 +16,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from accel_dask.access.claims import claim_sql
+from accel_dask.access.claims import claim_name, claim_sql
 from accel_dask.access.leakproof import NULL, PARAMETERS, Constant, literal_classes
 from accel_dask.access.relations import Relation
 from accel_dask.access.rewrite import Rewritten, rewrite
@@ -229,6 +229,13 @@ class AuthorizationStage:
             for _, view in sorted(schema.relations.items())
             if view.is_view and any(folded(name) not in schema.names for name in view.datasets)
         }
+
+    def claims_used(self, principal: Principal, table: RoutingTable) -> frozenset[str]:
+        """Return the names of the claims that can affect what a user with these roles reads."""
+        if not table.access_of(principal.tenant).views and not principal.is_restricted:
+            return frozenset()
+        schema = self._schema(principal, self._snapshot(principal.tenant, table).schema)
+        return frozenset(claim_name(use) for one in schema.relations.values() for use in one.claims)
 
     def own_pins(self, principal: Principal, table: RoutingTable, pins: Pins) -> Pins:
         """Return a copy of `pins` that omits the datasets hidden from the user."""

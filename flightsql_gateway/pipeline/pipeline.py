@@ -16,6 +16,7 @@ from accel_dask.model.principal import Principal
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql_text.cache import CacheBudget
 from flightsql_gateway.observability.observations import Observations
+from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline.admission.slots import AdmissionController
 from flightsql_gateway.pipeline.admission.user_rates import UserRates
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
@@ -170,7 +171,8 @@ class Pipeline:
             AccelError: If the statement is invalid or not supported.
         """
         try:
-            self.count_step(request.principal)
+            if request.options.is_rate_limited:
+                self.count_step(request.principal)
             return self.translation.translate(request, is_cancelled)
         except AccelError as error:
             self.record_error(request.principal, request.dialect.name, request.text, error)
@@ -262,6 +264,10 @@ class Pipeline:
             query = Query(sql=sql, principal=principal, text=text, dialect=dialect)
             QueryRecord(query, self._parts.observations).finish(error)
 
+    def record_receipt(self, principal: Principal, receipt: Receipt, text: str) -> None:
+        """Record that `principal` received a result without running the statement `text`."""
+        self._parts.observations.add(principal, lambda: receipt, text)
+
     @contextmanager
     def recording_errors(self, principal: Principal, dialect: str, text: str) -> Iterator[None]:
         """Write a receipt for the statement if the `with` block raises an AccelError."""
@@ -278,7 +284,8 @@ class Pipeline:
         record = QueryRecord(query, self._parts.observations)
         try:
             table = self.routing.current()
-            self.user_rates.admit(query.principal, table)
+            if query.options.is_rate_limited:
+                self.user_rates.admit(query.principal, table)
         except AccelError as error:
             record.finish(error)
             raise

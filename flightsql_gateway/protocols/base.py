@@ -8,6 +8,7 @@ from accel_dask.config import GatewaySettings
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.observability.query_log.logins import LoginAudit
 from flightsql_gateway.observability.receipts import Receipts
+from flightsql_gateway.observability.subscription_metrics import SubscriptionMetrics
 from flightsql_gateway.pipeline.pipeline import Pipeline
 from flightsql_gateway.protocols.certificate import GatewayCertificate
 from flightsql_gateway.routing.cache import RoutingCache
@@ -26,3 +27,4 @@ class GatewayParts:
     logins: LoginAudit
     certificate: GatewayCertificate
     siblings: Siblings
+    subscription_metrics: SubscriptionMetrics

@@ -79,6 +79,8 @@ class RoutingCache:
 
         If it is None, route changes are never deferred.
         """
+        self.on_switch: Callable[[], None] = lambda: None
+        """A function to call after queries have switched to a new table. It must not block."""
         self._on_deferral_end = on_deferral_end
         self._hosts = hosts
         self._may_be_unregistered = may_be_unregistered
@@ -183,6 +185,7 @@ class RoutingCache:
         with self._changed:
             self._table, self._view, self._deferrals = table, view, after
             self._changed.notify_all()
+        self.on_switch()
         for tenant in before.keys() - after.keys():
             before[tenant].ended.set()
             self._on_deferral_end()

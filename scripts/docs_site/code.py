@@ -36,6 +36,7 @@ from accel_dask.worker_plugin.monitoring import host_registry
 from flightsql_gateway.observability.metrics import Metrics
 from flightsql_gateway.observability.query_log.log import QueryLog
 from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.observability.subscription_metrics import SubscriptionMetrics
 from flightsql_gateway.pipeline.collectors import (
     FallbackCollector,
     ResultCacheCollector,

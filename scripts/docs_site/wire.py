@@ -119,6 +119,7 @@ def gateway_metrics() -> list[Any]:
     results: Any = SimpleNamespace(tenants=list)
     found = code.Metrics((code.SlotCollector(admission), code.FallbackCollector(fallback)))
     found.registry.register(code.ResultCacheCollector(results))
+    found.registry.register(code.SubscriptionMetrics())
     warmer: Any = SimpleNamespace(counts={})
     verifier: Any = SimpleNamespace(counts=dict)
     found.registry.register(code.UpkeepCollector(warmer, verifier))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final
 
 from starlette.applications import Starlette
@@ -27,6 +28,8 @@ from flightsql_gateway.protocols.http.calls import (
 from flightsql_gateway.protocols.http.datasets import dataset, datasets, me
 from flightsql_gateway.protocols.http.problems import problem_response
 from flightsql_gateway.protocols.http.query import query
+from flightsql_gateway.protocols.http.subscriptions.hub import Hub
+from flightsql_gateway.protocols.http.subscriptions.stream import subscribe
 
 _EXPOSED_HEADERS: Final = (
     "etag",
@@ -47,11 +50,18 @@ class Application:
         self._requests = RequestLimit(
             parts, "HTTP requests", "max_tenant_connections", "max_connections"
         )
+        self._subscriptions = Hub(parts)
+        streams = RequestLimit(
+            parts, "subscriptions", "max_tenant_subscriptions", "max_subscriptions"
+        )
         self.routes: Final[list[BaseRoute]] = [
             self._route("/v1/query", query, "POST", "GET"),
             self._route("/v1/me", me, "GET"),
             self._route("/v1/datasets", datasets, "GET"),
             self._route("/v1/datasets/{name}", dataset, "GET"),
+            self._route(
+                "/v1/subscriptions", partial(subscribe, self._subscriptions), "POST", limit=streams
+            ),
             Route("/v1/version", _version),
         ]
         self.asgi: Final = _with_cors(
@@ -62,10 +72,12 @@ class Application:
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Run the application's background tasks. The server enters this on its event loop."""
-        yield
+        async with self._subscriptions.running():
+            yield
 
     def stop(self) -> None:
         """End the responses that would otherwise never end, because the server is shutting down."""
+        self._subscriptions.stop()
 
     def _route(
         self, path: str, handler: Handler, *methods: str, limit: RequestLimit | None = None

@@ -1,0 +1,215 @@
+"""Runs one tile through the pipeline, and encodes its result once for all subscribers."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import re
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import msgspec
+
+from accel_dask.errors import (
+    ByteLimit,
+    EpochRetired,
+    LimitExceeded,
+    PermissionDenied,
+    QueryError,
+    UnsupportedQuery,
+)
+from accel_dask.model.principal import Principal
+from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.pipeline.catalog.recognize import flavor_of
+from flightsql_gateway.pipeline.requests.options import Options
+from flightsql_gateway.pipeline.requests.query import Query
+from flightsql_gateway.pipeline.result import QueryResult
+from flightsql_gateway.protocols.base import GatewayParts
+from flightsql_gateway.protocols.http.formats.json import columns_of, encode_rows
+from flightsql_gateway.protocols.http.formats.parameters import request_of
+from flightsql_gateway.protocols.http.messages import DatasetVersion, Statement
+from flightsql_gateway.protocols.http.problems import problem_of
+from flightsql_gateway.protocols.http.provenance import provenance_of
+from flightsql_gateway.protocols.http.subscriptions.messages import TileFailure
+from flightsql_gateway.protocols.http.subscriptions.snapshots import Snapshot, Versions
+from flightsql_gateway.routing.transactions import Transaction
+
+_ORDER: Final = re.compile(r"\border\b", re.IGNORECASE)
+_SLICE_ROWS: Final = 2048
+"""The size limit is checked each time this many rows have been encoded."""
+_FIRST_RETRY_SECONDS: Final = 0.05
+_LAST_RETRY_SECONDS: Final = 10.0
+
+
+@dataclass(frozen=True, eq=False)
+class Content:
+    """A `TileResult` or a `TileFailure`, as one line of JSON."""
+
+    json: bytes
+    version: str
+    rows: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outcome:
+    """The result or the error of one evaluation."""
+
+    content: Content
+    definitions: object
+    reads: Versions
+    """The versions of the datasets on which the outcome depends."""
+    expires_at: float = math.inf
+    """The monotonic time at which the tile must run again, even if no dataset has changed."""
+    datasets: tuple[DatasetVersion, ...] = ()
+    """The datasets in `reads` that the subscribers may see."""
+    result_version: str = ""
+    receipt: Receipt | None = None
+    """The receipt of a successful evaluation."""
+    text: str = field(default="", repr=False)
+    failures: int = 0
+    """The number of consecutive evaluations that have ended with a transient error."""
+    is_overtaken: bool = False
+    """Whether the evaluation failed because an epoch of its snapshot was no longer available."""
+
+    def is_valid_at(self, snapshot: Snapshot, now: float) -> bool:
+        """Return whether the outcome can be used for `snapshot` without another evaluation."""
+        return (
+            now < self.expires_at
+            and self.definitions is snapshot.definitions
+            and (self.reads is snapshot.versions or self.reads.items() <= snapshot.versions.items())
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Evaluation:
+    """One attempt to bring a tile up to date with a snapshot."""
+
+    parts: GatewayParts
+    statement: bytes
+    """A `Statement` in JSON."""
+    principal: Principal
+    options: Options
+    snapshot: Snapshot
+    transaction: Transaction
+    previous: Outcome | None
+    is_cancelled: Callable[[], bool]
+
+    def run(self) -> Outcome:
+        """Return the tile's result or error. This method blocks."""
+        try:
+            query = self._query()
+            with self.parts.pipeline.run(query, self.is_cancelled) as result:
+                try:
+                    return self._outcome(result)
+                except Exception as error:
+                    result.fail(error)
+                    raise
+        except Exception as error:  # noqa: BLE001 - `problem_of` logs unexpected errors
+            return self.failure(error)
+
+    def failure(self, error: Exception) -> Outcome:
+        """Return the outcome that reports `error`, and that expires when a retry is due."""
+        # The query's ID belongs to one subscriber, but all subscribers receive the error.
+        problem = msgspec.structs.replace(problem_of(error), query_id="")
+        is_overtaken = isinstance(error, EpochRetired)
+        failures, seconds = 0, self.parts.settings.subscription_refresh_seconds
+        if problem.retryable or is_overtaken:
+            failures = 1 + (self.previous.failures if self.previous else 0)
+            backoff = _FIRST_RETRY_SECONDS * 2 ** min(failures - 1, 16)
+            seconds = min(max(backoff, problem.retry_after_ms / 1000), _LAST_RETRY_SECONDS)
+        elif isinstance(error, QueryError | PermissionDenied):
+            seconds = seconds if isinstance(error, LimitExceeded) else math.inf
+        # The message of a transient error can differ in each attempt.
+        identity = problem.code if failures else f"{problem.code} {problem.detail}"
+        return Outcome(
+            content=Content(msgspec.json.encode(TileFailure(problem)), _digest(identity.encode())),
+            definitions=self.snapshot.definitions,
+            reads=self.snapshot.versions,
+            expires_at=time.monotonic() + seconds,
+            failures=failures,
+            is_overtaken=is_overtaken,
+        )
+
+    def _query(self) -> Query:
+        pipeline, statement = (
+            self.parts.pipeline,
+            msgspec.json.decode(self.statement, type=Statement),
+        )
+        known = self.previous.result_version if self.previous else ""
+        options = replace(self.options, known_versions=frozenset([known] if known else []))
+        with pipeline.recording_errors(self.principal, "duckdb", statement.sql):
+            request = request_of(statement, self.principal, options)
+            request = replace(request, transaction=self.transaction)
+            query, _ = pipeline.translate(request, self.is_cancelled)
+            if query.options.pins:
+                raise UnsupportedQuery(
+                    "A tile cannot use AS OF, because all tiles of a subscription read the current "
+                    "epochs. Send this query to /v1/query instead."
+                )
+            # System tables depend on the user's name, so their rows must never be shared.
+            if flavor_of(query) is not None:
+                raise UnsupportedQuery(
+                    "A tile cannot read the catalog or a system table. Send this query to "
+                    "/v1/query instead."
+                )
+        return query
+
+    def _outcome(self, result: QueryResult) -> Outcome:
+        parts, snapshot, plan, previous = self.parts, self.snapshot, result.plan, self.previous
+        # A transaction also accepts a merged epoch, or a dataset that it has not pinned.
+        if any(snapshot.epochs.get(used.dataset_id) != used.epoch for used in plan.datasets):
+            raise EpochRetired(
+                "A dataset was refreshed while the tile ran. The tile will run again."
+            )
+        if result.is_unchanged:
+            assert previous is not None
+            result.read()
+            content = previous.content
+        else:
+            content = _content(result, parts.settings.max_tile_bytes)
+        if previous is not None and previous.content.version == content.version:
+            content = previous.content
+        query = result.record.query
+        is_volatile = query.reads_clock or bool(plan.not_repeatable)
+        seconds = parts.settings.subscription_refresh_seconds if is_volatile else math.inf
+        return Outcome(
+            content=content,
+            definitions=snapshot.definitions,
+            reads={used.dataset_id: snapshot.versions[used.dataset_id] for used in plan.datasets},
+            expires_at=time.monotonic() + seconds,
+            datasets=provenance_of(result.record, parts.routing.view).datasets,
+            result_version=parts.pipeline.version_of(result),
+            receipt=result.record.receipt(),
+            text=query.text,
+        )
+
+
+def _content(result: QueryResult, limit: int) -> Content:
+    """Read and encode `result`, or raise `ByteLimit` if its rows exceed `limit` bytes."""
+    pieces, size, count = [], 0, 0
+    for batch in result.batches():
+        count += batch.num_rows
+        for start in range(0, batch.num_rows, _SLICE_ROWS):
+            pieces.append(encode_rows(batch.slice(start, _SLICE_ROWS)))
+            if (size := size + len(pieces[-1])) > limit:
+                raise ByteLimit(
+                    f"The rows of the tile exceed the limit of {limit:,} bytes. Select fewer rows, "
+                    "or raise gateway.max_tile_bytes."
+                )
+    columns, rows = msgspec.json.encode(columns_of(result.schema)), b"[%s]" % b",".join(pieces)
+    compared = rows
+    if not _ORDER.search(result.record.query.sql):
+        # Without ORDER BY, two runs can return the same rows in a different order.
+        compared = b",".join(sorted(map(bytes, msgspec.json.decode(rows, type=list[msgspec.Raw]))))
+    version = _digest(columns + compared)
+    encoded = b'{"columns":%s,"rows":%s,"row_count":%d,"version":"%s"}' % (
+        columns, rows, count, version.encode(),
+    )  # fmt: skip
+    # A line break would end the event. JSON can have one only as white space.
+    return Content(encoded.translate(None, b"\r\n"), version, count)
+
+
+def _digest(data: bytes) -> str:
+    return hashlib.blake2b(data, digest_size=16).hexdigest()

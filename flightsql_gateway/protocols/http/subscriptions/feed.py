@@ -1,0 +1,264 @@
+"""The tiles that one tenant's subscribers share. Use this module only on the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+import weakref
+from collections import deque
+from collections.abc import Coroutine, Hashable
+from dataclasses import dataclass, replace
+from typing import Any, Final, Protocol, TypeVar
+
+from anyio import CapacityLimiter, to_thread
+
+from accel_dask.access.claims import only_claims
+from accel_dask.errors import AccelError, ResourceExhausted
+from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
+from flightsql_gateway.pipeline.requests.options import Options
+from flightsql_gateway.protocols.base import GatewayParts
+from flightsql_gateway.protocols.http.subscriptions.evaluation import Evaluation, Outcome
+from flightsql_gateway.protocols.http.subscriptions.snapshots import Snapshot
+
+T = TypeVar("T")
+
+_SILENT_RETRIES: Final = 3
+"""How often a tile is retried after a transient error before its subscribers see the error."""
+_SILENT_SECONDS: Final = 2.0
+"""A tile is not retried silently if its evaluation has already taken this long."""
+_TURNS: Final = 32
+"""How many of a tenant's subscribers can proceed in one iteration of the event loop."""
+_OVERHEAD_BYTES: Final = 2048
+"""The approximate memory that accompanies a statement or a result, such as its receipt."""
+
+
+class Member(Protocol):
+    """A subscriber, as the feed and the hub see it."""
+
+    def wake(self) -> None:
+        """Make the subscriber check whether its tiles are current."""
+
+    def check(self) -> None:
+        """End the subscription if its token is invalid or its client reads too slowly."""
+
+    def end(self, error: Exception) -> None:
+        """End the subscription with an `error` event."""
+
+    def drop_if_behind(self) -> None:
+        """Close the connection if the client has not yet read an update that is out of date."""
+
+
+@dataclass(frozen=True, eq=False)
+class Definition:
+    """A tile's `Statement` in JSON. Subscribers with an equal statement share one object."""
+
+    json: bytes
+
+
+@dataclass(slots=True, eq=False)
+class Tile:
+    """A statement, evaluated with one set of rights and options."""
+
+    key: Hashable
+    definition: Definition
+    options: Options
+    subscribers: int = 0
+    outcome: Outcome | None = None
+    running: tuple[Snapshot, asyncio.Task[Outcome]] | None = None
+    """The latest evaluation that has not finished."""
+
+
+class Feed:
+    """The subscribers of one tenant, with their tiles and the tenant's current snapshot."""
+
+    def __init__(
+        self, parts: GatewayParts, tenant: TenantId, tasks: set[asyncio.Task[Any]]
+    ) -> None:
+        """Create a feed. It adds its tasks to `tasks` while they run."""
+        self.members: Final[set[Member]] = set()
+        self.counts: Final = parts.subscription_metrics.counts[tenant]
+        self._parts = parts
+        self._tenant = tenant
+        self._tasks = tasks
+        self._table = parts.routing.current()
+        self._snapshot = Snapshot(tenant, self._table, None)
+        self._claims: dict[Hashable, asyncio.Task[frozenset[str]]] = {}
+        """The names of the claims that each set of roles uses, under the current definitions."""
+        self._definitions = weakref.WeakValueDictionary[bytes, Definition]()
+        self._tiles: dict[Hashable, Tile] = {}
+        self._threads = CapacityLimiter(self._parallelism())
+        self._turns = asyncio.Semaphore(_TURNS)
+        self._bytes = 0
+        self._freed = deque[int]()
+        """The sizes of the objects that have been freed. Any thread can free an object."""
+
+    def snapshot(self) -> Snapshot:
+        """Return the current snapshot, and wake all subscribers if it is new.
+
+        Raises:
+            StoreUnavailable: If the routing table cannot be trusted.
+        """
+        before, self._table = self._table, self._parts.routing.current()
+        if self._table is not before and not self._table.is_same_for(self._tenant, before):
+            latest = Snapshot(self._tenant, self._table, self._snapshot)
+            if not latest.is_same(self._snapshot):
+                if latest.definitions is not self._snapshot.definitions:
+                    self._claims = {}
+                self._snapshot = latest
+                self._threads.total_tokens = self._parallelism()
+                for member in self.members:
+                    member.wake()
+        return self._snapshot
+
+    def refresh(self) -> None:
+        """Follow the routing table. End all subscriptions if the table cannot be trusted."""
+        try:
+            self.snapshot()
+        except AccelError as error:
+            for member in self.members:
+                member.end(error)
+
+    async def turn(self) -> None:
+        """Wait for a turn, so that a large fan-out leaves time for other requests."""
+        async with self._turns:
+            await asyncio.sleep(0)
+
+    def _parallelism(self) -> int:
+        """Return how many tiles can run at once. Half of the slots are left for other queries."""
+        return max(self._table.quota_of(self._tenant).concurrency // 2, 1)
+
+    # Sharing
+
+    def claims_used(self, principal: Principal) -> asyncio.Task[frozenset[str]]:
+        """Return the names of the claims that can affect the results of `principal`."""
+        roles = _roles(principal)
+        if roles not in self._claims:
+            find = self._parts.pipeline.access.claims_used
+            self._claims[roles] = self._start(
+                to_thread.run_sync(find, principal, self._snapshot.table, limiter=self._threads)
+            )
+        return self._claims[roles]
+
+    def define(self, statement: bytes) -> Definition:
+        """Return the shared object for `statement`, or raise `ResourceExhausted`."""
+        if (definition := self._definitions.get(statement)) is None:
+            definition = Definition(statement)
+            self._charge(definition, 2 * len(statement))
+            self._definitions[statement] = definition
+        return definition
+
+    def acquire(self, definition: Definition, rights: Principal, options: Options) -> Tile:
+        """Return the shared tile for a principal from `rights_of`. The caller must release it."""
+        key = definition, _roles(rights), rights.claims, options
+        if (tile := self._tiles.get(key)) is None:
+            tile = self._tiles[key] = Tile(key, definition, options)
+        tile.subscribers += 1
+        return tile
+
+    def release(self, tile: Tile) -> None:
+        """Release `tile`. Its query is canceled if it has no other subscriber."""
+        tile.subscribers -= 1
+        if not tile.subscribers:
+            del self._tiles[tile.key]
+
+    # Evaluation
+
+    def outcome(self, tile: Tile, rights: Principal) -> Outcome | asyncio.Task[Outcome]:
+        """Return the tile's outcome at the current snapshot, or the task that computes it."""
+        snapshot, running = self._snapshot, tile.running
+        if running is None:
+            if tile.outcome is not None and tile.outcome.is_valid_at(snapshot, time.monotonic()):
+                return tile.outcome
+        elif running[0] is snapshot:
+            return running[1]
+        task = self._start(self._update(tile, rights, snapshot, running[1] if running else None))
+        tile.running = snapshot, task
+        return task
+
+    async def _update(
+        self,
+        tile: Tile,
+        rights: Principal,
+        snapshot: Snapshot,
+        earlier: asyncio.Task[Outcome] | None,
+    ) -> Outcome:
+        try:
+            with snapshot.pinned(self._parts.pipeline.transactions) as transaction:
+                if earlier is not None:
+                    await asyncio.wait([earlier])
+                outcome, started = tile.outcome, time.monotonic()
+                if outcome is not None and outcome.is_valid_at(snapshot, started):
+                    return outcome
+                while True:
+                    evaluation = Evaluation(
+                        parts=self._parts, statement=tile.definition.json, principal=rights,
+                        options=tile.options, snapshot=snapshot, transaction=transaction,
+                        previous=outcome, is_cancelled=lambda: not tile.subscribers,
+                    )  # fmt: skip
+                    outcome = tile.outcome = await self._evaluate(evaluation)
+                    del evaluation  # It refers to the previous result, which must be freed now.
+                    if (
+                        not 0 < outcome.failures <= _SILENT_RETRIES
+                        or outcome.is_overtaken
+                        or outcome.expires_at > started + _SILENT_SECONDS
+                    ):
+                        return outcome
+                    await asyncio.sleep(outcome.expires_at - time.monotonic())
+        finally:
+            if tile.running is not None and tile.running[1] is asyncio.current_task():
+                tile.running = None
+
+    async def _evaluate(self, evaluation: Evaluation) -> Outcome:
+        self.counts.evaluations += 1
+        outcome = await to_thread.run_sync(evaluation.run, limiter=self._threads)
+        previous = evaluation.previous
+        if outcome.receipt is not None and not (previous and previous.content is outcome.content):
+            try:
+                self._charge(outcome.content, len(outcome.content.json))
+            except ResourceExhausted as error:
+                return evaluation.failure(error)
+        return outcome
+
+    def _start(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        task = asyncio.create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    # Memory
+
+    def retained_bytes(self) -> int:
+        """Return the size of all statements and results that are still in memory."""
+        while self._freed:
+            self._bytes -= self._freed.popleft()
+        return self._bytes
+
+    def _charge(self, owner: object, size: int) -> None:
+        """Count `size` bytes until `owner` is freed, or raise `ResourceExhausted`.
+
+        An old result therefore counts for as long as a slow client is still reading it.
+        """
+        size, limit = size + _OVERHEAD_BYTES, self._parts.settings.subscription_bytes_per_tenant
+        if self.retained_bytes() + size > limit:
+            for member in self.members:
+                member.drop_if_behind()
+            raise ResourceExhausted(
+                f"The subscriptions of tenant {self._tenant} exceed the limit of {limit:,} bytes. "
+                "Use fewer or smaller tiles, or raise gateway.subscription_bytes_per_tenant."
+            )
+        self._bytes += size
+        weakref.finalize(owner, self._freed.append, size)
+
+
+def rights_of(principal: Principal, claims_used: frozenset[str]) -> Principal:
+    """Return `principal` with only the claims that can affect its results.
+
+    A shared tile runs with these claims. If a policy starts to use another claim while the tile
+    runs, the tile therefore reads no rows instead of one subscriber's rows.
+    """
+    return replace(principal, claims=only_claims(principal, claims_used))
+
+
+def _roles(principal: Principal) -> tuple[str, ...] | None:
+    return principal.roles if principal.is_restricted else None
