@@ -10,11 +10,11 @@ import pyarrow.compute as pc
 
 from accel_dask.model.names import quoted
 from flightsql_gateway.protocols.http.formats.base import PIECE_BYTES, Format
+from flightsql_gateway.protocols.http.formats.strings import concatenated
 from flightsql_gateway.protocols.http.formats.types import slices
 from flightsql_gateway.protocols.http.formats.values import text_column
 from flightsql_gateway.protocols.http.messages import Provenance
-from flightsql_gateway.protocols.rows.cells import contiguous, joined
-from flightsql_gateway.protocols.rows.text import concat
+from flightsql_gateway.protocols.rows.cells import contiguous
 
 _INVALID_ENDING: Final = b'ERROR: The query failed. This result is incomplete.\n\xff,"\n'
 """CSV readers tolerate different mistakes, so this ending has three. Its two lines have different
@@ -25,14 +25,14 @@ numbers of fields, one byte is not valid in UTF-8, and a quote is not closed.
 def _encode(schema: pa.Schema, batches: Iterable[pa.RecordBatch], _: Provenance) -> Iterator[bytes]:
     yield ",".join(map(quoted, schema.names)).encode() + b"\n"
     for columns in slices(batches, PIECE_BYTES // 2):
-        parts = [part for column in columns for part in (_fields(column), b",")]
-        yield bytes(contiguous(joined(*parts[:-1], b"\n")))
+        parts = [part for column in columns for part in (_fields(column), ",")]
+        yield bytes(contiguous(concatenated(*parts[:-1], "\n", nulls_are_empty=True)))
 
 
 def _fields(column: pa.Array) -> pa.Array:
     kind, text = column.type, text_column(column)
     if pa.types.is_string(kind) or pa.types.is_binary(kind) or pa.types.is_nested(kind):
-        return concat('"', pc.replace_substring(text, '"', '""'), '"')
+        return concatenated('"', pc.replace_substring(text, '"', '""'), '"')
     return text
 
 

@@ -9,6 +9,7 @@ limits on the SQL text.
 from __future__ import annotations
 
 import math
+import struct
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -24,6 +25,7 @@ from accel_dask.sql_text.placeholders import placeholders, replaced
 from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.request import Request, Translation, TranslationContext
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
+from flightsql_gateway.protocols.http.formats.strings import string_column
 from flightsql_gateway.protocols.http.messages import Statement
 
 _MAX_LITERAL_BYTES: Final = 16 * 1024
@@ -32,6 +34,8 @@ _MAX_LITERAL_ITEMS: Final = 100
 _MAX_DIGITS: Final = 38
 _INT64: Final = range(-(2**63), 2**63)
 _JSON_TYPES: Final = {bool: "booleans", int: "numbers", float: "numbers", str: "strings"}
+_ARROW_TYPES: Final = {bool: pa.bool_(), float: pa.float64(), int: pa.int64(), str: pa.string()}
+"""An array of floats and integers has the type that is listed first."""
 
 _Key = int | str
 
@@ -159,13 +163,16 @@ def _literal(value: Any) -> str:
 def _arrow(value: Any) -> pa.Array:
     """Return an array whose only element is `value`."""
     items = value if isinstance(value, list) else [value]
-    kind = None
-    if any(isinstance(item, float) for item in items):
-        items = [None if item is None else float(item) for item in items]
-    elif any(isinstance(item, int) and item not in _INT64 for item in items):
+    kinds = set(map(type, items))
+    kind = next((arrow for python, arrow in _ARROW_TYPES.items() if python in kinds), pa.null())
+    if kind == pa.int64() and any(item is not None and item not in _INT64 for item in items):
         kind = pa.decimal128(_MAX_DIGITS)
-    array = pa.array(items, kind)
-    return pa.ListArray.from_arrays([0, len(array)], array) if isinstance(value, list) else array
+    strings = string_column([None if item is None else str(item) for item in items])
+    array = pa.nulls(len(items)) if kind == pa.null() else strings.cast(kind)
+    if not isinstance(value, list):
+        return array
+    offsets = pa.py_buffer(struct.pack("ii", 0, len(items)))
+    return pa.Array.from_buffers(pa.list_(kind), 1, [None, offsets], children=[array])
 
 
 def _stream(columns: list[pa.Array]) -> bytes:

@@ -21,7 +21,7 @@ _INVALID_ENDING: Final = b"\nERROR: The query failed. This result is incomplete.
 
 
 def _encode(schema: pa.Schema, batches: Iterable[pa.RecordBatch], _: Provenance) -> Iterator[bytes]:
-    import pyarrow.parquet as pq  # noqa: PLC0415 - it loads libraries that most gateways never use
+    import pyarrow.parquet as pq  # It loads libraries that most gateways never use.
 
     schema = pa.schema(
         field if _is_storable(field.type) else field.with_type(pa.string())

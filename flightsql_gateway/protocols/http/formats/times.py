@@ -1,4 +1,4 @@
-"""Formats dates, times and timestamps as in ISO 8601."""
+"""Formats dates, times, timestamps and intervals as in ISO 8601."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from flightsql_gateway.protocols.rows.text import concat
+from flightsql_gateway.protocols.http.formats.strings import concatenated, string_column
 
 _DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 _DAY_SECONDS: Final = 86_400
@@ -26,7 +26,7 @@ def is_time(kind: pa.DataType) -> bool:
 
 
 def iso_strings(column: pa.Array) -> list[str | None]:
-    """Return the values of `column` as strings that JavaScript's `Date` can parse.
+    """Return the values of `column` as strings.
 
     Fractions of seconds have no trailing zeros. A timestamp with a time zone is in UTC and ends in
     `Z`. Years outside 0000 to 9999 have a sign and at least six digits.
@@ -39,7 +39,14 @@ def iso_strings(column: pa.Array) -> list[str | None]:
 
 def iso_column(column: pa.Array) -> pa.Array:
     """Return the result of `iso_strings` as an Arrow column."""
-    return _common(column) if _is_common(column) else pa.array(iso_strings(column), pa.string())
+    return _common(column) if _is_common(column) else string_column(iso_strings(column))
+
+
+def iso_duration(interval: pa.MonthDayNano) -> str:
+    """Format an interval like `P14M2DT3.5S`. Each of the three parts has its own sign."""
+    seconds, fraction = divmod(abs(interval.nanoseconds), 10**9)
+    number = f"{seconds}.{fraction:09}".rstrip("0").rstrip(".")
+    return f"P{interval.months}M{interval.days}DT{'-' * (interval.nanoseconds < 0)}{number}S"
 
 
 def _ticks(column: pa.Array) -> pa.Array:
@@ -66,7 +73,7 @@ def _common(column: pa.Array) -> pa.Array:
         text = column.cast(pa.string())
     if getattr(kind, "unit", "s") != "s":
         text = pc.ascii_rtrim(pc.ascii_rtrim(text, "0"), ".")
-    return concat(text, "Z") if getattr(kind, "tz", None) else text
+    return concatenated(text, "Z") if getattr(kind, "tz", None) else text
 
 
 def _iso(ticks: int, kind: pa.DataType) -> str:

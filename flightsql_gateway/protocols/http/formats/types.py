@@ -70,17 +70,23 @@ def portable_type(kind: pa.DataType) -> pa.DataType:
         return kind
     if pa.types.is_dictionary(kind):
         return portable_type(kind.value_type)
+    if pa.types.is_nested(kind):
+        return _portable_nested(kind)
     if pa.types.is_decimal(kind) and kind.bit_width < 128:
         return pa.decimal128(kind.precision, kind.scale)
     if pa.types.is_fixed_size_binary(kind):
         return pa.binary()
+    return _PORTABLE.get(kind, kind)
+
+
+def _portable_nested(kind: pa.DataType) -> pa.DataType:
     if pa.types.is_struct(kind):
         return pa.struct(map(_portable_field, kind))
     if pa.types.is_map(kind):
         return pa.map_(_portable_field(kind.key_field), _portable_field(kind.item_field))
-    if pa.types.is_nested(kind) and not pa.types.is_union(kind):
-        return pa.list_(_portable_field(kind.value_field), getattr(kind, "list_size", -1))
-    return _PORTABLE.get(kind, kind)
+    if pa.types.is_union(kind):
+        return kind
+    return pa.list_(_portable_field(kind.value_field), getattr(kind, "list_size", -1))
 
 
 def portable(column: pa.Array) -> pa.Array:

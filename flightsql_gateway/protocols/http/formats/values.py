@@ -7,6 +7,7 @@ and formats floats faster than Arrow's compute functions.
 from __future__ import annotations
 
 import base64
+from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final
 
@@ -15,9 +16,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from accel_dask.errors import UnsupportedQuery
-from flightsql_gateway.protocols.http.formats.times import is_time, iso_column, iso_strings
+from flightsql_gateway.protocols.http.formats.strings import string_column
+from flightsql_gateway.protocols.http.formats.times import (
+    is_time,
+    iso_column,
+    iso_duration,
+    iso_strings,
+)
 from flightsql_gateway.protocols.http.formats.types import portable
-from flightsql_gateway.protocols.rows.text import as_text
 
 _MAX_SAFE: Final = 2**53 - 1
 """JavaScript rounds larger integers."""
@@ -29,6 +35,14 @@ _UNCHANGED: Final = frozenset(
         pa.uint16(), pa.uint32(),
     )
 )  # fmt: skip
+_TO_STRING: Final[dict[int, Callable[[Any], str]]] = {
+    pa.binary().id: lambda value: base64.b64encode(value).decode(),
+    pa.decimal128(1).id: "{:f}".format,
+    pa.decimal256(1).id: "{:f}".format,
+    pa.month_day_nano_interval().id: iso_duration,
+}
+_MAX_PLAIN_SCALE: Final = 6
+"""Arrow formats decimals with a larger scale in scientific notation."""
 
 
 def json_values(column: pa.Array) -> list[Any]:
@@ -45,10 +59,13 @@ def json_values(column: pa.Array) -> list[Any]:
         return _floats(column)
     if is_time(kind):
         return iso_strings(column)
-    if pa.types.is_binary(kind):
-        values = column.to_pylist()
-        return [None if one is None else base64.b64encode(one).decode() for one in values]
-    return _nested(column) if pa.types.is_nested(kind) else list(as_text(column).to_pylist())
+    if pa.types.is_nested(kind):
+        return _nested(column)
+    if _has_plain_cast(kind):
+        return list(column.cast(pa.string()).to_pylist())
+    if (to_string := _TO_STRING.get(kind.id)) is None:
+        raise _unsupported(kind)
+    return [None if one is None else to_string(one) for one in column.to_pylist()]
 
 
 def text_column(column: pa.Array) -> pa.Array:
@@ -56,13 +73,25 @@ def text_column(column: pa.Array) -> pa.Array:
     kind = column.type
     if is_time(kind):
         return iso_column(column)
-    if pa.types.is_nested(kind) or pa.types.is_binary(kind):
-        values = json_values(column)
-        return pa.array([None if one is None else _text(one) for one in values], pa.string())
-    text = as_text(column)
+    if not _has_plain_cast(kind):
+        return string_column([None if one is None else _text(one) for one in json_values(column)])
+    text = column.cast(pa.string())
     if pa.types.is_floating(kind) and pc.all(pc.is_finite(column)).as_py() is False:
         text = pc.replace_substring(pc.replace_substring(text, "nan", "NaN"), "inf", "Infinity")
     return text
+
+
+def _has_plain_cast(kind: pa.DataType) -> bool:
+    """Return whether Arrow's own cast to string gives the documented form of the type."""
+    if pa.types.is_decimal(kind):
+        return bool(0 <= kind.scale <= _MAX_PLAIN_SCALE)
+    return bool(kind.id in _UNCHANGED or pa.types.is_integer(kind) or pa.types.is_floating(kind))
+
+
+def _unsupported(kind: pa.DataType) -> UnsupportedQuery:
+    return UnsupportedQuery(
+        f"A value of type {kind} cannot be sent in this format. Cast the value to VARCHAR."
+    )
 
 
 def _text(value: object) -> str:
@@ -112,7 +141,7 @@ def _structs(column: pa.Array) -> list[Any]:
 def _unions(column: pa.Array) -> list[Any]:
     kind = column.type
     if kind.mode != "sparse":
-        raise UnsupportedQuery(f"A value of type {kind} cannot be sent. Cast the value to text.")
+        raise _unsupported(kind)
     members = {
         code: (kind.field(index).name, json_values(portable(column.field(index))))
         for index, code in enumerate(kind.type_codes)
