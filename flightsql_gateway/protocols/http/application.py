@@ -26,6 +26,7 @@ from flightsql_gateway.protocols.http.calls import (
     json_response,
 )
 from flightsql_gateway.protocols.http.datasets import dataset, datasets, me
+from flightsql_gateway.protocols.http.mcp.endpoint import McpEndpoint
 from flightsql_gateway.protocols.http.problems import problem_response
 from flightsql_gateway.protocols.http.query import query
 from flightsql_gateway.protocols.http.subscriptions.hub import Hub
@@ -62,6 +63,7 @@ class Application:
             self._route(
                 "/v1/subscriptions", partial(subscribe, self._subscriptions), "POST", limit=streams
             ),
+            self._route("/mcp", McpEndpoint().handle, "POST", "GET", "DELETE"),
             Route("/v1/version", _version),
         ]
         self.asgi: Final = _with_cors(

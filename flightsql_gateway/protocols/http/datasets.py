@@ -106,20 +106,27 @@ async def dataset(call: HttpCall) -> Response:
 
 
 def list_datasets(
-    parts: GatewayParts, principal: Principal, limit: int = DEFAULT_LIMIT, after: str = ""
+    parts: GatewayParts,
+    principal: Principal,
+    limit: int = DEFAULT_LIMIT,
+    after: str = "",
+    containing: str = "",
 ) -> DatasetPage:
     """Return the first `limit` of the user's tables whose names sort after `after`.
 
-    This function blocks. `limit` must be positive.
+    Only the names that contain `containing` are listed, and case is ignored. This function blocks.
+    `limit` must be positive.
 
     Raises:
         ResourceExhausted: If the user exceeds the rate limit.
         StoreUnavailable: If the routing table may be out of date.
     """
     tables = _Tables(parts, principal)
-    start = bisect_right(tables.names, after)
-    names = tables.names[start : start + limit]
-    has_more = start + limit < len(tables.names)
+    part = folded(containing)
+    matches = [name for name in tables.names if part in folded(name)]
+    start = bisect_right(matches, after)
+    names = matches[start : start + limit]
+    has_more = start + limit < len(matches)
     return DatasetPage(tuple(map(tables.describe, names)), names[-1] if has_more else None)
 
 
