@@ -28,7 +28,8 @@ def placeholders(sql: str) -> list[Placeholder]:
     Raises:
         InvalidQuery: If the statement mixes `?`, numbered and named placeholders.
     """
-    found, styles = [], set()
+    found: list[Placeholder] = []
+    styles: set[str] = set()
     for start, end, label in _marks(sql):
         is_name = bool(label) and not _NUMBER.fullmatch(label)
         key: int | str = label.lower() if is_name else int(label or len(found) + 1)
@@ -48,7 +49,8 @@ def replaced(sql: str, replacements: Mapping[int | str, str]) -> str:
     >>> replaced("SELECT $b, '$a', $a + $b", {"a": "$1", "b": "$2"})
     "SELECT $2, '$a', $1 + $2"
     """
-    parts, position = [], 0
+    parts: list[str] = []
+    position = 0
     for start, end, key in placeholders(sql):
         parts += sql[position:start], replacements[key]
         position = end

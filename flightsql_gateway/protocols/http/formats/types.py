@@ -100,7 +100,7 @@ def portable_schema(schema: pa.Schema) -> pa.Schema:
 
     Readers of Arrow and Parquet find columns by name. As in DuckDB, a second `a` becomes `a_1`.
     """
-    reserved, seen, fields = set(map(folded, schema.names)), set(), []
+    reserved, seen, fields = set(map(folded, schema.names)), set[str](), []
     for field in schema:
         name, number = field.name, 0
         while folded(name) in (reserved if number else seen):
