@@ -10,7 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from typer.testing import CliRunner
 
+from accel_dask.cli.main import app
 from accel_dask.config import Role, Settings, load_settings
 from accel_dask.errors import ConfigError
 from accel_dask.service.certificates import Authority
@@ -119,6 +121,16 @@ def test_an_existing_cluster_is_never_overwritten(directory: Path) -> None:
     assert contents(directory) == before
 
 
+def test_http_options_of_init_also_apply_to_an_added_gateway(tmp_path: Path) -> None:
+    arguments = "--master m --worker m --gateway m --no-http --http-origin https://app.example"
+    command = ["cluster", "init", str(tmp_path / "prod"), *arguments.split()]
+    assert CliRunner().invoke(app, command, catch_exceptions=False).exit_code == 0
+    add_hosts(tmp_path / "prod", masters=(), workers=(), gateways=("new",))
+    for folder in ("m", "new"):
+        gateway = settings_in(tmp_path / "prod" / folder).gateway
+        assert (gateway.http, gateway.http_origins) == (False, ("https://app.example",))
+
+
 def test_an_added_machine_is_trusted_by_the_others(directory: Path) -> None:
     before = contents(directory)
     add_hosts(directory, masters=(), workers=("new",), gateways=("new",))
@@ -182,6 +194,7 @@ def test_a_separate_etcd_gets_flags_and_no_tokens(tmp_path: Path) -> None:
         {"gateways": ("0.0.0.0",)},
         {"etcd": ("no-port",)},
         {"name": "a/b"},
+        {"http_origins": ("app.example",)},
     ],
     ids=str,
 )
