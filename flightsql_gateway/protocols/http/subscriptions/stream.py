@@ -118,7 +118,10 @@ class Subscriber:
         connection = self._call.connection
         _limit_unacknowledged_time(connection.transport, connection.write_seconds)
         await self._send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
-        tasks = asyncio.create_task(self._follow()), asyncio.ensure_future(receive())
+        tasks: list[asyncio.Future[Any]] = [
+            asyncio.create_task(self._follow()),
+            asyncio.ensure_future(receive()),
+        ]
         try:
             # The request has been read, so `receive` returns only when the client disconnects.
             await asyncio.wait([self._ended, *tasks], return_when=asyncio.FIRST_COMPLETED)
@@ -293,8 +296,8 @@ def _update_event(datasets: list[DatasetVersion], tiles: Mapping[str, Outcome]) 
 def _chunks(pieces: Iterable[bytes]) -> Iterator[bytes]:
     """Join and split `pieces` into chunks of at most `CHUNK_BYTES`."""
     parts, room = list[memoryview](), CHUNK_BYTES
-    for piece in map(memoryview, pieces):
-        rest = piece
+    for piece in pieces:
+        rest = memoryview(piece)
         while len(rest) > room:
             yield b"".join([*parts, rest[:room]])
             parts, rest, room = [], rest[room:], CHUNK_BYTES
