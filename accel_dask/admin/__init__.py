@@ -15,20 +15,11 @@ from accel_dask.admin.datasets import (
     create_dataset,
     declare_dataset,
     delete_dataset,
-    find_dataset,
-    hold_dataset,
     release_dataset,
     with_rollups,
 )
 from accel_dask.admin.keys import rotate_key
 from accel_dask.admin.providers import create_provider, drop_provider
-from accel_dask.admin.publishing import (
-    Published,
-    publish,
-    publish_result,
-    wait_published,
-    wait_switched,
-)
 from accel_dask.admin.rollback import roll_back
 from accel_dask.admin.tenants import (
     Holdings,
@@ -43,6 +34,15 @@ from accel_dask.admin.tenants import (
 )
 from accel_dask.admin.workers import drain_workers, resume_workers
 from accel_dask.metastore.notices import Requested
+from accel_dask.metastore.publishing import (
+    Published,
+    find_dataset,
+    hold_dataset,
+    publish,
+    publish_result,
+    wait_published,
+    wait_switched,
+)
 
 __all__ = [
     "Holdings",

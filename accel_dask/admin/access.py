@@ -20,10 +20,11 @@ from accel_dask.access.changes import (
     definitions_of,
     explain,
 )
-from accel_dask.admin.changes import FieldError, change_several, check_name, failures
+from accel_dask.admin.checks import FieldError, check_name, failures
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.changes import change_several
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import BUILT_IN_ROLES, Grant, Role, SqlView, role_path, view_path
 from accel_dask.model.cluster import ClusterView

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from accel_dask.admin.access import access_errors, deletion_markers
-from accel_dask.admin.changes import Check, FieldError, commit_records, failures, retry_on_conflict
+from accel_dask.admin.checks import Check, FieldError, failures
 from accel_dask.admin.datasets import dataset_errors, with_automatic_rollups
 from accel_dask.admin.providers import provider_errors
 from accel_dask.admin.tenants import (
@@ -26,6 +26,7 @@ from accel_dask.admin.tenants import (
 )
 from accel_dask.errors import ConcurrentChange, ConfigError
 from accel_dask.metastore.base import MAX_REQUEST_BYTES, StateStore
+from accel_dask.metastore.changes import commit_records, retry_on_conflict
 from accel_dask.model.access.providers import IdentityProvider
 from accel_dask.model.access.roles import Role, SqlView
 from accel_dask.model.cluster import ClusterView

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 
 from accel_dask.admin.access import change_access, check_table_name, table_deletion
-from accel_dask.admin.changes import Check, Decided, FieldError, change, check_name, failures
+from accel_dask.admin.checks import Check, FieldError, check_name, failures
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.connectors.declaration import check_source
 from accel_dask.connectors.registry import capabilities_of
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.changes import Decided, change
+from accel_dask.metastore.publishing import find_dataset, require_dataset
 from accel_dask.model.access.roles import SqlView
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import UnchangedUnder, unchanged
@@ -33,7 +34,6 @@ from accel_dask.model.datasets.rollup import MAX_ROLLUPS, check_rollup, check_ro
 from accel_dask.model.datasets.set_switch import MAX_SET_MEMBERS
 from accel_dask.model.ids import DatasetId
 from accel_dask.model.names import folded
-from accel_dask.model.serving.placement import serving_path
 from accel_dask.model.tenant import tenant_path
 
 
@@ -100,7 +100,7 @@ def change_dataset(
     """
 
     def changed(previous: Dataset | None) -> Dataset:
-        return decide(_require(name, previous))
+        return decide(require_dataset(name, previous))
 
     return declare_dataset(store, name, changed)
 
@@ -313,40 +313,6 @@ def with_rollups(dataset: Dataset, add: Sequence[Rollup], drop: Sequence[str]) -
     return replace(dataset, rollups=tuple(known.values()))
 
 
-def hold_dataset(
-    store: StateStore, dataset: DatasetId, snapshot: str | None = None, because: str = ""
-) -> Hold:
-    """Hold a dataset at the given `snapshot`, or at its current snapshot if none is given.
-
-    A held dataset ignores newer snapshots at its source. The next publish loads `snapshot`. If that
-    publish fails, the master removes the hold.
-
-    Raises:
-        ConfigError: If the dataset does not exist, or if it is not served and `snapshot` is None.
-    """
-    result: list[Hold] = []
-
-    def decide(view: ClusterView) -> Decided:
-        previous = find_dataset(view, dataset)
-        serving = view.serving_epoch(dataset)
-        served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None
-        wanted = snapshot or served
-        if wanted is None:
-            raise ConfigError(
-                f"Cannot hold dataset {dataset} at its current snapshot, because it is not "
-                "serving a snapshot yet. Specify a snapshot, or publish the dataset first."
-            )
-        before = previous.hold
-        if before is not None and before.snapshot == served:  # The earlier hold has taken effect.
-            before = replace(before, before=None)
-        result[:] = [Hold(snapshot=wanted, since_ns=time.time_ns(), because=because, before=before)]
-        paths = (previous.path, serving_path(dataset))
-        return replace(previous, hold=result[0]), tuple(unchanged(view, path) for path in paths)
-
-    change(store, f"hold dataset {dataset}", decide)
-    return result[0]
-
-
 def release_dataset(store: StateStore, dataset: DatasetId) -> Hold | None:
     """Remove the dataset's hold and return it. The next publish loads the newest snapshot.
 
@@ -377,20 +343,3 @@ def delete_dataset(store: StateStore, dataset: DatasetId) -> None:
         f"delete dataset {dataset}",
         lambda view: table_deletion(view, find_dataset(view, dataset)),
     )
-
-
-def find_dataset(view: ClusterView, dataset: DatasetId) -> Dataset:
-    """Return the declaration of `dataset`.
-
-    Raises:
-        ConfigError: If the dataset does not exist.
-    """
-    return _require(dataset, view.dataset(dataset))
-
-
-def _require(name: DatasetId, dataset: Dataset | None) -> Dataset:
-    if dataset is None:
-        raise ConfigError(
-            f"Dataset {name} does not exist. Run `accel-dask dataset list` to see all datasets."
-        )
-    return dataset

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from accel_dask.admin.changes import Decided, change
 from accel_dask.errors import ConfigError, WaitTimedOut
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.changes import Decided, change
 from accel_dask.metastore.records import new_cluster_key, read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import unchanged

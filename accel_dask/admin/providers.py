@@ -5,18 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from accel_dask.admin.changes import (
-    Check,
-    Decided,
-    FieldError,
-    change,
-    change_several,
-    check_name,
-    failures,
-)
+from accel_dask.admin.checks import Check, FieldError, check_name, failures
 from accel_dask.admin.tenants import require_tenant
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.changes import Decided, change, change_several
 from accel_dask.model.access.providers import IdentityProvider, is_secure_url, provider_path
 from accel_dask.model.access.roles import BUILT_IN_ROLES, role_path
 from accel_dask.model.cluster import ClusterView

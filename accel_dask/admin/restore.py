@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from dataclasses import replace
 
-from accel_dask.admin.changes import commit_records, retry_on_conflict
 from accel_dask.errors import ConfigError
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.changes import commit_records, retry_on_conflict
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import Commit, Delete, Put, unchanged
 from accel_dask.model.member import LEADER_PATH, META_PATH

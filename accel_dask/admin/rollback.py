@@ -6,8 +6,8 @@ import time
 from dataclasses import replace
 
 from accel_dask.access.changes import column_error
-from accel_dask.admin.changes import commit_records, retry_on_conflict
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.changes import commit_records, retry_on_conflict
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import (
     Change,

@@ -9,19 +9,16 @@ from dataclasses import asdict, dataclass, replace
 from dataclasses import fields as dataclass_fields
 from functools import partial
 
-from accel_dask.admin.changes import (
-    COMMIT_SECONDS,
-    Check,
-    Decided,
-    FieldError,
-    change,
-    check_name,
-    commit_records,
-    delete_record,
-    failures,
-)
+from accel_dask.admin.checks import Check, FieldError, check_name, failures
 from accel_dask.errors import CommitConflict, ConfigError
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.changes import (
+    COMMIT_SECONDS,
+    Decided,
+    change,
+    commit_records,
+    delete_record,
+)
 from accel_dask.metastore.records import read_view
 from accel_dask.model.access.providers import JWT_USER, SEPARATOR, IdentityProvider, provider_path
 from accel_dask.model.access.roles import BUILT_IN_ROLES, Role, SqlView, role_path, view_path

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from accel_dask.admin.audit import audited
 from accel_dask.errors import ConfigError
+from accel_dask.metastore.audit import audited
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.drains import mark_draining, unmark_draining
 from accel_dask.metastore.records import read_view

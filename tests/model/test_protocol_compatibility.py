@@ -23,9 +23,9 @@ from protocol_snapshots import (
 from simulated_world import SECOND, World
 from store_support import put
 
-from accel_dask.admin.changes import change
 from accel_dask.errors import StaleEpoch, VersionMismatch
 from accel_dask.executor.tickets.handler import LeaseStatus, TicketHandler
+from accel_dask.metastore.changes import change
 from accel_dask.metastore.keys import key_of
 from accel_dask.metastore.records import put_record, read_view
 from accel_dask.model.cluster import ClusterView

@@ -17,10 +17,10 @@ from memory_store import MemoryStore
 from object_store import ObjectStore
 
 from accel_dask import admin
-from accel_dask.admin import audit
 from accel_dask.config import QueryLogSettings
 from accel_dask.errors import ConfigError, Unauthenticated
 from accel_dask.executor.catalog.selections import selections
+from accel_dask.metastore import audit, publishing
 from accel_dask.metastore.keys import AUDIT_EVENTS
 from accel_dask.metastore.records import ensure_meta, read_view
 from accel_dask.model.audit import AdminEvent, record_change
@@ -318,7 +318,7 @@ def test_every_administrative_write_is_audited() -> None:
     unaudited = re.compile(
         rf"metastore\.records import (\([^)]*|.*)\b({writers})\b|store\.commit\("
     )
-    files = set(Path(admin.__file__).parent.glob("*.py")) - {Path(audit.__file__)}
+    files = [*Path(admin.__file__).parent.glob("*.py"), Path(publishing.__file__)]
     assert [file.name for file in files if unaudited.search(file.read_text())] == []
 
 

@@ -1,27 +1,28 @@
-"""Request a publish and wait for its outcome."""
+"""Hold a dataset, request a publish and wait for its outcome."""
 
 from __future__ import annotations
 
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
-from accel_dask.admin.audit import audited
-from accel_dask.admin.changes import COMMIT_SECONDS
-from accel_dask.admin.datasets import find_dataset
 from accel_dask.config import MAX_WARM_SECONDS
-from accel_dask.errors import LoadError, WaitTimedOut
+from accel_dask.errors import ConfigError, LoadError, WaitTimedOut
+from accel_dask.metastore.audit import audited
 from accel_dask.metastore.base import StateStore
+from accel_dask.metastore.changes import COMMIT_SECONDS, Decided, change
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.notices import Requested, notify
 from accel_dask.metastore.outages import retry_during_outage
 from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
+from accel_dask.model.commit import unchanged
+from accel_dask.model.datasets.dataset import Dataset, Hold
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Gateway
-from accel_dask.model.serving.placement import Serving
+from accel_dask.model.serving.placement import Serving, serving_path
 from accel_dask.model.sets import members_of, switch_of
 
 _SWITCH_SECONDS: Final = MAX_WARM_SECONDS + 1.0
@@ -36,6 +37,58 @@ class Published:
     existing epoch.
     """
     is_new: bool
+
+
+def find_dataset(view: ClusterView, dataset: DatasetId) -> Dataset:
+    """Return the declaration of `dataset`.
+
+    Raises:
+        ConfigError: If the dataset does not exist.
+    """
+    return require_dataset(dataset, view.dataset(dataset))
+
+
+def require_dataset(name: DatasetId, dataset: Dataset | None) -> Dataset:
+    """Return `dataset`, or raise `ConfigError` if it is None."""
+    if dataset is None:
+        raise ConfigError(
+            f"Dataset {name} does not exist. Run `accel-dask dataset list` to see all datasets."
+        )
+    return dataset
+
+
+def hold_dataset(
+    store: StateStore, dataset: DatasetId, snapshot: str | None = None, because: str = ""
+) -> Hold:
+    """Hold a dataset at the given `snapshot`, or at its current snapshot if none is given.
+
+    A held dataset ignores newer snapshots at its source. The next publish loads `snapshot`. If that
+    publish fails, the master removes the hold.
+
+    Raises:
+        ConfigError: If the dataset does not exist, or if it is not served and `snapshot` is None.
+    """
+    result: list[Hold] = []
+
+    def decide(view: ClusterView) -> Decided:
+        previous = find_dataset(view, dataset)
+        serving = view.serving_epoch(dataset)
+        served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None
+        wanted = snapshot or served
+        if wanted is None:
+            raise ConfigError(
+                f"Cannot hold dataset {dataset} at its current snapshot, because it is not "
+                "serving a snapshot yet. Specify a snapshot, or publish the dataset first."
+            )
+        before = previous.hold
+        if before is not None and before.snapshot == served:  # The earlier hold has taken effect.
+            before = replace(before, before=None)
+        result[:] = [Hold(snapshot=wanted, since_ns=time.time_ns(), because=because, before=before)]
+        paths = (previous.path, serving_path(dataset))
+        return replace(previous, hold=result[0]), tuple(unchanged(view, path) for path in paths)
+
+    change(store, f"hold dataset {dataset}", decide)
+    return result[0]
 
 
 def publish(

@@ -6,12 +6,12 @@ Administrative operations write through this module, which adds each change to t
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from typing import Final, TypeVar
 
-from accel_dask.admin.audit import audited
-from accel_dask.errors import AccelError, CommitConflict, ConfigError
+from accel_dask.errors import CommitConflict
 from accel_dask.metastore import records
+from accel_dask.metastore.audit import audited
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView, Record
@@ -24,10 +24,6 @@ T = TypeVar("T")
 COMMIT_SECONDS: Final = 30.0
 Decided = tuple[Record, tuple[Requirement, ...]]
 """A record to write, and the preconditions of the write."""
-FieldError = tuple[tuple[str, ...], AccelError]
-"""The path of an invalid field, and its error. An empty path means the whole record."""
-Check = tuple[tuple[str, ...], Callable[[], object]]
-"""A field's path within a record, and a function that raises an error if the field is invalid."""
 
 
 def commit_records(store: StateStore, commit: Commit, *, idempotent: bool = False) -> Revision:
@@ -79,20 +75,3 @@ def retry_on_conflict(store: StateStore, attempt: Callable[[ClusterView], T]) ->
         except CommitConflict:
             if time.monotonic() > deadline:
                 raise
-
-
-def failures(checks: Iterable[Check]) -> Iterator[FieldError]:
-    """Run all `checks`, and yield the field and the error for each failed check."""
-    for field, check in checks:
-        try:
-            check()
-        except AccelError as error:
-            yield field, error
-
-
-def check_name(kind: str, name: str) -> None:
-    if not (name.isidentifier() and name.isascii() and not name.startswith("_")):
-        raise ConfigError(
-            f"{name!r} is not a valid {kind} name. Use letters, digits and underscores, and "
-            "start with a letter."
-        )
