@@ -33,7 +33,7 @@ again, `falls_back` means that a fallback engine may run it, and `advice` descri
 from __future__ import annotations
 
 import re
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Self
 
 _RETRY_AFTER: Final = re.compile(r"retry after (\d+) ms")
 _SIGNED_QUERY: Final = re.compile(
@@ -360,6 +360,17 @@ class QueryError(AccelError):
 
     advice = "Change the query as described in the message."
     quotes_query = True
+    span: tuple[int, int] | None = None
+    """The start and end offsets of the error's cause in `parsed_text`, if they are known."""
+    parsed_text: str = ""
+    """The text that the parser rejected. It can differ from the text that the client sent."""
+    position: tuple[int, int, int] | None = None
+    """The line, column and length of the error's cause in the text that the client sent."""
+
+    def at(self, start: int, end: int) -> Self:
+        """Set `span`, and return this error."""
+        self.span = start, end
+        return self
 
 
 class InvalidQuery(QueryError):
@@ -387,6 +398,8 @@ class UnknownTable(QueryError):
         "List the datasets with `accel-dask dataset list`. A new dataset must be published "
         "before it can be queried."
     )
+    parts: tuple[str, ...] = ()
+    """The table's name as the query spells it, including any catalog and schema."""
 
 
 class UnsupportedQuery(QueryError):

@@ -16,13 +16,12 @@ from accel_dask.errors import (
     NotResident,
     PermissionDenied,
     QueryError,
-    UnknownTable,
 )
 from accel_dask.model.access.roles import Grant, TenantAccess
 from accel_dask.model.datasets.snapshot import Column
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.names import folded
-from accel_dask.query_planner.bind.resolve import own_name, unknown_table_message
+from accel_dask.query_planner.bind.resolve import own_name, unknown_table
 from accel_dask.query_planner.plan import TableReference
 
 DatasetColumns = Mapping[str, tuple[Column, ...] | None]
@@ -55,7 +54,7 @@ class Schema:
         """
         name = own_name(reference, self.tenant)
         if name not in self.names:
-            raise UnknownTable(unknown_table_message(reference, self.relations, self.tenant))
+            raise unknown_table(reference, self.relations, self.tenant)
         return self.relation(name)
 
     def relation(self, name: str) -> Relation:

@@ -43,6 +43,12 @@ def comment_end(sql: str, start: int) -> int | None:
     return None
 
 
+def unterminated_span(sql: str) -> tuple[int, int] | None:
+    """Return the offsets of a string, quoted name or comment that is still open at the end."""
+    *_, (_, last) = tokens(f"{sql}\n;")
+    return None if last == ";" else (len(sql) + 2 - len(last), len(sql))
+
+
 def outline(sql: str, max_bytes: int) -> str:
     """Return the start of `sql` on one line, without comments.
 

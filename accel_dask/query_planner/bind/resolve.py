@@ -139,7 +139,7 @@ def _route_of(
             f"Dataset {dataset} is not in memory because {why}. It can be queried as soon as a "
             "publish has finished loading."
         )
-    raise UnknownTable(unknown_table_message(reference, own, context.tenant))
+    raise unknown_table(reference, own, context.tenant)
 
 
 def _check_unambiguous(route: DatasetRoute, context: PlanContext) -> None:
@@ -153,12 +153,14 @@ def _check_unambiguous(route: DatasetRoute, context: PlanContext) -> None:
         )
 
 
-def unknown_table_message(reference: TableReference, tables: Iterable[str], tenant: str) -> str:
-    """Return the error message for a table that is not among the user's `tables`."""
+def unknown_table(reference: TableReference, tables: Iterable[str], tenant: str) -> UnknownTable:
+    """Return the error for a table that is not among the user's `tables`."""
     known = sorted(tables)
     hint = did_you_mean(folded(reference.table), known)
     listed = ", ".join(known[:20]) + (", ..." if len(known) > 20 else "")
-    return (
+    error = UnknownTable(
         f"Tenant {tenant} has no table {'.'.join(reference.parts)[:200]!r}{hint or '.'} "
         f"Available tables: {listed or 'none'}."
     )
+    error.parts = reference.parts
+    return error

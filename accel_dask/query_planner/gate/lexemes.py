@@ -28,6 +28,7 @@ from accel_dask.query_planner.gate.functions import (
 )
 from accel_dask.query_planner.gate.plain_tokens import plain_tokens
 from accel_dask.query_planner.gate.words import mark_names
+from accel_dask.sql_text.tokens import unterminated_span
 
 MAX_TEXT_BYTES: Final = 64 * 1024
 MAX_NESTING: Final = 30
@@ -122,7 +123,9 @@ def tokenize(sql: str) -> tuple[list[Token], list[Lexeme], list[int]]:
     try:
         tokens = plain_tokens(sql) or _DIALECT.tokenize(sql)
     except TokenError as error:
-        raise InvalidQuery(f"The SQL text cannot be tokenized: {_first_line(error)}") from error
+        invalid = InvalidQuery(f"The SQL text cannot be tokenized: {_first_line(error)}")
+        invalid.span = unterminated_span(sql)
+        raise invalid from error
     lexemes: list[Lexeme] = []
     first_lexemes: list[int] = []
     for token in tokens:
@@ -149,7 +152,7 @@ def _check_after_number(sql: str, number: Lexeme, following: Lexeme) -> None:
         raise UnsupportedQuery(
             f"{(number.text + following.text)[:40]!r} at line {line}, column {column} is not "
             "supported. Write numbers in decimal notation."
-        )
+        ).at(number.start, following.end)
 
 
 def _check_is_name(token: Token) -> None:
@@ -192,7 +195,7 @@ def _lexemes_of(sql: str, token: Token) -> list[Lexeme]:
     raise UnsupportedQuery(
         f"{text[:40]!r} at line {line}, column {column} is not supported. Write strings as "
         "'...', identifiers unquoted or as \"...\", and numbers in decimal notation."
-    )
+    ).at(start, end)
 
 
 def position(sql: str, offset: int) -> tuple[int, int]:
@@ -279,7 +282,7 @@ def _check_call(lexeme: Lexeme, name: str, before: str) -> None:
             f"{name}() is not supported in this form. Call it as a plain function, without a "
             f"dot before its name: {name}(x, ...)."
         )
-    raise UnsupportedQuery(f"The function {name}() is not supported.")
+    raise UnsupportedQuery(f"The function {name}() is not supported.").at(lexeme.start, lexeme.end)
 
 
 def _check_before_text(lexeme: Lexeme, name: str) -> None:

@@ -9,7 +9,7 @@ from typing import Final
 
 from sqlglot import exp
 
-from accel_dask.errors import InvalidQuery, UnsupportedQuery
+from accel_dask.errors import InvalidQuery, QueryError, UnsupportedQuery
 from accel_dask.model.ids import TenantId
 from accel_dask.model.names import folded, quoted_text
 from accel_dask.query_planner.gate.ctes import cte_of, find_ctes
@@ -41,7 +41,11 @@ def parse(draft: QueryDraft, context: PlanContext) -> QueryDraft:
         UnsupportedQuery: If it uses an unsupported statement, construct or function.
         TextLimit: If it exceeds a limit on size or complexity.
     """
-    return replace(draft, parsed=_parse(draft.sql, context))
+    try:
+        return replace(draft, parsed=_parse(draft.sql, context))
+    except QueryError as error:
+        error.parsed_text = draft.sql
+        raise
 
 
 def _parse(sql: str, context: PlanContext) -> ParsedQuery:

@@ -56,4 +56,4 @@ def check_names(names: Sequence[exp.Identifier], lexemes: Sequence[Lexeme]) -> N
                 f"Syntax error at line {name.meta['line']}, column "
                 f"{name.meta['col'] - len(word) + 1}, near {word!r}: expected a name but found "
                 f"a keyword. If {word} is a name, write {written}."
-            )
+            ).at(start, start + len(word))

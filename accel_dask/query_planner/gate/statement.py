@@ -79,7 +79,9 @@ def parse_statement(sql: str, tokens: list[Token], lexemes: list[Lexeme]) -> Sta
     try:
         parsed = Parser(dialect=_DIALECT).parse(tokens, sql)
     except ParseError as error:
-        raise InvalidQuery(_syntax_error(error)) from error
+        invalid = InvalidQuery(_syntax_error(error))
+        invalid.span = _rejected_span(error, tokens)
+        raise invalid from error
     except RecursionError as error:
         raise TextLimit(
             "The SQL text is nested too deeply. Use fewer levels of subqueries and expressions."
@@ -133,7 +135,7 @@ def _check_commas(sql: str, lexemes: list[Lexeme]) -> None:
             raise InvalidQuery(
                 f"Syntax error at line {line}, column {column}, near ',': an item is missing "
                 "before the comma."
-            )
+            ).at(lexeme.start, lexeme.end)
         last, before = before, text
 
 
@@ -160,10 +162,17 @@ def _check_first_word(first: Lexeme) -> None:
         )
     raise InvalidQuery(
         f"Syntax error at {first.text[:40]!r}: a query must begin with SELECT or WITH."
-    )
+    ).at(first.start, first.end)
 
 
 _COMPREHENSION: Final = re.compile(r"\[.*\bfor\b.+\bin\b", re.IGNORECASE | re.DOTALL)
+
+
+def _rejected_span(error: ParseError, tokens: list[Token]) -> tuple[int, int] | None:
+    """Return the offsets of the token that the parser rejected."""
+    places = [(found.get("line"), found.get("col")) for found in error.errors[:1]]
+    spans = [(one.start, one.end + 1) for one in tokens if (one.line, one.col) in places]
+    return spans[0] if len(spans) == 1 else None
 
 
 def _syntax_error(error: ParseError) -> str:
@@ -177,6 +186,7 @@ def _syntax_error(error: ParseError) -> str:
     description = str(first.get("description", "")).splitlines()[0].rstrip(".")
     if "<class" in description:
         description = "the expression or clause is incomplete"
+    description = description.partition(" but got <Token")[0]
     near = str(first.get("highlight", ""))
     if near.lower() == "if" and _COMPREHENSION.search(str(first.get("start_context", ""))):
         return (

@@ -52,6 +52,16 @@ class Provenance(Struct, frozen=True):
     """It is null for a user with restricted access, because it depends on hidden data."""
 
 
+class Position(Struct, frozen=True):
+    """A part of the statement that the client sent. The unit is one Unicode code point."""
+
+    line: int
+    """The first line is 1. Only a line feed ends a line."""
+    column: int
+    """The first column is 1."""
+    length: int
+
+
 class Problem(Struct, frozen=True, omit_defaults=True):
     """An error, in the format of RFC 9457."""
 
@@ -65,3 +75,5 @@ class Problem(Struct, frozen=True, omit_defaults=True):
     """Whether the same request can succeed later."""
     query_id: str = ""
     retry_after_ms: int = 0
+    position: Position | None = None
+    """The cause of the error in the statement. It is omitted unless it is certain."""

@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from accel_dask import errors
 from accel_dask.errors import AccelError
-from flightsql_gateway.protocols.http.messages import Problem
+from flightsql_gateway.protocols.http.messages import Position, Problem
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +35,7 @@ STATUSES: Final[dict[type[AccelError], int]] = {
     errors.QueryCancelled: _CLIENT_CLOSED,
     errors.EngineFailed: 502,
     errors.EngineDisagrees: 502,
+    errors.WaitTimedOut: 504,
 }
 """The status of each error class and its subclasses.
 
@@ -49,6 +50,7 @@ def problem_of(error: BaseException) -> Problem:
         error = AccelError("Internal error. The gateway's log has the details.")
     statuses = (STATUSES[kind] for kind in type(error).__mro__ if kind in STATUSES)
     status = next(statuses, 503 if error.retryable else 500)
+    position = error.position if isinstance(error, errors.QueryError) else None
     return Problem(
         title=error.code.replace("_", " ").capitalize(),
         status=error.status if isinstance(error, errors.InvalidRequest) else status,
@@ -57,6 +59,7 @@ def problem_of(error: BaseException) -> Problem:
         retryable=error.retryable,
         query_id=error.query_id,
         retry_after_ms=error.retry_after_ms if isinstance(error, errors.ResourceExhausted) else 0,
+        position=Position(*position) if position else None,
     )
 
 

@@ -23,6 +23,7 @@ from flightsql_gateway.protocols.http.formats.base import Format
 from flightsql_gateway.protocols.http.formats.negotiation import accepts_gzip, format_for
 from flightsql_gateway.protocols.http.formats.parameters import request_of
 from flightsql_gateway.protocols.http.messages import Statement
+from flightsql_gateway.protocols.http.positions import locating_errors
 from flightsql_gateway.protocols.http.problems import problem_of
 from flightsql_gateway.protocols.http.provenance import headers_of, provenance_of
 
@@ -83,7 +84,8 @@ def _run(call: HttpCall, body: bytes) -> tuple[QueryResult, _Complete | _Streame
     pipeline = call.parts.pipeline
     with pipeline.recording_errors(call.principal, "duckdb", statement.sql):
         request = request_of(statement, call.principal, options)
-    result = pipeline.run(request, call.connection.is_closed)
+    with locating_errors(statement.sql):
+        result = pipeline.run(request, call.connection.is_closed)
     try:
         return result, _response(call, result, form)
     except BaseException as error:
