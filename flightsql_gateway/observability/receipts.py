@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
 from accel_dask.model.datasets.fallback import FallbackReason
 from accel_dask.model.ids import TenantId
+from accel_dask.model.principal import Principal
 from flightsql_gateway.observability.history import History
 from flightsql_gateway.tenant_state import TenantLocal, TenantStates
 
-_MAX_RECEIPTS: Final = 1000
+MAX_RECEIPTS: Final = 1000
 _MAX_SQL_LENGTH: Final = 2000
 
 
@@ -226,6 +227,18 @@ class FallbackNote:
     is_pinned: bool
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReceiptFilter:
+    """Selects receipts by `query_id`, or else by `request`, or else by age."""
+
+    query_id: str | None = None
+    request: str | None = None
+    """A name from the `x-accel-request` header. It selects the user's latest query of that name."""
+    last: int = 1
+    is_own: bool = False
+    """Whether `last` skips the receipts of other users, even for an administrator."""
+
+
 class Receipts:
     """The 1,000 most recent receipts of each tenant. Thread-safe."""
 
@@ -237,7 +250,7 @@ class Receipts:
         `flush` is called before each lookup. It must add any pending receipts.
         """
         self._flush = flush
-        self._recent = TenantLocal(tenants, lambda _: deque[Receipt](maxlen=_MAX_RECEIPTS))
+        self._recent = TenantLocal(tenants, lambda _: deque[Receipt](maxlen=MAX_RECEIPTS))
         self.history: Final = History(flush, tenants)
 
     def add(self, tenant: TenantId, receipt: Receipt) -> None:
@@ -262,20 +275,48 @@ class Receipts:
         matching = (receipt for receipt in reversed(recent) if user in {"", receipt.user})
         return tuple(islice(matching, max(count, 0)))
 
+    def visible(self, principal: Principal, wanted: ReceiptFilter) -> list[Receipt]:
+        """Return the selected receipts as `principal` may see them, newest first.
+
+        Only an administrator gets the receipts of other users. A restricted user gets redacted
+        receipts.
+        """
+        tenant, user = principal.owner
+        selected: Sequence[Receipt | None]
+        if wanted.query_id is not None:
+            selected = [self.find(tenant, wanted.query_id)]
+        elif wanted.request is not None:
+            selected = [self.named(tenant, user, wanted.request)]
+        else:
+            is_own = wanted.is_own or not principal.is_admin
+            selected = self.last(tenant, wanted.last, user if is_own else "")
+        return [
+            receipt.redacted() if principal.is_restricted else receipt
+            for receipt in selected
+            if receipt is not None and _may_see(principal, receipt)
+        ]
+
     def named(self, tenant: TenantId, user: str, request: str) -> Receipt | None:
         """Find the user's latest query named `request`, and return its receipt.
 
         Clients set this name in the `x-accel-request` header. Return None if there is no such
         receipt.
         """
-        receipts = self.last(tenant, _MAX_RECEIPTS, user)
+        receipts = self.last(tenant, MAX_RECEIPTS, user)
         return next((receipt for receipt in receipts if receipt.request == request), None)
 
     def find(self, tenant: TenantId, query_id: str) -> Receipt | None:
         """Return the receipt of a query, or None if it is unknown or no longer retained."""
         return next(
-            (one for one in self.last(tenant, _MAX_RECEIPTS) if one.query_id == query_id), None
+            (one for one in self.last(tenant, MAX_RECEIPTS) if one.query_id == query_id), None
         )
+
+
+def _may_see(principal: Principal, receipt: Receipt) -> bool:
+    # If an administrator ran a statement as this user, its text may contain values that the user
+    # must not see.
+    is_own = receipt.user == principal.user and receipt.impersonator in {"", principal.impersonator}
+    return is_own or principal.is_admin
 
 
 def shortened(sql: str) -> str:

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
 from typing import Any
 
 from accel_dask.errors import InvalidQuery, PermissionDenied
 from accel_dask.model.codec import encode
-from accel_dask.model.principal import Principal
-from flightsql_gateway.observability.receipts import Receipt
+from flightsql_gateway.observability.receipts import ReceiptFilter
 from flightsql_gateway.pipeline.local import explanation
 from flightsql_gateway.pipeline.requests.request import Request
 from flightsql_gateway.pipeline.translation.duckdb import DUCKDB
@@ -26,35 +24,17 @@ def receipts(body: bytes, call: FlightCall) -> bytes:
     Only an administrator gets the receipts of other users. A restricted user gets redacted
     receipts.
     """
-    principal = call.principal
-    selected = [
-        receipt.redacted() if principal.is_restricted else receipt
-        for receipt in _selected_receipts(read_body(body), call)
-        if receipt is not None and _may_see(principal, receipt)
-    ]
-    return encode(selected)
+    return encode(call.receipts.visible(call.principal, _receipt_filter(read_body(body))))
 
 
-def _may_see(principal: Principal, receipt: Receipt) -> bool:
-    # If an administrator ran a statement as this user, its text may contain values that the user
-    # must not see.
-    is_own = receipt.user == principal.user and receipt.impersonator in {"", principal.impersonator}
-    return is_own or principal.is_admin
-
-
-def _selected_receipts(fields: dict[str, Any], call: FlightCall) -> Sequence[Receipt | None]:
-    tenant = call.principal.tenant
-    query_id = fields.get("query_id")
-    if query_id is not None:
-        return [call.receipts.find(tenant, str(query_id))]
-    request_name = fields.get("request")
-    if request_name is not None:
-        return [call.receipts.named(tenant, call.principal.user, str(request_name))]
-    last = fields.get("last", 10)
-    if not isinstance(last, int):
+def _receipt_filter(fields: dict[str, Any]) -> ReceiptFilter:
+    if (query_id := fields.get("query_id")) is not None:
+        return ReceiptFilter(query_id=str(query_id))
+    if (request_name := fields.get("request")) is not None:
+        return ReceiptFilter(request=str(request_name))
+    if not isinstance(last := fields.get("last", 10), int):
         raise InvalidQuery("The field 'last' of the action body must be an integer.")
-    is_own = fields.get("mine") is True or not call.principal.is_admin
-    return call.receipts.last(tenant, last, call.principal.user if is_own else "")
+    return ReceiptFilter(last=last, is_own=fields.get("mine") is True)
 
 
 def history(body: bytes, call: FlightCall) -> bytes:
