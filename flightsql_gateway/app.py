@@ -226,6 +226,7 @@ class GatewayApp:
             certificate=watch(closing(GatewayCertificate(self._settings))),
             siblings=self._siblings,
             subscription_metrics=self._subscription_metrics,
+            store=self._store,
         )
         endpoints = _tcp_endpoints(parts)
         self._serve_health()

@@ -22,7 +22,7 @@ from accel_dask.errors import InvariantViolated
 from accel_dask.metastore.base import DeleteOp, KeyValue, Op, PutOp, StateStore, Transaction
 from accel_dask.metastore.keys import AUDIT_EVENTS
 from accel_dask.metastore.records import versioned_of
-from accel_dask.model.audit import AdminEvent, RecordChange, record_change
+from accel_dask.model.audit import Actor, AdminEvent, RecordChange, record_change
 from accel_dask.model.cluster import Record
 from accel_dask.model.codec import decode, encode
 
@@ -33,15 +33,16 @@ _MAX_EVENT_BYTES: Final = 128 * 1024
 """The size limit of an event. A larger event omits the fields of the changed records."""
 
 
-def audited(store: StateStore, description: str) -> StateStore:
+def audited(store: StateStore, description: str, actor: Actor | None = None) -> StateStore:
     """Return a proxy for `store` that adds an audit event to each transaction."""
-    return cast("StateStore", _AuditedStore(store, description))
+    return cast("StateStore", _AuditedStore(store, description, actor))
 
 
 class _AuditedStore:
-    def __init__(self, store: StateStore, description: str) -> None:
+    def __init__(self, store: StateStore, description: str, actor: Actor | None) -> None:
         self._store = store
         self._description = description
+        self._actor = actor
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._store, name)
@@ -73,6 +74,7 @@ class _AuditedStore:
             description=self._description,
             changes=changes,
             lost=lost,
+            actor=self._actor,
         )
         if len(encode(event)) > _MAX_EVENT_BYTES:
             event = replace(event, changes=tuple(replace(one, fields={}) for one in changes))

@@ -14,6 +14,7 @@ from accel_dask.metastore import records
 from accel_dask.metastore.audit import audited
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.records import read_view
+from accel_dask.model.audit import Actor
 from accel_dask.model.cluster import ClusterView, Record
 from accel_dask.model.commit import Commit, Put, Requirement
 from accel_dask.model.compatibility import check_compatible
@@ -36,7 +37,12 @@ def delete_record(store: StateStore, path: Path) -> Revision:
     return records.delete_record(audited(store, f"delete {path[0]} {'.'.join(path[1:])}"), path)
 
 
-def change(store: StateStore, because: str, decide: Callable[[ClusterView], Decided]) -> Revision:
+def change(
+    store: StateStore,
+    because: str,
+    decide: Callable[[ClusterView], Decided],
+    actor: Actor | None = None,
+) -> Revision:
     """Write the record that the `decide` callback computes from the current cluster state.
 
     Return the revision of the write. If another process changed the state in the meantime, `decide`
@@ -46,7 +52,7 @@ def change(store: StateStore, because: str, decide: Callable[[ClusterView], Deci
     def attempt(view: ClusterView) -> Revision:
         record, requirements = decide(view)
         commit = Commit(requirements=requirements, changes=(Put(record),), because=because)
-        return commit_records(store, commit, idempotent=True)
+        return records.commit_records(audited(store, because, actor), commit, idempotent=True)
 
     return retry_on_conflict(store, attempt)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
@@ -15,17 +16,19 @@ from accel_dask.metastore.changes import COMMIT_SECONDS, Decided, change
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.notices import Requested, notify
 from accel_dask.metastore.outages import retry_during_outage
-from accel_dask.metastore.records import read_view
+from accel_dask.metastore.records import get_record
+from accel_dask.model.audit import Actor
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.commit import unchanged
-from accel_dask.model.datasets.dataset import Dataset, Hold
+from accel_dask.model.datasets.dataset import Dataset, Hold, dataset_path
 from accel_dask.model.datasets.epoch import OPEN_STATES, Epoch, EpochState
 from accel_dask.model.ids import DatasetId, TenantId
 from accel_dask.model.member import Gateway
 from accel_dask.model.serving.placement import Serving, serving_path
 from accel_dask.model.sets import members_of, switch_of
 
-_SWITCH_SECONDS: Final = MAX_WARM_SECONDS + 1.0
+SWITCH_SECONDS: Final = MAX_WARM_SECONDS + 1.0
+"""The longest wait for the gateways to switch to a published epoch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +40,12 @@ class Published:
     existing epoch.
     """
     is_new: bool
+
+    def checked(self) -> Published:
+        """Return this outcome, or raise `LoadError` with the reason if the epoch failed."""
+        if self.epoch.state is EpochState.FAILED:
+            raise LoadError(f"Epoch {self.epoch} FAILED: {self.epoch.reason}")
+        return self
 
 
 def find_dataset(view: ClusterView, dataset: DatasetId) -> Dataset:
@@ -57,8 +66,23 @@ def require_dataset(name: DatasetId, dataset: Dataset | None) -> Dataset:
     return dataset
 
 
+def check_holdable(view: ClusterView, dataset: DatasetId) -> None:
+    """Raise `ConfigError` if `dataset` cannot be published at a specific snapshot."""
+    if len(members := members_of(view, dataset)) > 1:
+        raise ConfigError(
+            f"Cannot publish a specific snapshot of {dataset}. The datasets "
+            f"{', '.join(str(member.dataset_id) for member in members)} form an epoch set and "
+            "must switch together. Omit the snapshot, or first remove the dataset from the set: "
+            f"accel-dask dataset set {dataset} epoch_set="
+        )
+
+
 def hold_dataset(
-    store: StateStore, dataset: DatasetId, snapshot: str | None = None, because: str = ""
+    store: StateStore,
+    dataset: DatasetId,
+    snapshot: str | None = None,
+    because: str = "",
+    actor: Actor | None = None,
 ) -> Hold:
     """Hold a dataset at the given `snapshot`, or at its current snapshot if none is given.
 
@@ -87,14 +111,22 @@ def hold_dataset(
         paths = (previous.path, serving_path(dataset))
         return replace(previous, hold=result[0]), tuple(unchanged(view, path) for path in paths)
 
-    change(store, f"hold dataset {dataset}", decide)
+    change(store, f"hold dataset {dataset}", decide, actor)
     return result[0]
 
 
 def publish(
-    store: StateStore, dataset: DatasetId, snapshot: str | None = None, by: str = "operator"
+    store: StateStore,
+    dataset: DatasetId,
+    snapshot: str | None = None,
+    by: str = "operator",
+    *,
+    actor: Actor | None = None,
+    may_retry: Callable[[], bool] = lambda: True,
 ) -> Requested:
     """Request a publish of `snapshot`, or of the newest snapshot if it is None.
+
+    During an outage of the metastore, the request is retried while `may_retry` returns True.
 
     Raises:
         ConfigError: If the dataset does not exist.
@@ -103,10 +135,11 @@ def publish(
     deadline = time.monotonic() + COMMIT_SECONDS
 
     def request() -> Requested:
-        find_dataset(read_view(store), dataset)
-        return notify(audited(store, f"publish {dataset}"), dataset, by, snapshot)
+        if get_record(store, dataset_path(dataset)) is None:
+            require_dataset(dataset, None)
+        return notify(audited(store, f"publish {dataset}", actor), dataset, by, snapshot)
 
-    return retry_during_outage(request, lambda: time.monotonic() < deadline)
+    return retry_during_outage(request, lambda: may_retry() and time.monotonic() < deadline)
 
 
 def publish_result(view: ClusterView, requested: Requested) -> Published | None:
@@ -181,9 +214,7 @@ def wait_published(
     )
     result = publish_result(view, requested)
     assert result is not None
-    if result.epoch.state is EpochState.FAILED:
-        raise LoadError(f"Epoch {result.epoch} FAILED: {result.epoch.reason}")
-    return result
+    return result.checked()
 
 
 def wait_switched(mirror: Mirror, *tenants: TenantId) -> None:
@@ -193,7 +224,12 @@ def wait_switched(mirror: Mirror, *tenants: TenantId) -> None:
     ends without an error after a few seconds, because a publish must succeed even if a gateway is
     down.
     """
-    view = mirror.view
+    with suppress(WaitTimedOut):
+        mirror.wait_for(switch_check(mirror.view, *tenants), SWITCH_SECONDS)
+
+
+def switch_check(view: ClusterView, *tenants: TenantId) -> Callable[[ClusterView], bool]:
+    """Return a function that checks whether all gateways use the tenants' epochs of `view`."""
     switches = [
         (tenant, view.entries[serving.path].mod_revision)
         for tenant in tenants
@@ -204,5 +240,4 @@ def wait_switched(mirror: Mirror, *tenants: TenantId) -> None:
         gateways = tuple(seen.records(Gateway))
         return all(g.revision_for(tenant) >= at for tenant, at in switches for g in gateways)
 
-    with suppress(WaitTimedOut):
-        mirror.wait_for(have_switched, _SWITCH_SECONDS)
+    return have_switched

@@ -40,6 +40,16 @@ class RecordChange:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Actor:
+    """A tenant's user, for whom a gateway makes a change."""
+
+    user: str
+    user_id: str
+    protocol: str
+    peer: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class AdminEvent:
     """One transaction of an administrative operation.
 
@@ -56,6 +66,8 @@ class AdminEvent:
     changes: tuple[RecordChange, ...]
     lost: int = 0
     """The number of older events that were deleted to make room for this one."""
+    actor: Actor | None = None
+    """The user who requested the change from a gateway. None for an operator's command."""
 
 
 def record_change(before: Record | None, after: Record | None) -> RecordChange | None:

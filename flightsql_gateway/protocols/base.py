@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from accel_dask.config import GatewaySettings
+from accel_dask.metastore.base import StateStore
 from flightsql_gateway.authentication.authenticator import Authenticator
 from flightsql_gateway.observability.query_log.logins import LoginAudit
 from flightsql_gateway.observability.receipts import Receipts
@@ -28,3 +29,4 @@ class GatewayParts:
     certificate: GatewayCertificate
     siblings: Siblings
     subscription_metrics: SubscriptionMetrics
+    store: StateStore

@@ -19,12 +19,12 @@ from accel_dask.errors import ConfigError, LoadError, StoreUnavailable, WaitTime
 from accel_dask.metastore.base import StateStore
 from accel_dask.metastore.mirror import Mirror
 from accel_dask.metastore.notices import notify
+from accel_dask.metastore.publishing import check_holdable
 from accel_dask.metastore.records import read_view
 from accel_dask.model.cluster import ClusterView
 from accel_dask.model.counted import counted
 from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import DatasetId
-from accel_dask.model.sets import members_of
 from accel_dask.scheduler_plugin.status.waiting import request_waits_for, waiting_for
 
 _SILENT_SECONDS = 15.0
@@ -143,13 +143,7 @@ def publish_held(
         AccelError: See `check_snapshot`, `admin.hold_dataset` and `publish_now`.
     """
     view = read_view(store)
-    if len(members := members_of(view, dataset)) > 1:
-        raise ConfigError(
-            f"Cannot publish a specific snapshot of {dataset}. The datasets "
-            f"{', '.join(str(member.dataset_id) for member in members)} form an epoch set and "
-            "must switch together. Omit --snapshot, or first remove the dataset from the set: "
-            f"accel-dask dataset set {dataset} epoch_set="
-        )
+    check_holdable(view, dataset)
     declared, serving = view.dataset(dataset), view.serving_epoch(dataset)
     served = serving.snapshot_id.snapshot if serving and serving.snapshot_id else None
     if check and declared is not None and snapshot != served:  # No need to check it.

@@ -102,11 +102,13 @@ def admin_rows(event: AdminEvent) -> Iterator[tuple[str, Row]]:
         changes[change.tenant].append(
             {"action": change.action, "record": change.record, "fields": change.fields}
         )
-    operator = event.os_user, event.host, event.certificate or None
+    actor = event.actor
+    client = (storable(actor.user), actor.user_id, actor.protocol, actor.peer) if actor else ()
+    operator = None if actor else event.os_user, event.host, event.certificate or None
     for tenant, own in changes.items():
         what = storable(event.description), encode(own).decode()
         start = event.at_ms, event.event_id, "change", "OK", 1
-        yield tenant, (*start, *[None] * 4, *operator, *what)
+        yield tenant, (*start, *(client or [None] * 4), *operator, *what)
     if event.lost:
         description = "administrative changes were deleted before a gateway could log them"
         start = event.at_ms, f"{event.event_id}-lost", "loss", "OK", event.lost

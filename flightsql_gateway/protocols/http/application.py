@@ -27,8 +27,11 @@ from flightsql_gateway.protocols.http.calls import (
 )
 from flightsql_gateway.protocols.http.datasets import dataset, datasets, me
 from flightsql_gateway.protocols.http.mcp.endpoint import McpEndpoint
+from flightsql_gateway.protocols.http.openapi import openapi_route
 from flightsql_gateway.protocols.http.problems import problem_response
+from flightsql_gateway.protocols.http.publishing import Publisher
 from flightsql_gateway.protocols.http.query import query
+from flightsql_gateway.protocols.http.receipts import queries, receipt, share_receipts
 from flightsql_gateway.protocols.http.subscriptions.hub import Hub
 from flightsql_gateway.protocols.http.subscriptions.stream import subscribe
 
@@ -55,6 +58,8 @@ class Application:
         streams = RequestLimit(
             parts, "subscriptions", "max_tenant_subscriptions", "max_subscriptions"
         )
+        self._publisher = Publisher()
+        share_receipts(parts)
         self.routes: Final[list[BaseRoute]] = [
             self._route("/v1/query", query, "POST", "GET"),
             self._route("/v1/me", me, "GET"),
@@ -64,8 +69,12 @@ class Application:
                 "/v1/subscriptions", partial(subscribe, self._subscriptions), "POST", limit=streams
             ),
             self._route("/mcp", McpEndpoint().handle, "POST", "GET", "DELETE"),
+            self._route("/v1/datasets/{name}/publish", self._publisher.publish, "POST"),
+            self._route("/v1/queries", queries, "GET"),
+            self._route("/v1/queries/{query_id}", receipt, "GET"),
             Route("/v1/version", _version),
         ]
+        self.routes.append(openapi_route(self.routes))
         self.asgi: Final = _with_cors(
             Starlette(routes=self.routes, exception_handlers={HTTPException: _no_route}),
             parts.settings.http_origins,
@@ -80,6 +89,7 @@ class Application:
     def stop(self) -> None:
         """End the responses that would otherwise never end, because the server is shutting down."""
         self._subscriptions.stop()
+        self._publisher.stop()
 
     def _route(
         self, path: str, handler: Handler, *methods: str, limit: RequestLimit | None = None

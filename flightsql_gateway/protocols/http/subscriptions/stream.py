@@ -40,7 +40,7 @@ receives the errors of the affected tiles.
 
 
 async def subscribe(hub: Hub, call: HttpCall) -> ASGIApp:
-    """Validate a request for a subscription, and return the response that streams its events."""
+    """Send the results of a dashboard's tiles, and send each result again when it changes."""
     if call.options.pins:
         raise InvalidRequest(
             f"A subscription always reads the current epochs. Remove the headers {EPOCHS} and "
