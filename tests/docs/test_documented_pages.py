@@ -27,7 +27,7 @@ PAGES = [
     *sorted((DOCS / "explanation").glob("*.md")),
     BACK_UP,
 ]
-SLOW = {"embed-dashboards", "restrict-access"}
+SLOW = {"embed-dashboards", "query-over-http", "restrict-access"}
 """The pages that run too many commands for `make test`."""
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 Seen = list[tuple[Block, str]]
@@ -52,6 +52,7 @@ def tutorial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Reader,
             assert current is not None
             reader.knows("grpc://127.0.0.1:31337", current.gateways[0])
             reader.knows("@127.0.0.1:31337", current.gateways[0].replace("grpc://", "@"))
+            reader.knows("http://127.0.0.1:18080", current.protocols["http"])
             reader.set("ACCEL_USER", "acme")  # as connect-a-tool.md advises
             yield reader, seen
         finally:
@@ -106,6 +107,8 @@ def test_blocks_of_page_run(tutorial: tuple[Reader, Seen], page: Path) -> None:
         token = re.search(r"user ann.*, token (\S+)", printed)
         if token:
             reader.set("TOKEN", token[1])
+        if token := re.search(r"user (webapp|pipeline) .*, token (\S+)", printed):
+            reader.set(f"{token[1].upper()}_TOKEN", token[2])
 
 
 def test_skipped_blocks_are_few_and_give_a_reason() -> None:
