@@ -61,7 +61,7 @@ def locating_errors(sql: str) -> Iterator[None]:
     except QueryError as error:
         if (span := _span(error, sql)) is None:
             raise
-        located = copy.copy(error)  # Concurrent queries with different texts can share an error.
+        located = copy.copy(error)  # Concurrent queries with different SQL can share an error.
         located.position = (*position(sql, span[0]), span[1] - span[0])
         raise located from error.__cause__
 
