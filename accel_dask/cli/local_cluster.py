@@ -102,8 +102,10 @@ def demo(
     """Run a guided demo on real flight data.
 
     Starts a temporary cluster, publishes Iceberg tables, queries them and refreshes them under
-    load. Exits with a nonzero code if any check fails.
+    load. Then serves an example application with a live dashboard. Exits with a nonzero code if
+    any check fails.
     """
+    from accel_dask.demo.app.hosting import AppServer
     from accel_dask.demo.lakehouse import package_data
     from accel_dask.demo.servers.processes import NotInstalled
     from accel_dask.demo.servers.seaweed import SeaweedServer
@@ -121,8 +123,10 @@ def demo(
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             del os.environ[name]
         os.environ.update(store.environment)
-    cluster = LocalAccelCluster(LocalOptions(masters=masters, workers=workers))
-    steps = Demo(cluster, console, store)
+    application = AppServer()
+    options = LocalOptions(masters=masters, workers=workers, http_origins=application.origins)
+    cluster = LocalAccelCluster(options)
+    steps = Demo(cluster, console, store, application)
     has_passed = False
     with until_interrupted() as interrupted:
         try:
@@ -134,6 +138,7 @@ def demo(
                 wait_for_signal(interrupted)
         finally:
             _stop(cluster)
+            application.close()
             if store is not None:
                 store.close()
     if not has_passed:

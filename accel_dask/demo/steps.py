@@ -23,6 +23,9 @@ from rich.text import Text
 from accel_dask import admin
 from accel_dask.client.transport import FlightTransport
 from accel_dask.config import load_settings
+from accel_dask.demo.app.backend import NOT_BUILT, is_built
+from accel_dask.demo.app.hosting import POLICY, AppServer, post, register
+from accel_dask.demo.app.statements import SAMPLE_PARAMETERS, STATEMENTS
 from accel_dask.demo.drill.arrivals import percentile
 from accel_dask.demo.lakehouse import (
     DIMENSIONS,
@@ -114,9 +117,18 @@ class Demo:
     """Runs the demo's steps in order and prints their results."""
 
     def __init__(
-        self, cluster: LocalAccelCluster, console: Console, store: SeaweedServer | None = None
+        self,
+        cluster: LocalAccelCluster,
+        console: Console,
+        store: SeaweedServer | None = None,
+        application: AppServer | None = None,
     ) -> None:
-        """Prepare the demo. Tables are written to `store` if given, and otherwise to local disk."""
+        """Prepare the demo.
+
+        Tables are written to `store` if given, and otherwise to local disk. The example application
+        is served only if `application` is given.
+        """
+        self._application = application
         self._cluster = cluster
         self._store = store
         self._console = console
@@ -150,6 +162,8 @@ class Demo:
         self._isolation()
         self._fall_back(lakehouse)
         self._reuse(lakehouse)
+        if self._application is not None:
+            self._serve_application(self._application, lakehouse)
         self._summary()
 
     @property
@@ -341,9 +355,36 @@ class Demo:
 
             show_reuse(run_query, self._console, WAIT_SECONDS)
 
+    def _serve_application(self, server: AppServer, lakehouse: Lakehouse) -> None:
+        self._step("Serve an example application, whose browser queries the gateway over HTTP")
+        backend = register(self._cluster, lakehouse, AIRLINE, self._tokens[AIRLINE])
+        server.start(backend)
+        self._print(f"The application signs a token for each airline. Row policy: {POLICY}")
+        for carrier in ("UA", "B6"):
+            token = post(f"{server.url}/api/token?carrier={carrier}", {})["token"]
+            with _oracle(lakehouse, ("flights", "airports"), carrier) as oracle:
+                for name, sql in STATEMENTS.items():
+                    body = {"sql": sql, "parameters": SAMPLE_PARAMETERS[name]}
+                    rows = post(f"{backend.gateway_url}/v1/query", body, token)["rows"]
+                    _expect(
+                        list(map(tuple, rows)) == oracle(sql, SAMPLE_PARAMETERS[name]),
+                        f"The result of the query '{name}' for {carrier} differs from DuckDB's.",
+                    )
+            self._print(
+                f"{backend.airlines[carrier]}: all {len(STATEMENTS)} results match DuckDB's for "
+                "this airline's flights",
+                "green",
+            )
+        if not is_built():
+            self._print(NOT_BUILT, "yellow")
+
     def _summary(self) -> None:
         self._console.rule(Text("All checks passed", "bold green"))
         gateway = self._cluster.gateway_urls[0]
+        if self._application is not None and is_built():
+            self._print(f"example app     {self._application.url} (pick an airline)", "bold")
+        console_url = self._cluster.protocol_urls["http"]
+        self._print(f"web console     {console_url} (sign in with one of the tokens below)")
         self._print(f"Dask dashboard  {self._cluster.dashboard_url}")
         self._print(f"gateway         {gateway}")
         for tenant, token in self._tokens.items():
@@ -471,20 +512,24 @@ def declare(cluster: LocalAccelCluster, lakehouse: Lakehouse) -> dict[str, str]:
 
 @contextmanager
 def _oracle(
-    lakehouse: Lakehouse, tables: Sequence[str] = (*FLIGHTS, *DIMENSIONS)
-) -> Iterator[Callable[[str], list[tuple[Any, ...]]]]:
+    lakehouse: Lakehouse, tables: Sequence[str] = (*FLIGHTS, *DIMENSIONS), carrier: str = ""
+) -> Iterator[Callable[..., list[tuple[Any, ...]]]]:
     """Yield a function that computes the expected result of a query without accel-dask.
 
-    The function reads the current snapshots with PyIceberg, and runs the SQL in DuckDB.
+    The function reads the current snapshots with PyIceberg, and runs the SQL in DuckDB. With
+    `carrier`, the table `flights` has only that airline's rows.
     """
     import duckdb
+    import pyarrow.compute as pc
 
     catalog = lakehouse.catalog()
     with duckdb.connect() as connection:
         for table in tables:
             rows = catalog.load_table(f"{NAMESPACE}.{table}").scan().to_arrow()
+            if carrier and table == "flights":
+                rows = rows.filter(pc.field("carrier") == carrier)
             connection.register(table, rows)
-        yield lambda sql: connection.execute(sql).fetchall()
+        yield lambda sql, parameters=None: connection.execute(sql, parameters).fetchall()
 
 
 def _fetch(connection: Any, sql: str) -> tuple[list[tuple[Any, ...]], float]:
