@@ -1,17 +1,19 @@
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { Client } from "../shared/client";
 import { formatDuration, formatTime } from "../shared/format";
-import type { Problem } from "../shared/types";
+import type { DatasetVersion, Problem } from "../shared/types";
 import { type Config, Tokens } from "./backend";
-import { type Ranked, type Selection, tilesFor, viewOf } from "./cubes";
-import { BRUSHABLE, type Brushable } from "./dimensions";
+import { indexCubes, type Ranked, type Selection, tilesFor, type View } from "./cubes";
+import { BRUSHABLE, type Brushable, type Range } from "./dimensions";
 import { Histogram } from "./Histogram";
 import { Kpis } from "./Kpis";
-import { follow, type Results } from "./live";
+import { follow } from "./live";
 import { Ranking } from "./Ranking";
 
 /** The latest results, with the request that produced them. */
-interface Loaded extends Results {
+interface Loaded {
+  viewFor(brush: Range | undefined): View;
+  datasets: DatasetVersion[];
   request: string;
   brushed: Brushable;
   latencyMs: number;
@@ -37,9 +39,9 @@ export function Dashboard({ config, carrier }: { config: Config; carrier: string
     const started = performance.now();
     let latencyMs: number | undefined;
     follow(client, JSON.parse(request), controller.signal, {
-      onResults(results) {
+      onResults({ rows, datasets }) {
         latencyMs ??= performance.now() - started;
-        setLoaded({ ...results, request, brushed, latencyMs });
+        setLoaded({ viewFor: indexCubes(rows, brushed), datasets, request, brushed, latencyMs });
         setProblem(undefined);
       },
       onProblem: setProblem,
@@ -50,7 +52,7 @@ export function Dashboard({ config, carrier }: { config: Config; carrier: string
 
   // While another histogram's cubes load, the previous ones remain correct until a filter changes.
   const isCurrent = loaded?.request === (loaded && loaded.brushed !== brushed ? requestFor(loaded.brushed) : request);
-  const view = loaded && viewOf(loaded.rows, loaded.brushed, selection[loaded.brushed]);
+  const view = loaded?.viewFor(selection[loaded.brushed]);
   const select = (change: Selection) => setSelection((current) => ({ ...current, ...change }));
   const hasFilters = Object.values(selection).some(Boolean);
   const state = !loaded ? "loading" : isCurrent ? "current" : "outdated";

@@ -47,28 +47,49 @@ export function tilesFor(statements: Config["statements"], selection: Selection,
   return tiles;
 }
 
-/** Compute the dashboard's numbers for one position of the brush, or for no brush. */
-export function viewOf(rows: Results["rows"], brushed: Brushable, brush: Range | undefined): View {
-  // A canceled flight has no delay. Its bin is null, and no brush includes it.
-  const isBrushed = (bin: Value | undefined) => !brush || (typeof bin === "number" && bin >= brush[0] && bin <= brush[1]);
+/**
+ * Index the results, and return a function that computes the dashboard's numbers for a brush.
+ *
+ * The index has running sums along the brushed histogram, so each number needs one subtraction.
+ */
+export function indexCubes(rows: Results["rows"], brushed: Brushable): (brush: Range | undefined) => View {
+  const totals = rows.totals!;
+  const own = new Map(totals.filter(([bin]) => bin !== null).map(([bin, flights]) => [Number(bin), Number(flights)]));
+  // A canceled flight has no delay, so its bin is null. That bin is last, and no brush includes it.
+  const found = new Set(Object.values(rows).flatMap((cube) => cube.map((row) => row[0])));
+  const bins = [...found].filter((bin) => typeof bin === "number").sort((a, b) => a - b);
+  const positions = new Map<unknown, number>([...bins, null].map((bin, index) => [bin, index + 1]));
 
-  function counts<Key>(chart: Brushable | Ranked): Map<Key, number> {
-    const found = new Map<Key, number>();
-    const add = (key: Key, flights: number) => key !== null && found.set(key, (found.get(key) ?? 0) + flights);
-    if (chart === brushed) for (const row of rows.totals!) add(row[0] as Key, Number(row[1]));
-    else for (const row of rows[chart]!) if (isBrushed(row[0])) add(row[1] as Key, Number(row[2]));
-    return found;
+  function runningSums(cube: Value[][], column: number): Float64Array {
+    const sums = new Float64Array(positions.size + 1);
+    for (const row of cube) sums[positions.get(row[0])!]! += Number(row[column]);
+    for (let index = 1; index < sums.length; index++) sums[index]! += sums[index - 1]!;
+    return sums;
   }
 
-  const selected = rows.totals!.filter((row) => isBrushed(row[0]));
-  const sum = (column: number) => selected.reduce((total, row) => total + Number(row[column]), 0);
-  return {
-    totals: { flights: sum(1), departed: sum(2), onTime: sum(3), delayMinutes: sum(4), miles: sum(5) },
-    day: counts("day"),
-    hour: counts("hour"),
-    delay: counts("delay"),
-    distance: counts("distance"),
-    origin: counts("origin"),
-    dest: counts("dest"),
+  function sumsByBar(cube: Value[][]): [Value, Float64Array][] {
+    const bars = new Map<Value, Value[][]>();
+    for (const row of cube) bars.get(row[1]!)?.push(row) ?? bars.set(row[1]!, [row]);
+    bars.delete(null);
+    return Array.from(bars, ([bar, barRows]) => [bar, runningSums(barRows, 2)]);
+  }
+
+  const measures = [1, 2, 3, 4, 5].map((column) => runningSums(totals, column));
+  const charts = [...BRUSHABLE, ...RANKINGS]
+    .filter((chart) => chart !== brushed)
+    .map((chart) => ({ chart, bars: sumsByBar(rows[chart]!) }));
+
+  return (brush) => {
+    const start = brush ? bins.filter((bin) => bin < brush[0]).length : 0;
+    const end = brush ? bins.filter((bin) => bin <= brush[1]).length : positions.size;
+    const inBrush = (sums: Float64Array) => sums[end]! - sums[start]!;
+    const [flights, departed, onTime, delayMinutes, miles] = measures.map(inBrush);
+    const view: Record<string, unknown> = { totals: { flights, departed, onTime, delayMinutes, miles }, [brushed]: own };
+    for (const { chart, bars } of charts) {
+      const counts = new Map<Value, number>();
+      for (const [bar, sums] of bars) if (inBrush(sums) > 0) counts.set(bar, inBrush(sums));
+      view[chart] = counts;
+    }
+    return view as View;
   };
 }
