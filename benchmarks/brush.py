@@ -5,8 +5,9 @@
 The benchmark opens the real page with an airline's token, on the demo's flights repeated up to
 `--rows`. It drags a brush across each histogram with the mouse.
 
-- A *step* lasts from the pointer event until the page has updated and laid out all charts. It does
-  not include painting. The page computes steps from cubes, so a step runs no query.
+- A *step* lasts from the pointer event until the DOM of all charts is updated. The page computes
+  steps from cubes, so a step runs no query. The benchmark also reports the time that includes the
+  browser's layout. Neither time includes painting.
 - An *activation* loads those cubes. It lasts from focusing a histogram until the page has the
   results. Each activation has new filters, so the cubes are not in the result cache.
 - The *cheapest query* has a new literal and reads one small table on an executor. It is sent over
@@ -52,15 +53,16 @@ READY: Final = "main.current[aria-busy=false]"
 # The observer runs after the page has rendered. Reading `offsetHeight` forces the layout.
 TIMERS: Final = """() => {
     const main = document.querySelector("main");
-    const times = (window.times = { pointermove: [], focusin: [] });
+    const times = (window.times = { pointermove: [], focusin: [], layout: [] });
     let last = null;
     const start = (event) => (last = { type: event.type, at: performance.now() });
     addEventListener("pointermove", (event) => event.buttons && start(event), true);
     addEventListener("focusin", start, true);
     new MutationObserver(() => {
         if (!last || main.ariaBusy === "true") return;
-        main.offsetHeight;
         times[last.type].push(performance.now() - last.at);
+        main.offsetHeight;
+        if (last.type === "pointermove") times.layout.push(performance.now() - last.at);
         last = null;
     }).observe(main, { subtree: true, childList: true, attributes: true, characterData: true });
 }"""
@@ -131,6 +133,7 @@ def measure(url: str, queries: Iterator[float]) -> dict[str, list[float]]:
     return {
         "cheapest query": cheapest,
         "step": times["pointermove"],
+        "with layout": times["layout"],
         "activation": times["focusin"],
     }
 
