@@ -57,6 +57,22 @@ def replaced(sql: str, replacements: Mapping[int | str, str]) -> str:
     return "".join(parts) + sql[position:]
 
 
+def original_span(
+    sql: str, replacements: Mapping[int | str, str], start: int, end: int
+) -> tuple[int, int]:
+    """Convert a range of `replaced(sql, replacements)` to a range of `sql`.
+
+    If the range includes part of a replacement, the result includes the whole placeholder.
+    """
+    for one in placeholders(sql):
+        after = one.start + len(replacements[one.key])
+        if start > one.start:
+            start = one.start if start < after else start - after + one.end
+        if end > one.start:
+            end = max(end, after) - after + one.end
+    return start, end
+
+
 def _marks(sql: str) -> Iterator[tuple[int, int, str]]:
     """Yield the start and end of each placeholder, and its text after the first character."""
     start, previous = 0, ""

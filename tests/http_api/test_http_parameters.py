@@ -135,3 +135,20 @@ def test_array_is_a_list(root: httpx.Client, condition: str) -> None:
 )
 def test_invalid_parameters_are_rejected(root: httpx.Client, sql: str, parameters: Any) -> None:
     assert run(root, sql, parameters)["status"] == 400
+
+
+@pytest.mark.parametrize(
+    ("before", "cause", "after"),
+    [
+        ("SELECT $a, $long_name, ", "nope", "(k), $a FROM t"),
+        ("SELECT $a, $long_name, ", "nope", ", $a FROM t"),
+        ("SELECT $long_name, $a", ")", " FROM t"),
+        ("SELECT $long_name LIMIT 1 ", "$a", ""),
+    ],
+)
+def test_error_position_refers_to_the_text_with_placeholders(
+    root: httpx.Client, before: str, cause: str, after: str
+) -> None:
+    problem = run(root, before + cause + after, {"a": "a longer value", "long_name": 1})
+    position = {"line": 1, "column": len(before) + 1, "length": len(cause)}
+    assert problem.get("position") == position, problem

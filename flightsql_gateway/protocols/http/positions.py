@@ -10,13 +10,14 @@ from __future__ import annotations
 import copy
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from accel_dask.errors import InvalidQuery, QueryError, UnknownTable
 from accel_dask.model.names import folded
 from accel_dask.query_planner.gate.lexemes import position
+from accel_dask.sql_text.placeholders import original_span, replaced
 from accel_dask.sql_text.tokens import tokens
 
 _MAX_SEARCHED: Final = 50_000
@@ -54,20 +55,30 @@ class _Token(NamedTuple):
 
 
 @contextmanager
-def locating_errors(sql: str) -> Iterator[None]:
-    """Set `position` on an error in `sql`, if the position is certain. This function blocks."""
+def locating_errors(
+    sql: str, replacements: Mapping[int | str, str] | None = None
+) -> Iterator[None]:
+    """Set `position` on an error in `sql`, if the position is certain. This function blocks.
+
+    `replacements` has the SQL text that the planner saw in place of each parameter.
+    """
     try:
         yield
     except QueryError as error:
-        if (span := _span(error, sql)) is None:
+        if (span := _span(error, sql, replacements)) is None:
             raise
         located = copy.copy(error)  # Concurrent queries with different SQL can share an error.
         located.position = (*position(sql, span[0]), span[1] - span[0])
         raise located from error.__cause__
 
 
-def _span(error: QueryError, sql: str) -> tuple[int, int] | None:
+def _span(
+    error: QueryError, sql: str, replacements: Mapping[int | str, str] | None
+) -> tuple[int, int] | None:
     """Return the start and end offsets of the error's cause in `sql`."""
+    if error.span is not None and replacements:
+        span = _span(error, replaced(sql, replacements), None)
+        return original_span(sql, replacements, *span) if span else None
     if error.span is not None:
         # The parsed text lacks a prefix such as EXPLAIN. A rewritten text is not found at all.
         start = sql.find(error.parsed_text) if error.parsed_text else -1

@@ -21,7 +21,7 @@ from flightsql_gateway.pipeline.result import QueryResult
 from flightsql_gateway.protocols.http.calls import HttpCall, decoded
 from flightsql_gateway.protocols.http.formats.base import Format
 from flightsql_gateway.protocols.http.formats.negotiation import accepts_gzip, format_for
-from flightsql_gateway.protocols.http.formats.parameters import request_of
+from flightsql_gateway.protocols.http.formats.parameters import replacements_of, request_of
 from flightsql_gateway.protocols.http.messages import Statement
 from flightsql_gateway.protocols.http.positions import locating_errors
 from flightsql_gateway.protocols.http.problems import problem_of
@@ -84,7 +84,7 @@ def _run(call: HttpCall, body: bytes) -> tuple[QueryResult, _Complete | _Streame
     pipeline = call.parts.pipeline
     with pipeline.recording_errors(call.principal, "duckdb", statement.sql):
         request = request_of(statement, call.principal, options)
-    with locating_errors(statement.sql):
+    with locating_errors(statement.sql, replacements_of(request)):
         result = pipeline.run(request, call.connection.is_closed)
     try:
         return result, _response(call, result, form)

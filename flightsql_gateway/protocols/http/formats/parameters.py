@@ -89,6 +89,12 @@ def request_of(statement: Statement, principal: Principal, options: Options) -> 
     )
 
 
+def replacements_of(request: Request[None]) -> Mapping[_Key, str]:
+    """Return the SQL text that replaces each parameter of a request from `request_of`."""
+    dialect = request.dialect
+    return dict(dialect.replacements) if isinstance(dialect, _WithValues) else {}
+
+
 def _by_key(given: list[Any] | dict[str, Any], keys: Collection[_Key]) -> Mapping[_Key, Any]:
     """Return the value of each of the statement's parameters, which are `keys`."""
     values: dict[_Key, Any]
