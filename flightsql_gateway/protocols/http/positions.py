@@ -23,7 +23,7 @@ from accel_dask.sql_text.tokens import tokens
 _MAX_SEARCHED: Final = 50_000
 """Names are not searched for in a longer statement, because the search has no CPU limit."""
 _UNKNOWN_COLUMN: Final = re.compile(
-    r'Binder Error: (?:Referenced column "(?P<name>.+?)" (?:was )?not found'
+    r'(?:Binder Error: )?(?:Referenced column "(?P<name>.+?)" (?:was )?not found'
     r'|(?:Table|Values list) "(?P<table>.+?)" does not have a column named "(?P<member>.+?)"(?:$| )'
     r'|Referenced table "(?P<qualifier>.+?)" not found'
     r'|Column "(?P<listed>.+?)" (?:in \w+ list not found|does not exist on))'
