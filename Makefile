@@ -1,5 +1,5 @@
 # Each target creates the virtual environment and installs what it needs, including etcd.
-# A client-only installation does not need this file: use `pip install .`.
+# A client-only installation does not need this file: use `ACCEL_SKIP_WEB=1 pip install .`.
 VENV ?= .venv
 BIN = $(VENV)/bin
 DEPLOY_TOOLS ?= $(VENV)/tools/deploy

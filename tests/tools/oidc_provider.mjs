@@ -1,4 +1,5 @@
 // Runs oidc-provider with its development login pages, and prints the issuer URL.
+// The arguments are the directory of the npm packages, and optionally the redirect URIs.
 // Each line of input is a list of key IDs. The first key signs, and the others remain published.
 import { generateKeyPairSync } from "node:crypto";
 import { createServer } from "node:http";
@@ -9,6 +10,7 @@ const path = createRequire(`${process.argv[2]}/`).resolve("oidc-provider");
 const { default: Provider } = await import(path);
 console.info = console.error; // Keep the provider's notices out of the output.
 
+const redirectUris = process.argv.slice(3);
 const keys = {};
 function key(kid) {
   const generate = () => generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey;
@@ -27,9 +29,13 @@ for await (const line of createInterface({ input: process.stdin })) {
     clients: [{
       client_id: "accel",
       token_endpoint_auth_method: "none",
-      grant_types: ["urn:ietf:params:oauth:grant-type:device_code", "refresh_token"],
-      response_types: [],
-      redirect_uris: [],
+      grant_types: [
+        "urn:ietf:params:oauth:grant-type:device_code",
+        "refresh_token",
+        ...(redirectUris.length ? ["authorization_code"] : []),
+      ],
+      response_types: redirectUris.length ? ["code"] : [],
+      redirect_uris: redirectUris,
     }],
     features: { deviceFlow: { enabled: true }, revocation: { enabled: true } },
     claims: { openid: ["sub"], profile: ["groups"], email: ["email"] },

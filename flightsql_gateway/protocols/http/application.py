@@ -25,6 +25,7 @@ from flightsql_gateway.protocols.http.calls import (
     RequestLimit,
     json_response,
 )
+from flightsql_gateway.protocols.http.console import console_routes
 from flightsql_gateway.protocols.http.datasets import dataset, datasets, me
 from flightsql_gateway.protocols.http.mcp.endpoint import McpEndpoint
 from flightsql_gateway.protocols.http.openapi import openapi_route
@@ -32,6 +33,7 @@ from flightsql_gateway.protocols.http.problems import problem_response
 from flightsql_gateway.protocols.http.publishing import Publisher
 from flightsql_gateway.protocols.http.query import query
 from flightsql_gateway.protocols.http.receipts import queries, receipt, share_receipts
+from flightsql_gateway.protocols.http.sign_in import SignIn
 from flightsql_gateway.protocols.http.subscriptions.hub import Hub
 from flightsql_gateway.protocols.http.subscriptions.stream import subscribe
 
@@ -75,8 +77,10 @@ class Application:
             Route("/v1/version", _version),
         ]
         self.routes.append(openapi_route(self.routes))
+        # Only the console uses these routes, so they are not part of the API.
+        routes = [*self.routes, *SignIn(parts.routing).routes, *console_routes()]
         self.asgi: Final = _with_cors(
-            Starlette(routes=self.routes, exception_handlers={HTTPException: _no_route}),
+            Starlette(routes=routes, exception_handlers={HTTPException: _no_route}),
             parts.settings.http_origins,
         )
 

@@ -1,0 +1,192 @@
+// The panel below the editor. It shows the progress, the error or the result of a query.
+import { useEffect, useRef, useState } from "preact/hooks";
+import type { Client } from "../shared/client";
+import { formatAge, formatCount, formatDuration, formatNumber, formatTime } from "../shared/format";
+import type { Dataset, Problem, ResultSource } from "../shared/types";
+import { Chart } from "./Chart";
+import { Grid } from "./Grid";
+import { download, type Format, FORMATS, MAX_CHARACTERS, MAX_ROWS, type Result } from "./results";
+import { Choice, Icon, Menu, Placeholder, Spinner, useNow } from "./widgets";
+
+export type Outcome =
+  | { state: "idle" | "canceled" }
+  | { state: "running"; startedAt: number; rows: number }
+  | { state: "failed"; problem: Problem; place: string }
+  | { state: "done"; sql: string; result: Result; startedAt: number; ms: number };
+
+const VIEWS = ["Table", "Chart"] as const;
+type View = (typeof VIEWS)[number];
+
+const SOURCES: Record<ResultSource["kind"], [label: string, tone: string, meaning: string]> = {
+  cache: ["Cache", "good", "Served from the result cache"],
+  rollup: ["Rollup", "good", "Computed from a precomputed aggregate"],
+  scan: ["Scan", "accent", "Computed from rows in memory"],
+  cold: ["Cold", "warning", "Read from the source"],
+  fallback: ["Fallback", "warning", "Computed by the fallback engine"],
+  gateway: ["Gateway", "", "Computed by the gateway"],
+};
+
+/** Describe `outcome` in a few words, for the status line and the history. */
+export function summaryOf(outcome: Outcome): string {
+  if (outcome.state === "failed") return outcome.problem.title;
+  if (outcome.state !== "done") {
+    return { idle: "", running: "Running", canceled: "Canceled" }[outcome.state];
+  }
+  const { rows, isTruncated } = outcome.result;
+  const count = formatCount(rows.length, "row");
+  return `${isTruncated ? `First ${count}` : count} in ${formatDuration(outcome.ms)}`;
+}
+
+interface Requests {
+  client: Client;
+  report(error: unknown): Problem;
+}
+
+export function OutcomePanel(
+  props: Requests & { outcome: Outcome; example?: Dataset; onPreview(dataset: Dataset): void },
+) {
+  const { outcome, example, client, report } = props;
+  const [view, setView] = useState<View>("Table");
+  return (
+    <section class="card outcome" aria-label="Result" aria-busy={outcome.state === "running"}>
+      {outcome.state === "idle" && (
+        <Placeholder icon="table" title="Run a query to see its result">
+          <p>The editor completes the names of your datasets and columns.</p>
+          {example && (
+            <button type="button" class="button" onClick={() => props.onPreview(example)}>
+              Show rows of {example.name}
+            </button>
+          )}
+        </Placeholder>
+      )}
+      {outcome.state === "canceled" && <Placeholder icon="stop" title="The query was canceled" />}
+      {outcome.state === "running" && <Progress {...outcome} />}
+      {outcome.state === "failed" && <Failure {...outcome} />}
+      {outcome.state === "done" && (
+        <ResultView key={outcome.startedAt} {...outcome} {...{ client, report, view, setView }} />
+      )}
+    </section>
+  );
+}
+
+function Progress({ startedAt, rows }: { startedAt: number; rows: number }) {
+  const seconds = (useNow(100) - startedAt) / 1000;
+  return (
+    <Placeholder title="Running the query">
+      <p>
+        {seconds.toFixed(1)} s{rows > 0 && ` · ${formatCount(rows, "row")} received`}
+      </p>
+    </Placeholder>
+  );
+}
+
+function Failure({ problem, place }: { problem: Problem; place: string }) {
+  const facts = [place, problem.code, problem.query_id && `Query ${problem.query_id}`];
+  return (
+    <div class="failure" role="alert">
+      <h2>
+        <Icon name="alert" />
+        {problem.title}
+      </h2>
+      <pre>{problem.detail}</pre>
+      <small>{facts.filter(Boolean).join(" · ")}</small>
+    </div>
+  );
+}
+
+function ResultView(
+  props: Requests & { sql: string; result: Result; view: View; setView(view: View): void },
+) {
+  const { result, view } = props;
+  const [status, setStatus] = useState<{ text: string; tone: string; isBusy?: true } | null>(null);
+  const downloading = useRef<AbortController | null>(null);
+  useEffect(() => () => downloading.current?.abort(), []);
+
+  function cancel() {
+    downloading.current?.abort();
+    setStatus(null);
+  }
+
+  async function saveAs(format: Format) {
+    cancel();
+    const { signal } = (downloading.current = new AbortController());
+    setStatus({ text: `Downloading the result as ${format.name}`, tone: "accent", isBusy: true });
+    try {
+      const epochs = await download(props.client, props.sql, format, signal);
+      const text = "The file has other data than this page, because a dataset has a new epoch.";
+      setStatus(epochs === result.epochs ? null : { text, tone: "warning" });
+    } catch (error) {
+      if (signal.aborted) return;
+      const text = `The download failed, and no file was saved. ${props.report(error).detail}`;
+      setStatus({ text, tone: "danger" });
+    }
+  }
+
+  const limit =
+    result.rows.length === MAX_ROWS
+      ? formatCount(MAX_ROWS, "row")
+      : `${formatNumber(MAX_CHARACTERS / 1e6)} million characters`;
+  return (
+    <>
+      <div class="toolbar">
+        <Choice label="View" options={VIEWS} value={view} onChange={props.setView} />
+        <Menu icon="download" label="Download">
+          {FORMATS.map((format) => (
+            <button type="button" class="item" onClick={() => saveAs(format)}>
+              {format.name}
+            </button>
+          ))}
+        </Menu>
+      </div>
+      {result.isTruncated && (
+        <p class="notice warning">
+          The result has more rows. The console loads at most {limit}. A download has all rows.
+        </p>
+      )}
+      {status && (
+        <p class={`notice ${status.tone}`} role="alert">
+          {status.isBusy && <Spinner />}
+          <span>{status.text}</span>
+          <button type="button" class="link" onClick={cancel}>
+            {status.isBusy ? "Cancel the download" : "Dismiss"}
+          </button>
+        </p>
+      )}
+      {view === "Table" ? <Grid result={result} /> : <Chart result={result} />}
+      <Provenance result={result} />
+    </>
+  );
+}
+
+function Provenance({ result: { source, datasets } }: { result: Result }) {
+  const now = useNow(30_000);
+  if (!source && !datasets.length) return null;
+  const [label, tone, meaning] = (source && SOURCES[source.kind]) ?? [];
+  const times = datasets.map(({ data_as_of }) => Date.parse(data_as_of ?? ""));
+  const oldest = Math.min(...times); // It is NaN if a time is unknown.
+  return (
+    <footer class="provenance" role="group" aria-label="Origin of the result">
+      {source && (
+        <p>
+          <span class={`badge ${tone}`}>{label}</span>
+          <span>
+            {meaning}
+            {source.reason && `, because ${source.reason}`}.
+          </span>
+        </p>
+      )}
+      <p class="versions">
+        {datasets.map(({ dataset, epoch }) => (
+          <span>
+            <b>{dataset}</b> epoch {epoch}
+          </span>
+        ))}
+        {Number.isFinite(oldest) && (
+          <span>
+            Data as of <b>{formatTime(oldest)}</b> ({formatAge(oldest, now)})
+          </span>
+        )}
+      </p>
+    </footer>
+  );
+}
