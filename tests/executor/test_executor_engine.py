@@ -636,3 +636,10 @@ def test_a_function_shadowed_by_an_earlier_statement_cannot_exist(world: World) 
     with pytest.raises(ReadOnly):
         world.rows("CREATE MACRO memory.main.sum(x) AS 0")
     assert world.rows("SELECT sum(range) AS s FROM range(4)") == [{"s": Decimal(6)}]
+
+
+def test_uhugeint_is_never_returned_as_a_negative_number(world: World) -> None:
+    assert world.rows(f"SELECT '{2**100}'::UHUGEINT AS u") == [{"u": Decimal(2**100)}]
+    assert world.rows("SELECT NULL::UHUGEINT AS u") == [{"u": None}]
+    with pytest.raises(UnsupportedQuery, match="UHUGEINT"):
+        world.rows(f"SELECT '{2**128 - 1}'::UHUGEINT AS u")

@@ -44,6 +44,8 @@ class SentSchema:
     """Whether DuckDB's batches already match the schema and need no conversion."""
     intervals: tuple[int, ...] = ()
     """The position of each column that contains intervals, directly or inside a nested type."""
+    unsigned: tuple[int, ...] = ()
+    """The position of each UHUGEINT column. DuckDB exports its largest values as negative ones."""
 
 
 class SentSchemas:
@@ -112,6 +114,12 @@ def read_some(
                 raise UnsupportedQuery(
                     f"Column {sent.schema.names[index]!r} contains an interval whose time part "
                     "exceeds Arrow's limit of 292 years. Convert it to seconds with epoch()."
+                )
+        for index in sent.unsigned:
+            if (pa.compute.min(batch.column(index)).as_py() or 0) < 0:
+                raise UnsupportedQuery(
+                    f"Column {sent.schema.names[index]!r} contains a UHUGEINT of 2^127 or more, "
+                    "which Arrow cannot represent. Cast the column to VARCHAR."
                 )
         batches.append(batch)
         rows += batch.num_rows

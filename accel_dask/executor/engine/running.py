@@ -7,12 +7,13 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol
 
 import duckdb
 import pyarrow as pa
-from duckdb.sqltypes import HUGEINT
+from duckdb.sqltypes import HUGEINT, UHUGEINT
 
 from accel_dask.errors import (
     AccelError,
@@ -403,7 +404,9 @@ class RunningQuery:
         """Return the schema to send. `types` lists the DuckDB type of each column."""
         if not self._ticket.is_part:
             wide = tuple(at for at, kind in enumerate(types) if kind == HUGEINT)
-            return self._engine.sent_schemas.of(schema, wide)
+            sent = self._engine.sent_schemas.of(schema, wide)
+            unsigned = tuple(at for at, kind in enumerate(types) if kind == UHUGEINT)
+            return replace(sent, unsigned=unsigned) if unsigned else sent
         sent = self._engine.sent_schemas.of(schema)
         typed = with_types(sent.schema, types)
         return SentSchema(typed, typed.serialize(), sent.is_unchanged, sent.intervals)
