@@ -10,7 +10,6 @@ import hashlib
 
 from accel_dask import __version__
 from accel_dask.query_planner.plan import FragmentKind, QueryPlan
-from flightsql_gateway.pipeline.local import explained
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.result_cache.keys import statement_of
 
@@ -28,7 +27,6 @@ def result_version(query: Query, plan: QueryPlan, key: bytes) -> str:
     if (
         plan.not_repeatable
         or not plan.datasets
-        or explained(query.sql) is not None
         or query.options.shard is not None
         or plan.fragments[0].kind is FragmentKind.OLAP
     ):
