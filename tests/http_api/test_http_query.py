@@ -5,9 +5,10 @@ from __future__ import annotations
 import httpx
 import pytest
 from gateway_world import World, flights
-from http_world import client_of
+from http_world import add_user, client_of
 
 from accel_dask.metastore.records import put_record
+from accel_dask.model.access.roles import Grant
 from accel_dask.model.ids import TenantId
 from accel_dask.model.tenant import User
 
@@ -44,6 +45,24 @@ def test_stored_response_is_not_sent_to_another_tenant(world: World, client: htt
         client.post("/v1/query", json=COUNT)
     with client_of(world.url, "secret-of-rival") as rival:
         assert rival.post("/v1/query", json=COUNT).json()["code"] == "UNKNOWN_TABLE"
+
+
+def test_stored_response_is_not_sent_to_another_user(world: World) -> None:
+    rights = {"root": "admin", "ann": Grant(table="flights", where="id < 3")}
+    tokens = {name: add_user(world, name, one) for name, one in rights.items()}
+    tokens["eve"] = add_user(world, "eve")
+    requests = [
+        ("root", {}, [[10, 1]]),
+        ("ann", {}, [[3, 1]]),
+        ("eve", {}, None),
+        ("root", {"x-accel-as": "ann"}, [[3, 1]]),
+        ("root", {}, [[10, 1]]),
+    ]
+    for name, headers, rows in requests:
+        with client_of(world.url, tokens[name]) as client:
+            for _ in range(3):
+                result = client.post("/v1/query", json=COUNT, headers=headers).json()
+                assert result.get("rows") == rows
 
 
 @pytest.mark.parametrize("is_cached", [False, True])

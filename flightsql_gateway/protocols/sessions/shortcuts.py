@@ -40,7 +40,7 @@ class Shortcuts:
         self._principal = session.principal
         """The principal that `_digest` covers."""
         self._protocol = protocol
-        self._state: object = None
+        self._state = object()  # It equals no state, so the first request computes the digest.
         self._digest = b""
         self._streak = 0
 
