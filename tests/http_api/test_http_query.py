@@ -98,9 +98,11 @@ def test_result_that_can_vary_has_no_etag(client: httpx.Client, sql: str) -> Non
         (b'{"sql": "DELETE FROM flights"}', 400, "READ_ONLY"),
         (b'{"query": "SELECT 1"}', 400, "INVALID_REQUEST"),
         (b"SELECT 1", 400, "INVALID_REQUEST"),
+        (b'{"sql": "SELECT $%s"}' % (b"9" * 5000), 400, "INVALID_QUERY"),
+        ('{"sql": "SELECT $²"}'.encode(), 400, "INVALID_QUERY"),
         (b" " * 2_000_000, 413, "INVALID_REQUEST"),
     ],
-    ids=["syntax", "table", "write", "field", "not JSON", "size"],
+    ids=["syntax", "table", "write", "field", "not JSON", "long number", "superscript", "size"],
 )
 def test_error_is_a_problem(client: httpx.Client, body: bytes, status: int, code: str) -> None:
     response = client.post("/v1/query", content=body)

@@ -102,6 +102,9 @@ def _parse(sql: str, context: PlanContext) -> ParsedQuery:
     return replace(parsed, edits=(*parsed.edits, *aliases))
 
 
+_MAX_DIGITS: Final = 20
+
+
 def _parameters(lexemes: list[Lexeme]) -> list[tuple[int, int]]:
     """Return the lexeme index and number of each parameter marker, in order of appearance.
 
@@ -119,9 +122,10 @@ def _parameters(lexemes: list[Lexeme]) -> list[tuple[int, int]]:
             found.append((index, len(found) + 1))
             continue
         following = lexemes[index + 1] if index + 1 < len(lexemes) else None
-        if following is None or not following.text.isdigit() or following.start != lexeme.end:
+        if following is None or not following.text.isdecimal() or following.start != lexeme.end:
             raise UnsupportedQuery("Named parameters are not supported. Use ? instead.")
-        found.append((index, int(following.text)))
+        # `int` rejects thousands of digits. The number 0 is reported as a gap.
+        found.append((index, int(following.text) if len(following.text) <= _MAX_DIGITS else 0))
     if len(kinds) > 1:
         raise InvalidQuery("The query mixes ? and $1 parameters. Use only one style.")
     numbers = {number for _, number in found}
