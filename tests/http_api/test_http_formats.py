@@ -20,6 +20,7 @@ from http_samples import LONG_SQL, SAMPLE_ROWS, SAMPLES, SAMPLES_SQL, batch_of, 
 from http_world import client_of, http_world
 
 from accel_dask.errors import InvalidRequest, UnsupportedQuery
+from flightsql_gateway.protocols.http.formats import types
 from flightsql_gateway.protocols.http.formats.arrow import ARROW
 from flightsql_gateway.protocols.http.formats.base import PIECE_BYTES, Format
 from flightsql_gateway.protocols.http.formats.csv import CSV
@@ -159,6 +160,13 @@ def test_duplicate_names_lose_no_column() -> None:
     for form in (ARROW, PARQUET):
         table = READERS[form.name][-1](io.BytesIO(body_of(form, batch)))
         assert table.to_pylist() == [{"a": 1, "a_2": "x", "a_1": 3}]
+
+
+def test_duplicate_names_are_numbered_in_linear_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    compared: list[str] = []
+    monkeypatch.setattr(types, "folded", lambda name: compared.append(name) or name)
+    assert types.portable_schema(pa.schema([("a", pa.int8())] * 200)).names[-1] == "a_199"
+    assert len(compared) < 2000
 
 
 def test_csv_distinguishes_null_from_the_empty_string() -> None:

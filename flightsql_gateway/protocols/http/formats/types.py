@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -101,11 +102,12 @@ def portable_schema(schema: pa.Schema) -> pa.Schema:
     Readers of Arrow and Parquet find columns by name. As in DuckDB, a second `a` becomes `a_1`.
     """
     reserved, seen, fields = set(map(folded, schema.names)), set[str](), []
+    suffixes = Counter[str]()  # Starting each search at 1 would take quadratic time.
     for field in schema:
-        name, number = field.name, 0
-        while folded(name) in (reserved if number else seen):
-            number += 1
-            name = f"{field.name}_{number}"
+        name, key = field.name, folded(field.name)
+        while key in seen and folded(name) in reserved:
+            suffixes[key] += 1
+            name = f"{field.name}_{suffixes[key]}"
         seen.add(folded(name))
         reserved.add(folded(name))
         fields.append(pa.field(name, portable_type(field.type)))
