@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 import socket
@@ -151,6 +152,37 @@ def test_shutdown_completes_running_requests(world: World, client: httpx.Client)
         release.set()
         assert response.result().json()["rows"] == [[100]]
         stopped.result()
+
+
+@pytest.mark.needs("openssl")
+def test_tls_connection_can_be_aborted_during_a_shutdown(tmp_path: Path) -> None:
+    keys = Certificates(tmp_path)
+    files = {"tls_cert_file": keys.path("server.pem"), "tls_key_file": keys.path("server.key")}
+    trust = ssl.create_default_context(cafile=keys.path("ca.pem"))
+    with (
+        http_world(login_seconds=600, **files) as world,
+        trust.wrap_socket(sending(world, b""), server_hostname="127.0.0.1"),
+    ):
+        connections = world.app._http._connections.state.connections
+        wait_until(lambda: connections)
+        (opened,) = connections
+
+        async def drop() -> bool:
+            raw = opened.transport._ssl_protocol._transport
+            opened.shutdown()
+            opened.shutdown()
+            opened.abort()
+            return bool(raw.is_closing())
+
+        assert asyncio.run_coroutine_threadsafe(drop(), opened.loop).result(60)
+
+
+def test_abandoned_download_leaves_nothing_behind(world: World) -> None:
+    connections = world.app._http._connections
+    with sending(world, request(HUGE)) as link:
+        assert link.recv(1)
+    wait_until(lambda: not connections.state.tasks and not connections.state.connections)
+    assert not connections.waiting
 
 
 def test_flight_session_token_is_refused(world: World) -> None:

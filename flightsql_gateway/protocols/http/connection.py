@@ -86,8 +86,15 @@ class Connection(HttpToolsProtocol):
     def break_off(self) -> None:
         """Close the connection without ending the response, so that the client sees a failure."""
         self._answered.disconnected = True
-        self._wait_for_request(self.write_seconds)
-        self.transport.close()
+        if self in self.connections:  # Otherwise the client has already gone.
+            self._wait_for_request(self.write_seconds)
+        if not self.is_closed():
+            self.transport.close()
+
+    def shutdown(self) -> None:
+        """Close the connection after the current response. This method is idempotent."""
+        if not self.is_closed():  # A TLS transport ignores `abort` after a second `close`.
+            super().shutdown()
 
     async def drained(self) -> None:
         """Wait until the client has read most of the response, or has disconnected."""

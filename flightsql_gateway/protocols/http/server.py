@@ -8,7 +8,6 @@ import socket
 import ssl
 import threading
 from concurrent.futures import Future
-from contextlib import suppress
 from email.utils import formatdate
 from functools import partial
 from typing import Final
@@ -103,8 +102,7 @@ class HttpServer:
             self.application.stop()
             while state.tasks:
                 for connection in list(state.connections):
-                    with suppress(AttributeError):  # A TLS transport cannot be closed twice.
-                        connection.shutdown()
+                    connection.shutdown()
                 self._connections.close_overdue()
                 await asyncio.sleep(_DRAIN_POLL_SECONDS)
             for connection in list(state.connections):
