@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from typing import Any
 
+import gateway_world
 import httpx
 import pyarrow as pa
 import pytest
@@ -19,11 +20,13 @@ from waiting import wait_until
 from web_tokens import Signer
 
 from accel_dask.errors import ExecutorUnavailable, StoreUnavailable
-from accel_dask.metastore.records import delete_record, put_record
+from accel_dask.metastore.records import commit_records, delete_record, put_record, read_view
 from accel_dask.model.access.roles import Grant, Role, SqlView
+from accel_dask.model.commit import Commit, Put
+from accel_dask.model.datasets.dataset import Dataset
 from accel_dask.model.ids import EpochNumber, TenantId
 from accel_dask.model.serving.placement import Serving
-from accel_dask.model.tenant import Quota, User
+from accel_dask.model.tenant import Quota, Tenant, User
 from flightsql_gateway.observability.subscription_metrics import SubscriptionCounts
 from flightsql_gateway.protocols.http.subscriptions.stream import CHUNK_BYTES
 
@@ -154,9 +157,8 @@ def test_order_of_rows_counts_only_with_order_by(world: World) -> None:
 
 @pytest.mark.parametrize("is_retained", [True, False])
 def test_publish_during_an_evaluation_never_mixes_epochs(is_retained: bool) -> None:
-    running, resume = threading.Event(), threading.Event()
     with http_world(Quota(concurrency=2)) as world:
-        world.executors[0].before = lambda _: (running.set(), resume.wait(60))  # type: ignore[assignment, func-returns-value]
+        running, resume = block_executor(world)
         with subscribed(world, a=VERSION, b="SELECT min(version) FROM flights") as stream:
             assert running.wait(60)
             publish(world, 2)
@@ -169,6 +171,121 @@ def test_publish_during_an_evaluation_never_mixes_epochs(is_retained: bool) -> N
                 assert stream.update() == ({"flights": 1}, {"a": [[1]], "b": [[1]]})
             assert stream.update() == ({"flights": 2}, {"a": [[2]], "b": [[2]]})
             assert not world.app.pipeline.transactions.held()
+
+
+def block_executor(world: World) -> tuple[threading.Event, threading.Event]:
+    """Return an event that is set when a query starts, and an event that lets queries continue."""
+    running, resume = threading.Event(), threading.Event()
+    world.executors[0].before = lambda _: (running.set(), resume.wait(60))  # type: ignore[assignment, func-returns-value]
+    return running, resume
+
+
+def test_members_of_an_epoch_set_change_in_one_update() -> None:
+    names = ("carriers", "flights")
+
+    def switch(number: int) -> None:
+        servings = (
+            Serving(tenant=ACME, dataset=name, epoch=EpochNumber(number), since_ns=0)
+            for name in names
+        )
+        changes = tuple(map(Put, servings))
+        commit_records(world.store, Commit(requirements=(), changes=changes, because="A test."))
+        world.wait_applied()
+
+    with http_world(Quota(concurrency=2)) as world:
+        carriers = pa.table({"carrier": ["C0"], "name": ["Zoe"]})
+        world.serve(
+            "acme", {"flights": (2, [flights(2)]), "carriers": (2, [carriers])}, worker="w2"
+        )
+        declared = read_view(world.store).records(Dataset, ACME)
+        put(world, *(replace(one, epoch_set="daily") for one in declared))
+        switch(1)
+        running, resume = block_executor(world)
+        old = dict.fromkeys(names, 1), {"version": [[1]], "name": [["Ann"]]}
+        new = dict.fromkeys(names, 2), {"version": [[2]], "name": [["Zoe"]]}
+        with subscribed(world, version=VERSION, name="SELECT min(name) FROM carriers") as stream:
+            assert running.wait(60)
+            switch(2)  # The second tile has not started, and can no longer read epoch 1.
+            resume.set()
+            assert stream.update() == new
+            switch(1)
+            assert stream.update() == old
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_merge_changes_only_the_epoch(is_running: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    epoch_of = gateway_world._epoch
+
+    def merged(*arguments: Any) -> Any:
+        first = epoch_of(*arguments[:2], 1, *arguments[3:])
+        return replace(first, number=arguments[2], same_rows_as=first.number)
+
+    rows = {"version": [[1]], "count": [[100]]}
+    with http_world(Quota(concurrency=2)) as world:
+        monkeypatch.setattr(gateway_world, "_epoch", merged)
+        running, resume = block_executor(world)
+        with subscribed(world, version=VERSION, count=f"{COUNT} WHERE id >= 0") as stream:
+            assert running.wait(60)
+            if not is_running:
+                resume.set()
+                assert stream.update() == ({"flights": 1}, rows)
+            publish(world, 2, flights())
+            resume.set()
+            assert stream.update() == ({"flights": 2}, rows if is_running else {})
+            assert is_running or not world.executors[-1].tickets
+
+
+def test_lowered_limit_applies_to_an_uncached_tile(world: World) -> None:
+    limits = {"result_cache_bytes": 0}
+    put(world, Tenant(tenant=ACME, quota=Quota(**limits)))
+    with subscribed(world, t=NAMES) as stream:
+        stream.update()
+        put(world, Tenant(tenant=ACME, quota=Quota(**limits, max_result_rows=50)))
+        wait_until(lambda: tickets(world) == 2)
+        assert world.executors[0].tickets[-1].max_result_rows == 50
+
+
+def test_abandoned_tiles_that_have_not_started_never_run() -> None:
+    with http_world(Quota(concurrency=2)) as world:
+        translated, resume = [], threading.Event()
+        translate = world.app.pipeline.translate
+
+        def slowly(request: Any, is_cancelled: Any) -> Any:
+            translated.append(request.text)
+            resume.wait(60)
+            return translate(request, is_cancelled)
+
+        world.app.pipeline.translate = slowly  # type: ignore[method-assign]
+        with subscribed(world, a=VERSION, b=COUNT, c=NAMES):
+            wait_until(lambda: translated)
+        wait_until(lambda: counts(world).open == 0)
+        resume.set()
+        wait_until(lambda: not world.app._http.application._subscriptions._tasks)
+        assert len(translated) == 1
+
+
+def test_one_signed_user_cannot_use_all_memory() -> None:
+    signer = Signer()
+    ann, ben = ({"authorization": f"Bearer {signer.token(sub=name)}"} for name in ("ann", "ben"))
+    # A user's share is 100,000 bytes, and each result has about 60,000 bytes.
+    first, second = (f"SELECT '{letter * 600}' AS s FROM flights" for letter in "ab")
+    with http_world(subscription_bytes_per_tenant=400_000) as world, ExitStack() as stack:
+        put(world, signer.provider())
+
+        def subscribe(headers: dict[str, str], sql: str) -> Stream:
+            return stack.enter_context(subscribed(world, headers=headers, t=sql))
+
+        accepted = subscribe(ann, first)
+        assert len(accepted.tiles()["t"]) == 100
+        refused = subscribe(ann, second)
+        assert refused.tiles() == {"t": "RESOURCE_EXHAUSTED"}
+        with client_of(world.url) as client:
+            body = body_of(t=f"SELECT '{'x' * 30_000}'")
+            assert client.post(PATH, json=body, headers=ann).status_code == 429
+        for stream in (subscribe(ben, second), refused):  # A shared result counts for no user.
+            while (rows := stream.tiles()["t"]) == "RESOURCE_EXHAUSTED":
+                pass
+            assert len(rows) == 100
 
 
 def test_tile_fails_and_recovers_alone(world: World) -> None:

@@ -17,6 +17,7 @@ from accel_dask.errors import (
     EpochRetired,
     LimitExceeded,
     PermissionDenied,
+    QueryCancelled,
     QueryError,
     UnsupportedQuery,
 )
@@ -99,6 +100,8 @@ class Evaluation:
     def run(self) -> Outcome:
         """Return the tile's result or error. This method blocks."""
         try:
+            if self.is_cancelled():  # The tile may have waited a long time for a thread.
+                raise QueryCancelled("All subscribers of the tile have disconnected.")
             query = self._query()
             with self.parts.pipeline.run(query, self.is_cancelled) as result:
                 try:
@@ -137,7 +140,10 @@ class Evaluation:
             self.parts.pipeline,
             msgspec.json.decode(self.statement, type=Statement),
         )
-        known = self.previous.result_version if self.previous else ""
+        previous, known = self.previous, ""
+        # A version does not cover the quota, so it would let the rows outlast a lowered limit.
+        if previous is not None and previous.definitions is self.snapshot.definitions:
+            known = previous.result_version
         options = replace(self.options, known_versions=frozenset([known] if known else []))
         with pipeline.recording_errors(self.principal, "duckdb", statement.sql):
             request = request_of(statement, self.principal, options)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import time
 import weakref
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Coroutine, Hashable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Protocol, TypeVar
 
 from anyio import CapacityLimiter, to_thread
@@ -31,6 +31,10 @@ _TURNS: Final = 32
 """How many of a tenant's subscribers can proceed in one iteration of the event loop."""
 _OVERHEAD_BYTES: Final = 2048
 """The approximate memory that accompanies a statement or a result, such as its receipt."""
+_USER_PARTS: Final = 4
+"""The users of an identity provider do not trust each other. The unshared tiles of one such user
+are therefore limited to `subscription_bytes_per_tenant / _USER_PARTS`.
+"""
 
 
 class Member(Protocol):
@@ -63,7 +67,8 @@ class Tile:
     key: Hashable
     definition: Definition
     options: Options
-    subscribers: int = 0
+    subscribers: Counter[str] = field(default_factory=Counter)
+    """The number of subscriptions of each user. It has no zero counts."""
     outcome: Outcome | None = None
     running: tuple[Snapshot, asyncio.Task[Outcome]] | None = None
     """The latest evaluation that has not finished."""
@@ -90,8 +95,9 @@ class Feed:
         self._threads = CapacityLimiter(self._parallelism())
         self._turns = asyncio.Semaphore(_TURNS)
         self._bytes = 0
-        self._freed = deque[int]()
-        """The sizes of the objects that have been freed. Any thread can free an object."""
+        self._user_bytes = Counter[str]()
+        self._freed = deque[tuple[str, int]]()
+        """The users and sizes of the objects that have been freed. Any thread can free one."""
 
     def snapshot(self) -> Snapshot:
         """Return the current snapshot, and wake all subscribers if it is new.
@@ -140,11 +146,11 @@ class Feed:
             )
         return self._claims[roles]
 
-    def define(self, statement: bytes) -> Definition:
+    def define(self, statement: bytes, user: str) -> Definition:
         """Return the shared object for `statement`, or raise `ResourceExhausted`."""
         if (definition := self._definitions.get(statement)) is None:
             definition = Definition(statement)
-            self._charge(definition, 2 * len(statement))
+            self._charge(definition, 2 * len(statement), user)
             self._definitions[statement] = definition
         return definition
 
@@ -153,12 +159,14 @@ class Feed:
         key = definition, _roles(rights), rights.claims, options
         if (tile := self._tiles.get(key)) is None:
             tile = self._tiles[key] = Tile(key, definition, options)
-        tile.subscribers += 1
+        tile.subscribers[rights.user] += 1
         return tile
 
-    def release(self, tile: Tile) -> None:
+    def release(self, tile: Tile, user: str) -> None:
         """Release `tile`. Its query is canceled if it has no other subscriber."""
-        tile.subscribers -= 1
+        tile.subscribers[user] -= 1
+        if not tile.subscribers[user]:
+            del tile.subscribers[user]
         if not tile.subscribers:
             del self._tiles[tile.key]
 
@@ -196,7 +204,7 @@ class Feed:
                         options=tile.options, snapshot=snapshot, transaction=transaction,
                         previous=outcome, is_cancelled=lambda: not tile.subscribers,
                     )  # fmt: skip
-                    outcome = tile.outcome = await self._evaluate(evaluation)
+                    outcome = tile.outcome = await self._evaluate(tile, evaluation)
                     del evaluation  # It refers to the previous result, which must be freed now.
                     if (
                         not 0 < outcome.failures <= _SILENT_RETRIES
@@ -209,13 +217,15 @@ class Feed:
             if tile.running is not None and tile.running[1] is asyncio.current_task():
                 tile.running = None
 
-    async def _evaluate(self, evaluation: Evaluation) -> Outcome:
+    async def _evaluate(self, tile: Tile, evaluation: Evaluation) -> Outcome:
         self.counts.evaluations += 1
         outcome = await to_thread.run_sync(evaluation.run, limiter=self._threads)
         previous = evaluation.previous
         if outcome.receipt is not None and not (previous and previous.content is outcome.content):
+            # One user's limit must not make a shared tile fail for the other users.
+            user = next(iter(tile.subscribers)) if len(tile.subscribers) == 1 else ""
             try:
-                self._charge(outcome.content, len(outcome.content.json))
+                self._charge(outcome.content, len(outcome.content.json), user)
             except ResourceExhausted as error:
                 return evaluation.failure(error)
         return outcome
@@ -231,16 +241,28 @@ class Feed:
     def retained_bytes(self) -> int:
         """Return the size of all statements and results that are still in memory."""
         while self._freed:
-            self._bytes -= self._freed.popleft()
+            user, size = self._freed.popleft()
+            self._bytes -= size
+            self._user_bytes[user] -= size
+            if not self._user_bytes[user]:
+                del self._user_bytes[user]
         return self._bytes
 
-    def _charge(self, owner: object, size: int) -> None:
+    def _charge(self, owner: object, size: int, user: str) -> None:
         """Count `size` bytes until `owner` is freed, or raise `ResourceExhausted`.
 
-        An old result therefore counts for as long as a slow client is still reading it.
+        An old result therefore counts for as long as a slow client is still reading it. `user` is
+        empty if several users share the object.
         """
         size, limit = size + _OVERHEAD_BYTES, self._parts.settings.subscription_bytes_per_tenant
-        if self.retained_bytes() + size > limit:
+        retained, share = self.retained_bytes(), limit // _USER_PARTS
+        has_share = self._table.providers.of_user(self._tenant, user) is not None
+        if has_share and self._user_bytes[user] + size > share:
+            raise ResourceExhausted(
+                f"The subscriptions of one user exceed the limit of {share:,} bytes. Use fewer or "
+                "smaller tiles, or raise gateway.subscription_bytes_per_tenant."
+            )
+        if retained + size > limit:
             for member in self.members:
                 member.drop_if_behind()
             raise ResourceExhausted(
@@ -248,7 +270,8 @@ class Feed:
                 "Use fewer or smaller tiles, or raise gateway.subscription_bytes_per_tenant."
             )
         self._bytes += size
-        weakref.finalize(owner, self._freed.append, size)
+        self._user_bytes[user] += size
+        weakref.finalize(owner, self._freed.append, (user, size))
 
 
 def rights_of(principal: Principal, claims_used: frozenset[str]) -> Principal:

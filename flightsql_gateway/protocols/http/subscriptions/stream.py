@@ -107,7 +107,8 @@ class Subscriber:
         with self._hub.joined(self._principal.tenant, self) as feed:
             self._feed, self._send = feed, send
             try:
-                self._definitions = {n: feed.define(one) for n, one in self._statements.items()}
+                for name, statement in self._statements.items():
+                    self._definitions[name] = feed.define(statement, self._principal.user)
                 self._statements.clear()
                 await self._stream(receive)
             finally:
@@ -235,7 +236,7 @@ class Subscriber:
     def _use_tiles(self, tiles: dict[str, Tile]) -> None:
         before, self._tiles = self._tiles, tiles
         for tile in before.values():
-            self._feed.release(tile)
+            self._feed.release(tile, self._principal.user)
 
     async def _deliver(self, outcomes: Mapping[str, Outcome], logged: Collection[str]) -> None:
         """Send the outcomes that the client lacks, and record who received them.
