@@ -8,7 +8,9 @@ the visible data. The requests avoid what docs/explanation/access-control.md lis
 from __future__ import annotations
 
 import datetime as dt
+import json
 import random
+import re
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -18,9 +20,21 @@ from pathlib import Path
 from typing import Any
 
 import duckdb
+import httpx
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
-from access_site import ADMIN, FAILURES, PROTOCOLS, AccessSite, Rows, access_site, schema_text
+from access_site import (
+    ADMIN,
+    FAILURES,
+    PROTOCOLS,
+    AccessSite,
+    Rows,
+    access_site,
+    schema_text,
+    token_of,
+)
+from http_world import client_of
 from postgres_server import PostgresServer
 from query_results import difference, plain_result, to_result
 from random_queries import QueryWriter, SeededChoices, as_loaded, make_world
@@ -32,11 +46,14 @@ from accel_dask.model.access.roles import Grant, Mask
 from accel_dask.model.datasets.dataset import ColdPolicy, Rollup, Spread
 from accel_dask.model.datasets.fallback import FallbackPolicy, FallbackSpec
 from accel_dask.model.datasets.rollup import parse_rollup
+from accel_dask.model.ids import DatasetId, TenantId
+from accel_dask.model.member import WireProtocol
 from flightsql_gateway.observability.receipts import Receipt
 from flightsql_gateway.pipeline import authorization, record
 from flightsql_gateway.pipeline.authorization import AuthorizationStage
 from flightsql_gateway.pipeline.requests.query import Authorization, Query
 from flightsql_gateway.pipeline.result_cache import keys, lookup
+from flightsql_gateway.protocols.http.formats.negotiation import FORMATS
 from flightsql_gateway.protocols.sessions.shortcuts import Shortcuts
 
 pytestmark = pytest.mark.property
@@ -64,6 +81,11 @@ CUSTOMERS = pa.table({"customer": [0, 1, 2, 3], "name": ["zero", "one", "two", "
 ROLLUP = Rollup(name="r", dimensions=("customer", "region"), measures=("count(*)", "sum(amount)"))
 NO_CACHE = {"x-accel-result-cache": "off"}
 _VARYING = ("query_id", "request", "started_at_ms", "total_ms")
+_VARYING_JSON = re.compile(
+    r'(?<=started_at_ms":)\d+|(?<=total_ms":)[\d.e-]+|\d{4}-\d\d-\d\dT[\d:]{8}Z'
+    r'|(?<!"version":")\b[0-9a-f]{32}\b'
+)
+"""Matches times, query IDs and the opaque part of an ETag, but not the version of a tile."""
 
 
 # The two sites
@@ -194,6 +216,7 @@ class Observer:
 
     site: AccessSite
     oracle: duckdb.DuckDBPyConnection
+    side: int
     seen: list[tuple[str, object]] = field(default_factory=list)
     mistakes: list[str] = field(default_factory=list)
     """The results that differ from DuckDB's, and the requests that took an unexpected path."""
@@ -246,6 +269,50 @@ class Observer:
     def action(self, name: str, **body: str) -> object:
         return self.call(f"{name} {body}", lambda: self.site.connection("ann").action(name, body))
 
+    def client(self, user: str) -> httpx.Client:
+        return client_of(self.site.app.urls[WireProtocol.HTTP], token_of(user))
+
+    def http(
+        self,
+        client: httpx.Client,
+        path: str,
+        body: object = None,
+        status: int = 200,
+        **headers: str,
+    ) -> httpx.Response:
+        """Make a request that must have `status`, and record all of its headers and its body."""
+        response = client.request("POST" if body else "GET", path, json=body, headers=headers)
+        label = f"{path} {body} {headers}"
+        # The length depends on the digits of the times. The body itself is compared.
+        shown = [
+            one
+            for one in response.headers.multi_items()
+            if one[0] not in {"date", "content-length"}
+        ]
+        self.note(label, f"{response.status_code} {shown} {response.content.decode('latin-1')}")
+        if response.status_code != status:
+            self.mistakes.append(f"{label}: {response.status_code} {response.text}")
+        return response
+
+    def note(self, label: str, text: str) -> None:
+        self.seen.append((label, _VARYING_JSON.sub("*", text)))
+
+    @contextmanager
+    def subscribed(self, user: str, *statements: str) -> Iterator[Callable[[], Any]]:
+        """Yield a function that records and returns the data of a subscription's next event."""
+        body = {"tiles": {str(number): {"sql": sql} for number, sql in enumerate(statements)}}
+        with (
+            self.client(user) as client,
+            client.stream("POST", "/v1/subscriptions", json=body) as response,
+        ):
+            events = (line for line in response.iter_lines() if line.startswith("data: "))
+
+            def event() -> Any:
+                self.note(f"{user} subscribes to {statements}", line := next(events))
+                return json.loads(line.removeprefix("data: "))
+
+            yield event
+
 
 def plain(rows: Rows, sql: str) -> list[str]:
     """Return `rows` in a form that does not depend on the protocol's numeric types."""
@@ -255,7 +322,9 @@ def plain(rows: Rows, sql: str) -> list[str]:
 
 def findings(pair: Pair, probe: Callable[[Observer], None]) -> tuple[list[str], list[str]]:
     """Run `probe` at both sites, and return the differences between them and the mistakes."""
-    one, other = observers = [Observer(site, pair.oracle) for site in pair.sites]
+    one, other = observers = [
+        Observer(site, pair.oracle, side) for side, site in enumerate(pair.sites)
+    ]
     for observer in observers:
         probe(observer)
     differences = [
@@ -486,6 +555,108 @@ def hidden_pins(observer: Observer) -> None:
         observer.run("SHOW TABLES", "meg", "flight", headers)
 
 
+HTTP_READS = (
+    TOTALS.format(t="hot"),
+    "SELECT * FROM spread ORDER BY id",
+    "SELECT id FROM cold WHERE day > '2090-01-01' ORDER BY id",
+    "SELECT area, sum(paid) FROM sales GROUP BY ALL ORDER BY area",
+)
+HTTP_ERRORS = {
+    "SELECT secret_0 FROM hot": 400,
+    "SELECT CAST(region AS INTEGER) FROM hot WHERE id = 2": 400,
+    "FROM members": 404,
+    "FROM hidden_0": 404,
+}
+"""Statements that fail, and their statuses."""
+
+
+def http_queries(observer: Observer) -> None:
+    with observer.client(ADMIN) as admin, observer.client("meg") as client:
+        body = {"sql": HTTP_READS[0]}
+        for _ in range(3):  # The administrator's response is now stored.
+            admin.post("/v1/query", json=body)
+        for _ in range(3):
+            response = observer.http(client, "/v1/query", body)
+        if response.json()["rows"][0][0] != observer.oracle.sql(HTTP_READS[0]).fetchall()[0][0]:
+            observer.mistakes.append(response.text)
+        observer.http(client, "/v1/query", body, 304, **{"if-none-match": response.headers["etag"]})
+        for sql in (*HTTP_READS[1:], "EXPLAIN SELECT max(id) FROM hot"):
+            for form in FORMATS:
+                observer.http(client, "/v1/query", {"sql": sql}, accept=form.media_type)
+        for sql, status in HTTP_ERRORS.items():
+            observer.http(client, "/v1/query", {"sql": sql}, status)
+
+
+def http_datasets(observer: Observer) -> None:
+    with observer.client("meg") as client:
+        for path in ("", "?limit=1&after=customers", "/hot", "/sales", "/remote"):
+            observer.http(client, f"/v1/datasets{path}")
+        for name in ("members", "hidden_0"):
+            observer.http(client, f"/v1/datasets/{name}", status=404)
+
+
+def http_receipts(observer: Observer) -> None:
+    with observer.client("meg") as client:
+        for sql in (*HTTP_READS[:2], *HTTP_ERRORS):
+            client.post("/v1/query", json={"sql": sql})
+            (receipt,) = observer.http(client, "/v1/queries?limit=1").json()["queries"]
+            observer.http(client, f"/v1/queries/{receipt['query_id']}")
+
+
+def subscriptions(observer: Observer) -> None:
+    with observer.subscribed("meg", *HTTP_READS, *HTTP_ERRORS) as event:
+        failed = ["error" in tile for tile in event()["tiles"].values()]
+    if failed != [False] * len(HTTP_READS) + [True] * len(HTTP_ERRORS):
+        observer.mistakes.append(f"The wrong tiles failed: {failed}")
+
+
+def refreshes(observer: Observer) -> None:
+    """Add a shard of hidden rows. The user's query can prune that shard only on side 0."""
+    site, sql = observer.site, "SELECT max(id) FROM growing WHERE id < 10"
+    site.serve("growing", [pa.table({"id": [1, 2], "customer": [1, 1]})])
+    site.switch()
+    site.role("gus", Grant(table="growing", where="customer = 1"))
+    with (
+        observer.client(site.user("gus", "gus")) as client,
+        observer.subscribed("gus", sql) as event,
+    ):
+        event()
+        tag = observer.http(client, "/v1/query", {"sql": sql}).headers["etag"]
+        dataset = site.view.dataset(DatasetId(TenantId("acme"), "growing"))
+        assert dataset is not None
+        hidden = pa.table({"id": [5 if observer.side else 500] * 2, "customer": [0, 2]})
+        pq.write_table(hidden, f"{dataset.source.option('path')}/more.parquet")
+        site.publish_from_source(dataset)
+        site.switch()
+        event()
+        observer.http(client, "/v1/query", {"sql": sql}, **{"if-none-match": tag})
+
+
+def mcp(observer: Observer) -> None:
+    calls = [
+        ("list_datasets", {}),
+        *(("describe_dataset", {"name": name}) for name in ("hot", "sales", "hidden_0")),
+        *(("run_query", {"sql": sql, "max_rows": 20}) for sql in (*HTTP_READS, *HTTP_ERRORS)),
+        ("explain_query", {"sql": HTTP_READS[0]}),
+    ]
+    with observer.client("meg") as client:
+        for name, arguments in calls:
+            params = {"name": name, "arguments": arguments}
+            body = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params}
+            response = observer.http(client, "/mcp", body, accept="application/json")
+            must_fail = arguments.get("sql") in HTTP_ERRORS or "hidden_0" in arguments.values()
+            if response.json()["result"].get("isError", False) != must_fail:
+                observer.mistakes.append(response.text)
+
+
+HTTP_PATHS: dict[str, Callable[[Observer], None]] = {
+    "/v1/query": http_queries,
+    "/v1/datasets": http_datasets,
+    "/v1/queries": http_receipts,
+    "subscriptions": subscriptions,
+    "refreshes": refreshes,
+    "MCP": mcp,
+}
 PATHS: dict[str, Callable[[Observer], None]] = {
     "hot shards": reads("hot", route="hot", reuse="scan"),
     "cold shards": reads("cold", route="cold"),
@@ -508,6 +679,7 @@ PATHS: dict[str, Callable[[Observer], None]] = {
     "AS OF": as_of,
     "pins of hidden datasets": hidden_pins,
     **{f"{protocol} catalog": catalog(protocol) for protocol in PROTOCOLS},
+    **HTTP_PATHS,
 }
 
 
@@ -517,7 +689,16 @@ def assert_nothing_found(pair: Pair, probe: Callable[[Observer], None]) -> None:
     assert not mistakes, "\n".join(mistakes)
 
 
-SLOW_PATHS = ("PostgreSQL", "MySQL", "postgres catalog", "mysql catalog", "pins of hidden datasets")
+SLOW_PATHS = (
+    "PostgreSQL",
+    "MySQL",
+    "postgres catalog",
+    "mysql catalog",
+    "pins of hidden datasets",
+    "subscriptions",
+    "refreshes",
+    "MCP",
+)
 """The paths that take longest. `test_enforcement.py` checks their common cases in every run."""
 
 
@@ -560,6 +741,7 @@ def keyed_by_original_text(query: Query) -> keys.Statement:
 
 
 UNFILTERED = setting(AuthorizationStage, "visible", lambda _self, _user, table, *_: table)
+UNREDACTED = setting(Receipt, "redacted", without_durations)
 SABOTAGES: list[tuple[str, Sabotage]] = [
     ("hot shards", without_policy(lambda query: "FROM hot" in query.sql)),
     ("cold shards", without_policy(lambda query: "FROM cold" in query.sql)),
@@ -574,7 +756,7 @@ SABOTAGES: list[tuple[str, Sabotage]] = [
     ("shard reads", without_policy(lambda query: not query.text and not query.options.shard)),
     ("conditions that can fail", setting(Conditions, "are_all_leakproof", lambda _: True)),
     ("result cache", setting(lookup, "statement_of", keyed_by_original_text)),
-    ("result cache", setting(Receipt, "redacted", without_durations)),
+    ("result cache", UNREDACTED),
     ("shortcuts", setting(Shortcuts, "_digest_of", lambda self, _: self._protocol.encode())),
     ("EXPLAIN", setting(Query, "is_protected", False)),
     ("refusals", setting(record, "redact", lambda *_, **__: None)),
@@ -584,6 +766,10 @@ SABOTAGES: list[tuple[str, Sabotage]] = [
     ("Flight SQL's metadata", UNFILTERED),
     ("accel.datasets", UNFILTERED),
     *((f"{protocol} catalog", UNFILTERED) for protocol in PROTOCOLS),
+    ("/v1/query", setting(Shortcuts, "_digest_of", lambda self, _: self._protocol.encode())),
+    *((path, UNREDACTED) for path in ("/v1/query", "/v1/queries", "subscriptions", "MCP")),
+    ("/v1/datasets", UNFILTERED),
+    ("refreshes", setting(Query, "is_protected", False)),
 ]  # fmt: skip
 
 
