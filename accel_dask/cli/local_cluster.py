@@ -98,6 +98,14 @@ def demo(
         int, typer.Option(help="Number of masters: 1, or 3 to tolerate a failure.")
     ] = 1,
     workers: Annotated[int, typer.Option(help="Number of worker hosts.")] = 1,
+    http_origins: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--http-origin",
+            metavar="URL",
+            help="Origin of your own page, which may then call the HTTP API. Can be repeated.",
+        ),
+    ] = None,
 ) -> None:
     """Run a guided demo on real flight data.
 
@@ -112,6 +120,7 @@ def demo(
     from accel_dask.demo.steps import Demo
     from accel_dask.local.cluster import LocalAccelCluster, LocalOptions
 
+    own_origins = GatewaySettings(http_origins=tuple(http_origins or ())).http_origins
     package_data()  # Report a missing extra before starting anything.
     try:
         store = SeaweedServer() if data is Data.STORE else None
@@ -124,7 +133,8 @@ def demo(
             del os.environ[name]
         os.environ.update(store.environment)
     application = AppServer()
-    options = LocalOptions(masters=masters, workers=workers, http_origins=application.origins)
+    origins = (*application.origins, *own_origins)
+    options = LocalOptions(masters=masters, workers=workers, http_origins=origins)
     cluster = LocalAccelCluster(options)
     steps = Demo(cluster, console, store, application)
     has_passed = False

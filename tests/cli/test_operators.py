@@ -342,10 +342,13 @@ def test_interrupted_demo_exit_code(step: str, home: Path, monkeypatch: pytest.M
 
         def close(self) -> None: ...
 
+    origins: list[str] = []
+
     class Cluster(local.LocalAccelCluster):
         def close(self) -> None:
             super().close()
             closed.append(True)
+            origins.extend(self.options.http_origins)
 
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
@@ -354,9 +357,10 @@ def test_interrupted_demo_exit_code(step: str, home: Path, monkeypatch: pytest.M
     monkeypatch.setattr(local, "LocalAccelCluster", Cluster)
     monkeypatch.setattr(local_cluster, "_remember_demo", interrupt)
     monkeypatch.setattr(terminal.signal, "signal", lambda *_: None)
-    result = CliRunner().invoke(app, ["demo", "--data", "local"])
+    result = CliRunner().invoke(app, ["demo", "--data", "local", "--http-origin", "http://a.test"])
     assert result.exit_code == (INTERRUPTED if step == "run" else 0)
     assert closed
+    assert origins[2:] == ["http://a.test"]  # The first two belong to the example application.
 
 
 def test_invalid_gateway_url_suggests_format() -> None:
