@@ -39,7 +39,7 @@ When a client logs in with a JWT, its bearer token is a session ID followed by t
 not signed, because it only tells apart the sessions of one user.
 """
 _MAX_CACHED_OWNERS: Final = 1024
-_MISMATCH: Final = "The user name and token do not match."
+MISMATCH: Final = "The user name and token do not match."
 _DUMMY_HASH: Final = hash_token("")
 _DUMMY_VERIFIERS: Final = Verifiers(
     scram_stored_key="00" * 32, scram_server_key="00" * 32, mysql_native="00" * 20
@@ -139,7 +139,7 @@ class Password:
         matches = [hmac.compare_digest(presented, known) for known in expected]
         if user is None or not any(matches) or not self.token:
             log.info("Login rejected: the user name and token do not match.")
-            raise Unauthenticated(_MISMATCH)
+            raise Unauthenticated(MISMATCH)
         return Login(principal_of(user), presented, sessions.issue(user.name, presented))
 
 
@@ -166,7 +166,7 @@ class BearerToken:
         ]
         if user is None or not matches:
             log.info("Login rejected: the session's user was deleted or its token was revoked.")
-            raise Unauthenticated(_MISMATCH)
+            raise Unauthenticated(MISMATCH)
         renewed = sessions.renew(claims)
         return Login(
             principal_of(user), matches[0], renewed, claims.session_id, claims.is_temporary
@@ -177,7 +177,7 @@ class BearerToken:
         user = users.owner_of(presented)
         if user is None or not self.token:
             log.info("Login rejected: the bearer token is neither a session nor a user token.")
-            raise Unauthenticated(_MISMATCH)
+            raise Unauthenticated(MISMATCH)
         return Login(principal_of(user), presented, sessions.issue(user.name, presented))
 
 
@@ -204,7 +204,7 @@ class ChallengeResponse:
                     user.name,
                 )
         raise Unauthenticated(
-            f"{_MISMATCH} Check both values. If the token was created by an older version that "
+            f"{MISMATCH} Check both values. If the token was created by an older version that "
             "did not support this protocol, replace it with `accel-dask user rotate-token`."
         )
 
@@ -238,7 +238,7 @@ class AuthorizationHeader:
             case "bearer":
                 return BearerToken(rest.strip())
             case _:
-                raise Unauthenticated(_MISMATCH)
+                raise Unauthenticated(MISMATCH)
 
 
 def _parse_basic(encoded: str) -> Password:
@@ -246,7 +246,7 @@ def _parse_basic(encoded: str) -> Password:
         # Some drivers omit the padding.
         decoded = base64.b64decode(encoded + "=" * (-len(encoded) % 4), validate=True).decode()
     except (binascii.Error, ValueError) as error:
-        raise Unauthenticated(_MISMATCH) from error
+        raise Unauthenticated(MISMATCH) from error
     user, _, token = decoded.partition(":")
     return Password(user, token)
 

@@ -116,6 +116,20 @@ def test_request_needs_a_valid_token(client: httpx.Client, authorization: str) -
     assert (response.status_code, response.headers["www-authenticate"]) == (401, "Bearer")
 
 
+def test_invalid_token_is_not_blamed_on_a_user_name(client: httpx.Client) -> None:
+    details = {
+        client.get("/v1/me", headers={"authorization": f"Bearer {token}"}).json()["detail"]
+        for token in ("wrong", "eyJhbGciOiJFZERTQSJ9.e30.AAAA")
+    }
+    (detail,) = details
+    assert detail.startswith("The token is unknown, expired or revoked.")
+
+
+def test_wrong_method_names_the_allowed_methods(client: httpx.Client) -> None:
+    assert client.get("/v1/subscriptions").json()["detail"].endswith("Use POST for this path.")
+    assert client.put("/v1/query").json()["detail"].endswith("Use GET or POST for this path.")
+
+
 def test_revoked_token_gets_no_stored_response(world: World, client: httpx.Client) -> None:
     for _ in range(3):
         client.post("/v1/query", json=COUNT)

@@ -109,10 +109,11 @@ async def _version(_: Request) -> Response:
 
 async def _no_route(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
-    message = (
-        f"The gateway has no route {request.method} {request.scope['path'][:100]}. The routes are "
-        "listed at /openapi.json."
-    )
+    if allowed := (error.headers or {}).get("Allow"):
+        remedy = f"Use {' or '.join(sorted(set(allowed.split(', ')) - {'HEAD'}))} for this path."
+    else:
+        remedy = "The routes are listed at /openapi.json."
+    message = f"The gateway has no route {request.method} {request.scope['path'][:100]}. {remedy}"
     response = problem_response(InvalidRequest(message, status=error.status_code))
     response.headers.update(error.headers or {})
     return response

@@ -28,7 +28,7 @@ from accel_dask.errors import (
 from accel_dask.model.ids import TenantId
 from accel_dask.model.principal import Principal
 from accel_dask.sql_text.cache import BoundedCache, CacheBudget
-from flightsql_gateway.authentication.credentials import BearerToken, Login
+from flightsql_gateway.authentication.credentials import MISMATCH, BearerToken, Login
 from flightsql_gateway.pipeline.requests.options import AS_USER, Options, read_options
 from flightsql_gateway.protocols.base import GatewayParts
 from flightsql_gateway.protocols.http.connection import Connection, connection_of
@@ -41,6 +41,10 @@ T = TypeVar("T")
 PROTOCOL: Final = "http"
 _LOGINS: Final = CacheBudget(entries=20_000, bytes=40 * 1024 * 1024)
 _OPTION_PREFIXES: Final = (b"x-accel-", b"traceparent")
+_REJECTED: Final = (
+    "The token is unknown, expired or revoked. If the token is a JWT, the gateway's log has the "
+    "reason, in a line with `Login rejected`."
+)
 
 
 class Caller:
@@ -185,6 +189,8 @@ class Callers:
                 )
         except AccelError as error:
             self._parts.logins.failed(credential, PROTOCOL, peer, error)
+            if str(error) == MISMATCH:  # That message mentions a user name, and HTTP has none.
+                raise Unauthenticated(_REJECTED) from error
             raise
         self._parts.logins.succeeded(login.principal, PROTOCOL, peer)
         return login

@@ -112,7 +112,8 @@ def _by_key(given: list[Any] | dict[str, Any], keys: Collection[_Key]) -> Mappin
         if key not in keys:
             raise InvalidQuery(
                 f"Parameter {_shown(key)} has a value, but the statement has no placeholder for "
-                "it. Remove the value. A placeholder must not be inside quotes."
+                "it. Remove the value, or add a placeholder: `?`, `$1` or `$name`. A placeholder "
+                "must not be inside quotes."
             )
     return values
 
