@@ -108,7 +108,7 @@ i n: greatest($, m); least($, m); CASE WHEN y THEN $ ELSE 0 END; $ = ANY (ARRAY[
 y AND i > 5; y OR i > 5; NOT y; y IS TRUE; n * 1.19 * 0.95; n / 3 * 2
 round(n / 3, 2); trunc(n / 3, 2)
 concat(t, i); concat_ws('-', t, i); format('%s-%s', t, i) => concat(t, '-', i); a[1]; a[1:2]
-i b n f r y d c ts tz: $::text
+i b n f r y d c ts tz v: $::text
 s b n f digits: $::int4; $::int8
 i n f r digits: $::float8; $::numeric(12, 2); $::numeric
 n::float4; y::int4; i::bool; t::varchar(3) => left(t, 3); j::text; digits::json
@@ -117,6 +117,12 @@ d tz iso: $::timestamp
 d ts iso: $::timestamptz
 ts tz: $::time => $::timestamp::time
 d ts tz: extract(epoch FROM $); extract(dow FROM $); to_char($, 'YYYY-MM') => strftime($, '%Y-%m')
+ts::timestamp(0); c::time(0) => make_time(hour(c), minute(c), second(c)); (m, i) > (5, 500)
+i n f: to_char($, 'FM999,990.00') => format('{:,.2f}', $::double)
+to_char(m, 'FM00') => printf('%02d', m); a::float8[]; t SIMILAR TO '%a1_' => t SIMILAR TO '.*a1.'
+string_to_array(digits, ',')::int[]; to_date(digits, 'YYYY') => strptime(digits, '%Y')
+to_date(right(iso, 8), 'YY-MM-DD') => strptime(right(iso, 8), '%y-%m-%d')
+json_build_object('a', i, 't', t) => json_object('a', i, 't', t); to_json(f)
 extract(second FROM ts); to_timestamp(floor(extract(epoch FROM ts) / 300) * 300)
 """,
     MYSQL: """
@@ -175,7 +181,7 @@ OPERANDS: Final = {
     "int2": "s s", "int4": "m m", "int8": "b m::int8", "numeric": "n n", "inexact": "(m/1.3)",
     "float4": "r", "float8": "u", "text": "t 'a' 'b' 'g'", "bool": "y", "date": "d", "time": "c",
     "timestamp": "ts", "timestamptz": "tz", "interval": "v", "bytea": "x", "array": "a", "any": "m",
-    "json": "j",
+    "json": "j", "jsonb": "j::jsonb",
 }  # fmt: skip
 """The arguments with which a PostgreSQL signature is called, by type and then by position."""
 CONSTANT_ARGUMENTS: Final = {
@@ -185,6 +191,10 @@ CONSTANT_ARGUMENTS: Final = {
     "timezone": {0: "'Asia/Tokyo'"},
     "date_bin": {0: "INTERVAL '1 hour'"},
     "to_char": {1: "'YYYY-MM-DD'"},
+    "to_number": {0: "digits", 1: "'999'"},
+    "similar_to_escape": {0: "'a%'"},
+    "regexp_match regexp_matches regexp_split_to_array regexp_split_to_table": {2: "'i'"},
+    "width_bucket": {1: "0", 2: "100000", 3: "20"},
     "to_date": {0: "iso", 1: "'YYYY-MM-DD'"},
     "parse_ident": {0: "'a.b'"},
     "-> ->>": {1: "'a'"},
@@ -208,13 +218,26 @@ NATIVE_FORMS: Final = {
     "octet_length(t)": "strlen(t)", "length(x)": "octet_length(x)", "lpad(t, m)": "lpad(t, m, ' ')",
     "rpad(t, m)": "rpad(t, m, ' ')", "substring(t, 'a')": "regexp_extract(t, 'a')",
     "date_trunc('month', tz, 'Asia/Tokyo')": "timezone({2}, date_trunc({0}, timezone({2}, tz)))",
+    "to_number": "{0}::decimal(3)", "similar_to_escape": "'^(?:a.*)$'",
+    "width_bucket": "least(floor({0} * 20 / 100000) + 1, 21)",
+    "regexp_like": "regexp_matches({all})", "regexp_substr": "regexp_extract({all})",
+    "regexp_count": "len(regexp_extract_all({all}))",
+    "regexp_match": "regexp_extract_all({0}, {1})",
+    "regexp_split_to_array": "string_split_regex({all})",
+    "regexp_matches": "unnest(regexp_extract_all({0}, {1}))",
+    "regexp_split_to_table": "unnest(string_split_regex({all}))",
+    "string_to_table": "unnest(string_split({all}))",
+    "initcap": "array_to_string([upper(w[1]) || lower(w[2:]) FOR w IN string_split(t, ' ')], ' ')",
     "statement_timestamp": "now()", "clock_timestamp": "now()",
 }  # fmt: skip
 """Native forms by name, or by name and arguments, where DuckDB spells a call differently."""
 REPLACED_CALLS: Final = {
     "to_timestamp(t, 'a')": "to_timestamp(iso, 'YYYY-MM-DD') => strptime(iso, '%Y-%m-%d')",
+    "date_trunc('month', v)": "date_trunc('hour', v)",
     "extract('hour', d)": "extract(year FROM d)",
     "date_part('hour', d)": "date_part('year', d)",
+    "to_char(c, 'YYYY-MM-DD')": "to_char(c, 'HH24:MI') => left(c::text, 5)",
+    "to_char(v, 'YYYY-MM-DD')": "to_char(v, 'HH24:MI') => printf('%02d:%02d', hour(v), minute(v))",
     "random()": "floor(random() * 10)",
     **{
         f"{name}()": name
@@ -256,6 +279,11 @@ def signature_case(signature: Signature) -> Case:
         expression = " ".join([*arguments[:-1], name, arguments[-1]])
     native = NATIVE_FORMS.get(call) or NATIVE_FORMS.get(name, expression)
     case = Case(POSTGRES, expression, native.format(*arguments, all=", ".join(arguments)))
+    if name == "->" and "jsonb" in signature.parameters:  # jsonb cannot be a GROUP BY key
+        case = case._replace(query=AGGREGATE.format("count({})"))
+    case = case._replace(native=case.native.replace("::jsonb", ""))
+    if name in ("regexp_matches", "regexp_split_to_table", "string_to_table"):
+        return case._replace(query="SELECT count(e) FROM (SELECT {} AS e FROM data) q")
     if name == "grouping":
         return case._replace(query=GROUPING)
     if name in ("unnest", "generate_series"):
@@ -284,6 +312,8 @@ def all_cases() -> list[Case]:
             POSTGRES,
             "count(DISTINCT i); every(y) => bool_and(y); avg(v); sum(floor(n / 1000) * 1000)\n"
             "n f: percentile_cont(0.5) WITHIN GROUP (ORDER BY $); sum($ / m)\n"
+            "i t: mode() WITHIN GROUP (ORDER BY $) => mode($); json_agg($) => to_json(list($))\n"
+            "count(data.*) => count(*)\n"
             "percentile_disc(0.5) WITHIN GROUP (ORDER BY f); sum(i) FILTER (WHERE y)",
             query=AGGREGATE,
         ),

@@ -161,6 +161,17 @@ def test_policy_applies_to_prepared_statements(site: AccessSite) -> None:
     assert postgres.execute(f"{COUNT} WHERE id >= %s", (150,), prepare=True).fetchall() == [(50,)]
 
 
+def test_policy_and_mask_apply_to_whole_rows_samples_and_series(site: AccessSite) -> None:
+    user = site.grantee(on_orders("id < 7", masks=NO_EMAIL))
+    for sql, expected in {
+        "SELECT count(o.*) FROM (SELECT 1) one LEFT JOIN orders o ON true": 7,
+        "SELECT count(*) FROM orders TABLESAMPLE BERNOULLI (100)": 7,
+        "SELECT count(*) FROM generate_series(0, (SELECT max(id) FROM orders))": 7,
+        "SELECT count(row_to_json(o) ->> 'email') FROM orders o": 0,
+    }.items():
+        assert site.rows(user, sql, "postgres") == [(expected,)], sql
+
+
 # Caches and revocation
 
 

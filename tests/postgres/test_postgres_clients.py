@@ -45,6 +45,7 @@ def world() -> Iterator[World]:
         (r"SELECT 7 / 2 AS half \gdesc", "half|integer"),
         ("SELECT place, place->>'city', tiny - 201 FROM nested", '{"city":"Bonn"}|Bonn|-1'),
         ("EXPLAIN SELECT * FROM flights", "flights"),
+        ("EXPLAIN (ANALYZE, COSTS off) SELECT * FROM flights", "Actual Rows: 2500"),
     ],
 )
 def test_psql_browses_its_own_tenant(world: World, command: str, shown: str) -> None:

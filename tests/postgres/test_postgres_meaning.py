@@ -25,6 +25,7 @@ OPERANDS = {
     "time": ("c", "TIME '1:00'"),
     "timestamp": ("ts", "d::timestamp"), "timestamptz": ("tz", "ts::timestamptz"),
     "interval": ("v",), "bytea": ("x",), "array": ("a",), "any": ("i",), "json": ("NULL::json",),
+    "jsonb": ("NULL::jsonb",),
 }  # fmt: skip
 
 
@@ -49,10 +50,18 @@ def test_results_match_postgresql_in_text_and_binary_format(pair: Pair, case: st
         *cases("aggregate levels"),
         *cases("sorted input"),
         *cases("infinity and NaN"),
+        *cases("analysts"),
     ],
 )
 def test_query_follows_postgresql_where_duckdb_has_other_rules(pair: Pair, case: str) -> None:
     assert_same(pair, query(case))
+
+
+@pytest.mark.parametrize("case", cases("primary key"))
+def test_grouping_by_a_unique_column_determines_the_other_columns(pair: Pair, case: str) -> None:
+    with pair[1].transaction(force_rollback=True):
+        pair[1].execute("ALTER TABLE kinds ADD PRIMARY KEY (id)")
+        assert_same(pair, case)
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from postgres_world import KINDS
 
 Pair = tuple[psycopg.Connection, psycopg.Connection]
 FLOAT4, FLOAT8, NUMERIC = 700, 701, 1700
+JSON, JSONB, NUMERIC_ARRAY = 114, 3802, 1231
 
 
 def cases(section: str) -> list[str]:
@@ -30,30 +32,40 @@ def query(case: str) -> str:
 def assert_same(pair: Pair, sql: str, values: Any = None, *, binary: bool = False) -> None:
     """Assert that both servers return the same column names, types and bytes.
 
-    Numerics may differ in trailing zeros, and floats in their last digits.
+    Numerics may differ in trailing zeros, and JSON in spaces. Floats may differ in their last
+    digits, and so may numerics of which PostgreSQL returns more digits than a double has.
     """
     ours, real = (one.execute(sql, values, binary=binary) for one in pair)
     assert [one.name for one in ours.description] == [one.name for one in real.description], sql
     for at in range(len(real.description)):
         kinds = ours.pgresult.ftype(at), real.pgresult.ftype(at)
-        assert kinds[0] == kinds[1] or kinds == (FLOAT8, NUMERIC), sql
+        assert kinds[0] == kinds[1], sql
         got, wanted = (
             [one.pgresult.get_value(row, at) for row in range(one.rowcount)] for one in (ours, real)
         )
-        if got != wanted and kinds[0] in (FLOAT4, FLOAT8, NUMERIC):
-            got, wanted = (numbers(one, at, kinds[0]) for one in (ours, real))
-            if kinds[0] != NUMERIC:
-                assert repr(got) != repr(wanted) or kinds[1] == NUMERIC, (
-                    f"different float formatting: {sql}"
-                )
+        if got != wanted and kinds[0] in (FLOAT4, FLOAT8, NUMERIC, JSON, JSONB, NUMERIC_ARRAY):
+            got, wanted = (decoded(one, at) for one in (ours, real))
+            if kinds[0] in (FLOAT4, FLOAT8):
+                assert repr(got) != repr(wanted), f"different float formatting: {sql}"
                 error = 1e-13 if kinds[0] == FLOAT8 else 1e-6
                 wanted = [one and pytest.approx(one, rel=error, abs=0) for one in wanted]
+            elif kinds[0] == NUMERIC:
+                wanted = [*map(nearly, got, wanted)] if len(got) == len(wanted) else wanted
         assert got == wanted, sql
 
 
-def numbers(cursor: psycopg.Cursor, at: int, kind: int) -> list[Any]:
+def decoded(cursor: psycopg.Cursor, at: int) -> list[Any]:
     cursor.scroll(0, "absolute")
-    return [row[at] if kind == NUMERIC or row[at] is None else float(row[at]) for row in cursor]
+    return [row[at] for row in cursor]
+
+
+def nearly(ours: Decimal | None, real: Decimal | None) -> Decimal | None:
+    """Return `ours` if it is `real` with the accuracy of a double, and `real` otherwise."""
+    if ours is None or real is None or not real.is_finite():
+        return real
+    _, digits, exponent = real.as_tuple()
+    is_quotient = exponent < -11 or (len(digits) > 15 and ours.as_tuple().exponent > exponent)
+    return ours if is_quotient and ours == pytest.approx(real, rel=Decimal("1e-13")) else real
 
 
 @contextmanager

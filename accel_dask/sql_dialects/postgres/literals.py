@@ -21,6 +21,19 @@ _TIMESTAMP: Final = re.compile(
     r" ?(Z|UTC|GMT|([-+])(\d\d?)(?::?(\d\d))?(?::(\d\d))?)?",
     re.IGNORECASE,
 )
+_OTHER_DATES: Final = tuple(
+    re.compile(pattern + r"(?= |$)", re.ASCII | re.IGNORECASE)
+    for pattern in (
+        r"(?P<year>\d{4})/(?P<month>\d\d?)/(?P<day>\d\d?)",
+        r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)",
+        r"(?P<month>[a-z]{3,9}) (?P<day>\d\d?),? (?P<year>\d{4})",
+        r"(?P<day>\d\d?)([ -])(?P<month>[a-z]{3,9})\2(?P<year>\d{4})",
+    )
+)
+_MONTHS: Final = (
+    "january", "february", "march", "april", "may", "june", "july", "august", "september",
+    "october", "november", "december",
+)  # fmt: skip
 _NUMBER: Final = re.compile(
     r"[-+]?(?:\d{1,400}(?:\.\d{0,400})?|\.\d{1,400})(?:[eE][-+]?\d{1,3})?", re.ASCII
 )
@@ -78,7 +91,7 @@ def read_number(text: str) -> Decimal:
 
 def read_moment(text: str) -> dt.datetime:
     """Parse a date or timestamp. The result has a time zone only if `text` has an offset."""
-    found = _TIMESTAMP.fullmatch(text.strip())
+    found = _TIMESTAMP.fullmatch(text.strip()) or _TIMESTAMP.fullmatch(_iso_date(text.strip()))
     if found is None:
         raise ValueError("expected the format 2026-01-31 12:00:00+00")
     year, month, day, hours, minutes = (int(part or 0) for part in found.groups()[:5])
@@ -92,6 +105,18 @@ def read_moment(text: str) -> dt.datetime:
     zone = dt.timezone(-east if found[8] == "-" else east) if found[7] else None
     time = dt.timedelta(hours=hours, minutes=minutes, microseconds=round(seconds * 1_000_000))
     return dt.datetime(year, month, day, tzinfo=zone) + time
+
+
+def _iso_date(text: str) -> str:
+    """Rewrite a leading date to ISO format, if its meaning does not depend on `DateStyle`."""
+    for pattern in _OTHER_DATES:
+        if found := pattern.match(text):
+            month = found["month"].lower()
+            number = next(
+                (at for at, name in enumerate(_MONTHS, 1) if month in (name, name[:3])), month
+            )
+            return f"{found['year']}-{number}-{found['day']}{text[found.end() :]}"
+    return text
 
 
 def read_interval(text: str) -> Interval:

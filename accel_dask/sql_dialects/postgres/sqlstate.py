@@ -73,8 +73,8 @@ _BY_CLASS: Final[dict[type, str]] = {
 _BY_DUCKDB_MESSAGE: Final = {
     "by zero": "22012",
     "out of range": "22003",
-    "could not convert": "22P02",
     "group by clause": "42803",
+    "could not convert": "22P02",
     "cannot contain aggregates": "42803",
     "more than one row": "21000",
 }
@@ -98,7 +98,7 @@ def not_supported(what: str, instead: str = "") -> errors.UnsupportedQuery:
     `what` names the feature, such as "SIMILAR TO". `instead` tells the user what to do. It is a
     sentence without a final period.
     """
-    remedy = instead or "for DuckDB's own SQL, connect over Flight SQL"
+    remedy = instead or "rewrite the statement without it"
     return errors.UnsupportedQuery(
         f"The PostgreSQL dialect does not support {what}. {remedy[0].upper()}{remedy[1:]}."
     )

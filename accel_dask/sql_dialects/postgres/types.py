@@ -49,7 +49,9 @@ def array_of(element: PgType) -> PgType:
         UnsupportedQuery: If `element` is itself an array type.
     """
     if element.element:
-        raise not_supported("an array of arrays")
+        raise not_supported(
+            "an array of arrays", "use json_agg, or array_to_string for the inner arrays"
+        )
     return PgType(
         f"_{element.name}",
         element.array_oid,
@@ -87,6 +89,7 @@ REGPROC: Final = PgType("regproc", 24, 1008, 4, "N", "BIGINT")
 TEXT: Final = PgType("text", 25, 1009, -1, "S", "VARCHAR")
 OID: Final = PgType("oid", 26, 1028, 4, "N", "BIGINT")
 JSON: Final = PgType("json", 114, 199, -1, "U", "JSON")
+JSONB: Final = PgType("jsonb", 3802, 3807, -1, "U", "JSON")
 FLOAT4: Final = PgType("float4", 700, 1021, 4, "N", "FLOAT", "real")
 FLOAT8: Final = PgType("float8", 701, 1022, 8, "N", "DOUBLE", "double precision")
 UNKNOWN: Final = PgType("unknown", 705, 0, -2, "X", "VARCHAR")
@@ -106,9 +109,9 @@ REGCLASS: Final = PgType("regclass", 2205, 2210, 4, "N", "BIGINT")
 REGTYPE: Final = PgType("regtype", 2206, 2211, 4, "N", "BIGINT")
 UUID: Final = PgType("uuid", 2950, 2951, 16, "U", "UUID")
 REGNAMESPACE: Final = PgType("regnamespace", 4089, 4090, 4, "N", "BIGINT")
-INEXACT: Final = replace(FLOAT8, name="inexact", long_name="numeric")
+INEXACT: Final = replace(NUMERIC, name="inexact", engine="DOUBLE", long_name="numeric")
 """A numeric whose scale depends on its value, such as a quotient or an average. DuckDB computes it
-as a double, and clients receive it as double precision.
+as a double. Clients receive it as a numeric with the digits of that double.
 """
 
 INTEGERS: Final = (INT2, INT4, INT8)
@@ -117,7 +120,7 @@ FLOATS: Final = (FLOAT4, FLOAT8, INEXACT)
 OIDS: Final = (OID, REGPROC, REGCLASS, REGTYPE, REGNAMESPACE)
 _SCALARS: Final = (
     BOOL, BYTEA, CHAR, NAME, *INTEGERS, *OIDS, TEXT, JSON, FLOAT4, FLOAT8, BPCHAR, VARCHAR, DATE,
-    TIME, TIMESTAMP, TIMESTAMPTZ, INTERVAL, NUMERIC, UUID,
+    TIME, TIMESTAMP, TIMESTAMPTZ, INTERVAL, NUMERIC, UUID, JSONB,
 )  # fmt: skip
 BY_OID: Final = {kind.oid: kind for kind in (*_SCALARS, *map(array_of, _SCALARS), UNKNOWN)}
 BY_NAME: Final = {

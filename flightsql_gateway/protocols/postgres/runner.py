@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
@@ -123,8 +124,7 @@ class Runner:
             case SessionCall():
                 return self._call(statement, parameters)
             case Explain(query):
-                plan = self._query(query.text + as_of, parameters, explain=True)
-                return replace(plan, command=statement)
+                return self._explain(statement, query.text + as_of, parameters)
             case Declare(_, query):
                 return Portal(statement, declared=self.bind(query, parameters, as_of))
             case Fetch("FETCH", cursor):
@@ -194,7 +194,28 @@ class Runner:
         self.portals.discard()
         self.session.close()
 
-    def _query(self, text: str, parameters: Parameters, *, explain: bool = False) -> Portal:
+    def _query(self, text: str, parameters: Parameters) -> Portal:
+        query, columns = self._translate(text, parameters)
+        return Portal(None, columns, Rows(self._batches(query)))
+
+    def _explain(self, statement: Explain, text: str, parameters: Parameters) -> Portal:
+        plan, columns = self._translate(text, parameters, explain=True)
+        query = self._translate(text, parameters)[0] if statement.analyzes else None
+
+        def lines() -> Batches:
+            yield from self._batches(plan)
+            if query is not None:
+                start = time.perf_counter()
+                count = sum(map(len, self._batches(query)))
+                elapsed_ms = (time.perf_counter() - start) * 1000
+                measured = [f"Actual Rows: {count}", f"Execution Time: {elapsed_ms:.3f} ms"]
+                yield pa.record_batch({columns[0].name: measured})
+
+        return Portal(statement, columns, Rows(lines()))
+
+    def _translate(
+        self, text: str, parameters: Parameters, *, explain: bool = False
+    ) -> tuple[Query, tuple[Field, ...]]:
         settings, session = self.transaction.settings, self.session
         request = Request(
             principal=session.principal,
@@ -202,8 +223,7 @@ class Runner:
             text=text,
             transaction=session.transaction,
         )
-        query, columns = session.pipeline.translate(request, self._backend.is_cancelled)
-        return Portal(None, columns, Rows(self._batches(query)))
+        return session.pipeline.translate(request, self._backend.is_cancelled)
 
     def _batches(self, query: Query) -> Batches:
         """Yield the result batches of `query`.

@@ -173,7 +173,8 @@ class ExpressionParser:
                 else:
                     found = Operation("in", (left, *items))
             case "similar to":
-                raise not_supported("SIMILAR TO", "use LIKE, or ~ '^(...)$'")
+                pattern = Call("similar_to_escape", (self.expression(_RANGE),))
+                found = Operation("~", (left, pattern))
             case word:
                 return self._binary(negation + ("~~" if word == "like" else "~~*"), left, _RANGE)
         return Operation("not", (found,)) if negation else found
@@ -220,7 +221,7 @@ class ExpressionParser:
     def _keyword(self) -> Expression | None:
         tokens = self._tokens
         match tokens.take(
-            "null", "true", "false", "case", "cast (", "exists (", "array (", "array ["
+            "null", "true", "false", "case", "cast (", "exists (", "array (", "array [", "row ("
         ):
             case "null":
                 return Constant(None)
@@ -234,6 +235,8 @@ class ExpressionParser:
                 )
             case "exists (" | "array (" as word:
                 return tokens.closed(Subquery(self._query(None), word.split()[0]))
+            case "row (":
+                return Operation("row", tokens.closed(tokens.listed(self.expression)))
             case "array [":
                 items = () if tokens.key() == "]" else tokens.listed(self.expression)
                 return tokens.closed(Operation("array", items), "]")

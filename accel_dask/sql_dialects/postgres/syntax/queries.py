@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from accel_dask.errors import ReadOnly
-from accel_dask.sql_dialects.postgres.sqlstate import State
+from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.expressions import QUERY_WORDS, ExpressionParser
 from accel_dask.sql_dialects.postgres.syntax.tokens import Tokens
 from accel_dask.sql_dialects.postgres.syntax.tree import (
@@ -180,4 +180,10 @@ class QueryParser:
                 case inner:
                     return tokens.closed(inner)
         has_ordinality = isinstance(source, Call) and bool(tokens.take("with ordinality"))
-        return Table(source, self._alias(), self._column_names(), is_lateral, has_ordinality)
+        table = Table(source, self._alias(), self._column_names(), is_lateral, has_ordinality)
+        if isinstance(source, Name) and tokens.take("tablesample"):
+            tokens.expect("bernoulli (", "system (")
+            table = replace(table, sample=tokens.closed(self._expression()))
+            if tokens.take("repeatable"):
+                raise not_supported("REPEATABLE", "filter by a hash, as in md5(id::text) < '1a'")
+        return table

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from accel_dask.errors import ReadOnly, TextLimit
 from accel_dask.sql_dialects.postgres.sqlstate import not_supported
+from accel_dask.sql_dialects.postgres.syntax.expressions import QUERY_WORDS
 from accel_dask.sql_dialects.postgres.syntax.queries import QueryParser
 from accel_dask.sql_dialects.postgres.syntax.tokens import Kind, Tokens
 from accel_dask.sql_dialects.postgres.syntax.tree import (
@@ -38,6 +39,9 @@ _REMEDIES: Final = {
     "do": "use a SELECT",
     "call": "use a SELECT",
 }
+_EXPLAIN_OPTIONS: Final = (
+    "analyze", "verbose", "costs", "settings", "buffers", "wal", "timing", "summary", "format text",
+)  # fmt: skip
 _SETTING_PHRASES: Final = {
     "time zone": "timezone",
     "transaction isolation level": "transaction_isolation",
@@ -98,10 +102,30 @@ def _command(tokens: Tokens, query: _QueryReader) -> Statement | None:
     if word in _REMEDIES:
         raise not_supported(word.upper(), _REMEDIES[word])
     if tokens.take("explain"):
-        if tokens.key() in ("analyze", "verbose", "("):
-            raise not_supported("EXPLAIN options", "use EXPLAIN SELECT ...")
-        return Explain(query(tokens.offset))
+        analyzes = _explain_options(tokens)
+        return Explain(query(tokens.offset), analyzes)
     return _transaction(tokens) or _setting(tokens) or _cursor(tokens, query)
+
+
+def _explain_options(tokens: Tokens) -> bool:
+    """Parse the options of EXPLAIN, and return whether they include ANALYZE.
+
+    The options that only choose the details of PostgreSQL's plans are ignored.
+    """
+
+    def option() -> bool:
+        name = tokens.take(*_EXPLAIN_OPTIONS)
+        if not name:
+            raise not_supported("this option of EXPLAIN", "use EXPLAIN or EXPLAIN ANALYZE")
+        return (
+            tokens.take("true", "on", "false", "off") not in ("false", "off") and name == "analyze"
+        )
+
+    if tokens.key() == "(" and tokens.key(1) not in (*QUERY_WORDS, "("):
+        return any(tokens.enclosed(option))
+    analyzes = bool(tokens.take("analyze"))
+    tokens.take("verbose")
+    return analyzes
 
 
 def _transaction(tokens: Tokens) -> TransactionControl | None:

@@ -57,6 +57,13 @@ _ESCAPE: Final = re.compile(
     re.DOTALL | re.ASCII,
 )
 _CONTROLS: Final = dict(zip("bfnrt", "\b\f\n\r\t", strict=True))
+_REWRITES: Final = {
+    "overlaps": " Use start1 < end2 AND start2 < end1.",
+    "symmetric": " Use BETWEEN least(a, b) AND greatest(a, b).",
+    "placing": " Use left(), substr() and ||.",
+    **dict.fromkeys(("row with", "rows with"), " Filter by rank() OVER (ORDER BY ...) instead."),
+}
+"""How to rewrite the unsupported syntax that starts with these words."""
 _NO_KEYS: Final = (Kind.STRING, Kind.QUOTED)
 _KINDS: Final = {kind.value: kind for kind in Kind}
 _END: Final = Token(Kind.END, "")
@@ -225,4 +232,5 @@ class Tokens:
     def unexpected(self) -> InvalidQuery:
         kind, text = self.peek()
         where = "end of input" if kind is Kind.END else f'or near "{text[:40]}"'
-        return State.SYNTAX_ERROR.error(f"Syntax error or unsupported syntax at {where}.")
+        remedy = _REWRITES.get(f"{self.key()} {self.key(1)}") or _REWRITES.get(self.key(), "")
+        return State.SYNTAX_ERROR.error(f"Syntax error or unsupported syntax at {where}.{remedy}")

@@ -136,6 +136,8 @@ class Table:
     columns: tuple[str, ...] = ()
     is_lateral: bool = False
     has_ordinality: bool = False
+    sample: Expression | None = None
+    """The percentage of a TABLESAMPLE clause."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,6 +202,8 @@ class SessionCall:
 @dataclass(frozen=True, slots=True)
 class Explain:
     query: QueryText
+    analyzes: bool = False
+    """Whether the query also runs, as with EXPLAIN ANALYZE."""
 
 
 @dataclass(frozen=True, slots=True)

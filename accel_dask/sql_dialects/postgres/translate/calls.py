@@ -14,23 +14,31 @@ from accel_dask.sql_dialects.postgres.translate.casts import (
     common_type,
     comparable,
     convert,
+    resolved,
     unified,
     without_enum,
 )
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.datetimes import DATETIME_FUNCTIONS
+from accel_dask.sql_dialects.postgres.translate.documents import json_call
 from accel_dask.sql_dialects.postgres.translate.non_finite import corrected
+from accel_dask.sql_dialects.postgres.translate.number_formats import (
+    NUMBER_FORMAT_FUNCTIONS,
+    number_to_char,
+)
 from accel_dask.sql_dialects.postgres.translate.numbers import (
     AGGREGATES,
     NUMERIC_FUNCTIONS,
     WINDOWS,
     arithmetic,
 )
+from accel_dask.sql_dialects.postgres.translate.series import SERIES_FUNCTIONS
 from accel_dask.sql_dialects.postgres.translate.signatures import Signature, choose
 from accel_dask.sql_dialects.postgres.translate.strings import STRING_FUNCTIONS
 from accel_dask.sql_dialects.postgres.translate.system import system_call
 from accel_dask.sql_dialects.postgres.translate.values import (
     Value,
+    array,
     composed,
     constant,
     listed,
@@ -44,6 +52,8 @@ for _signature in (
     *WINDOWS,
     *STRING_FUNCTIONS,
     *DATETIME_FUNCTIONS,
+    *NUMBER_FORMAT_FUNCTIONS,
+    *SERIES_FUNCTIONS,
 ):
     SIGNATURES.setdefault(_signature.name, []).append(_signature)
 OVER_ROWS: Final = frozenset(signature.name for signature in (*AGGREGATES, *WINDOWS))
@@ -88,6 +98,8 @@ def operate(context: Context, operator: str, operands: Sequence[Value]) -> Value
     categories = "".join(value.type.category for value in operands)
     if operator in ("+", "-", "*", "/", "%") and categories in ("NN", "NX", "XN"):
         return arithmetic(context, operator, *operands)
+    if operator == "||" and categories.count("A") == 1 and "X" not in categories:
+        operands = [one if one.type.element else array([one], one.type) for one in operands]
     signature = choose(operator, SIGNATURES.get(operator, ()), operands)
     return signature.write(context, signature.converted(context, operands))
 
@@ -108,7 +120,10 @@ def invoke(
         QueryError: If the function does not exist for the argument types.
     """
     if any(clauses) and name not in OVER_ROWS:
-        raise not_supported(f"{name} as an aggregate or window function")
+        raise not_supported(
+            f"{name} as an aggregate or window function",
+            "use array_agg, string_agg or another common aggregate",
+        )
     if found := system_call(context, name, arguments) or _variadic(context, name, arguments):
         return found
     if (
@@ -162,10 +177,12 @@ def _variadic(context: Context, name: str, arguments: Sequence[Value]) -> Value 
             )
         case "format", [pattern, *rest]:
             return _format(context, pattern.known("a format string"), rest)
+        case "to_char", [value, pattern] if value.type.category == "N":
+            return number_to_char(context, value, resolved(context, pattern))
         case "date" | "text" | "int4" | "int8" | "float8", [value]:
             return convert(context, without_enum(context, value), types.BY_NAME[name])
         case _:
-            return None
+            return json_call(context, name, arguments)
 
 
 def _output_text(context: Context, value: Value) -> Value:

@@ -30,6 +30,7 @@ _PROMOTIONS: Final = (
 )
 """Sequences of types. Each type converts implicitly to any later type in its sequence."""
 _EXACT: Final = (*types.INTEGERS, types.NUMERIC)
+_DOCUMENTS: Final = (types.JSON, types.JSONB)
 _DOUBLE_DIGITS: Final = 15
 _MAX_FAST_SCALE: Final = 9
 _FLOAT_TEXT: Final = (
@@ -40,6 +41,11 @@ _FLOAT_TEXT: Final = (
         "{0}",
     )
     + " AS VARCHAR), '[.]0$', ''), 'inf', 'Infinity'), '-?nan', 'NaN')"
+)
+# PostgreSQL writes `mon` and `-1 days`, and puts a plus sign on a part after a negative part.
+_INTERVAL_TEXT: Final = (
+    "regexp_replace(regexp_replace(replace(CAST({0} AS VARCHAR), 'month', 'mon'), "
+    r"'(-1 (year|mon|day))s?', '\1s', 'g'), '(-\d+ [a-z]+ )(\d)', '\1+\2', 'g')"
 )
 
 
@@ -105,9 +111,9 @@ def comparable(context: Context, values: Sequence[Value]) -> list[Value]:
     Columns are left uncast where possible, so that the planner can prune shards.
     """
     kind = common_type(value.type for value in values)
-    if kind == types.JSON:
+    if kind == types.JSON or (kind.element or kind) == types.JSONB:
         raise State.UNDEFINED_FUNCTION.error(
-            "Values of type json cannot be compared. Extract a string with the ->> operator."
+            f"Values of type {kind} cannot be compared. Extract a string with the ->> operator."
         )
     if kind == types.FLOAT4 and any(value.type not in (kind, types.UNKNOWN) for value in values):
         kind = types.FLOAT8
@@ -158,7 +164,7 @@ def written_cast(context: Context, value: Value, to: TypeName) -> Value:
     """Translate the explicit cast `value::to`."""
     kind = types.BY_NAME.get(to.name)
     if kind is None or kind == types.BPCHAR:
-        instead = {"jsonb": "cast to json", "bpchar": "cast to text", "character": "cast to text"}
+        instead = {"bpchar": "cast to text", "character": "cast to text"}
         raise not_supported(
             f"the type {to.name}", instead.get(to.name, "query pg_type for the supported types")
         )
@@ -178,9 +184,28 @@ def written_cast(context: Context, value: Value, to: TypeName) -> Value:
             return composed(f"left({{0}}, {length})", kind, convert(context, value, kind))
         case "timestamp" | "timestamptz" | "time", (6,):
             return convert(context, value, kind)
+        case "timestamp" | "timestamptz" | "time", (0 | 3 as places,):
+            return _rounded_moment(convert(context, value, kind), places)
         case _:
             pass
     raise not_supported(f"this type modifier for {to.name}", "omit the modifier")
+
+
+def _rounded_moment(value: Value, places: int) -> Value:
+    """Round to seconds or milliseconds. PostgreSQL rounds ties away from the year 2000."""
+    unit, half = ("millisecond", 500) if places else ("second", 500_000)
+    if value.type == types.TIME:
+        moment = f"DATE '2000-01-01' + {{0}} + to_microseconds({half})"
+        template = (
+            f"CASE WHEN epoch_us({{0}}) >= {86_400_000_000 - half} THEN CAST('24:00:00' AS TIME) "
+            f"ELSE CAST(date_trunc('{unit}', {moment}) AS TIME) END"
+        )
+        return composed(template, value.type, value)
+    is_instant = value.type == types.TIMESTAMPTZ
+    shift = f"to_microseconds({half} - CAST({{0}} < TIMESTAMP '2000-01-01' AS INTEGER))"
+    plain = in_zone(value, "UTC") if is_instant else value
+    result = composed(f"date_trunc('{unit}', {{0}} + {shift})", types.TIMESTAMP, plain)
+    return in_zone(result, "UTC") if is_instant else result
 
 
 def convert(context: Context, value: Value, to: PgType) -> Value:
@@ -193,7 +218,7 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
     """
     source, to = value.type, types.widened(to)
     if value.parameter:
-        context.parameters.kinds[value.parameter - 1] = to
+        context.parameters.kinds[value.parameter - 1] = types.NUMERIC if to == types.INEXACT else to
     if to.name in NAMED_BY and source.category in "SX" and not (value.text or "").isdecimal():
         return oid_of_name(context, value, to)
     if source == types.UNKNOWN or (
@@ -211,11 +236,21 @@ def convert(context: Context, value: Value, to: PgType) -> Value:
     if found is None:
         raise not_supported(
             f"a cast of this {source} to {to}",
-            "multiply instead, as in n * INTERVAL '1 day'"
-            if to == types.INTERVAL
-            else "convert the value in the client, or use round(), to_char() or to_timestamp()",
+            _cast_remedy(source, to),
         )
     return found
+
+
+def _cast_remedy(source: PgType, to: PgType) -> str:
+    if to == types.INTERVAL:
+        return "multiply instead, as in n * INTERVAL '1 day'"
+    if source in _DOCUMENTS:
+        return "extract a string with the ->> operator, and cast the string"
+    if source.element:
+        return "use array_to_string(), or unnest the array"
+    if source == types.INEXACT:
+        return "round the number first, as in round(x, 2)"
+    return "use to_char(), to_date(), to_timestamp() or extract()"
 
 
 def to_decimal(value: Value, to: PgType) -> Value:
@@ -310,7 +345,7 @@ def in_zone(value: Value, zone: str) -> Value:
 
 
 def _duckdb_cast(value: Value, to: PgType) -> Value:
-    is_nested = to == types.JSON and value.type == to
+    is_nested = to in _DOCUMENTS and value.type in _DOCUMENTS
     return composed("to_json({0})" if is_nested else f"CAST({{0}} AS {to.engine})", to, value)
 
 
@@ -333,6 +368,10 @@ def _to_array(context: Context, value: Value, element: PgType) -> Value:
         (source in plain and element.category == "N") or source.category == element.category == "S"
     ):
         return _duckdb_cast(value, types.array_of(element))
+    if source and not {source.name, element.name} & NAMED_BY.keys():
+        item = convert(context, Value("_element", source), element)
+        template = "list_transform({0}, lambda _element: {1})"
+        return composed(template, types.array_of(item.type), value, item)
     raise not_supported(
         f"a cast of {value.type} to {element}[]", "unnest the array and cast its elements"
     )
@@ -350,8 +389,10 @@ def _to_text(context: Context, value: Value, to: PgType) -> Value | None:
         return composed(_FLOAT_TEXT, to, value, least="1e6" if source == types.FLOAT4 else "1e15")
     if source == types.BYTEA:
         return composed("('\\x' || lower(hex({0})))", to, value)
+    if source == types.INTERVAL:
+        return composed(_INTERVAL_TEXT, to, value)
     is_local = source == types.TIMESTAMPTZ and context.zone != "UTC"
-    if is_local or source.element or source in (types.INEXACT, types.INTERVAL):
+    if is_local or source.element or source in (types.INEXACT, types.JSONB):
         return None
     return _duckdb_cast(convert(context, value, source), to)
 
@@ -434,7 +475,9 @@ def _skips_a_day(zone: str) -> bool:
 
 
 def _to_other(_: Context, value: Value, to: PgType) -> Value | None:
-    is_text = value.type.category == "S" and to in (types.BOOL, types.UUID, types.JSON)
+    if value.type in _DOCUMENTS and to in _DOCUMENTS:
+        return Value(value.sql, to) if value.type.engine == "JSON" else _duckdb_cast(value, to)
+    is_text = value.type.category == "S" and to in (types.BOOL, types.UUID, *_DOCUMENTS)
     return (
         _duckdb_cast(value, to) if is_text or (value.type, to) == (types.INT4, types.BOOL) else None
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
+from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.sqlstate import State, not_supported
 from accel_dask.sql_dialects.postgres.syntax.tree import QueryTree, SetOperation, Table
 from accel_dask.sql_dialects.postgres.translate.context import Context
@@ -26,6 +27,8 @@ class WithClause:
         self._scopes: dict[str, Scope] = {}
         self._aliases: dict[str, str] = {}
         self._relations: dict[str, Relation] = {}
+        self._recursive: dict[str, Relation] = {}
+        """The columns with which each recursive CTE reads itself."""
         self._unfinished: list[str] = []
         self._written: list[str] = []
         self._has_recursion = False
@@ -59,17 +62,34 @@ class WithClause:
         if name not in self._relations:
             self._unfinished.append(name)
             try:
-                rows = self._subquery(cte.source, self._scopes[name])
+                rows = self._rows(name, cte.source)
             finally:
                 self._unfinished.pop()
             self._written.append(f"{self._aliases[name]} AS ({rows.sql})")
             self._relations[name] = self._named(cte, rows)
         return self._relations[name]
 
+    def _rows(self, name: str, query: QueryTree) -> Relation:
+        """Translate the query of a CTE.
+
+        A recursive term can add decimal places to a column. The query is then translated again with
+        the wider column, and must not add any more places.
+        """
+        for _ in range(2):
+            rows = self._subquery(query, self._scopes[name])
+            assumed = self._recursive.get(name)
+            if assumed is None or _engine_types(assumed) == _engine_types(rows):
+                return rows
+            self._recursive[name] = rows
+        raise not_supported(
+            f'a numeric that gains decimal places in each step of the recursive query "{name}"',
+            "round it, as in round(x * 1.05, 2), or cast it to double precision",
+        )
+
     def _self_reference(self, cte: Table, query: QueryTree) -> Relation:
         """Return the relation that a recursive CTE reads when it refers to itself.
 
-        The column types are those of the CTE's non-recursive term.
+        The column types are at first those of the CTE's non-recursive term.
         """
         name, body = cte.alias, query.body
         if self._unfinished[-1] != name:
@@ -89,12 +109,18 @@ class WithClause:
                 "move the inner WITH queries to the outer WITH clause",
             )
         self._has_recursion = True
-        self._unfinished.append(name)
-        try:
-            return self._named(cte, self._subquery(body.left, self._scopes[name]))
-        finally:
-            self._unfinished.pop()
+        if name not in self._recursive:
+            self._unfinished.append(name)
+            try:
+                self._recursive[name] = self._subquery(body.left, self._scopes[name])
+            finally:
+                self._unfinished.pop()
+        return self._named(cte, self._recursive[name])
 
     def _named(self, cte: Table, rows: Relation) -> Relation:
         outputs = renamed(rows.outputs, cte.columns)
         return replace(rows, sql=self._aliases[cte.alias], outputs=outputs)
+
+
+def _engine_types(rows: Relation) -> list[str]:
+    return [types.widened(value.type).engine for _, value in rows.outputs]

@@ -25,7 +25,6 @@ from accel_dask.sql_dialects.postgres.translate.values import (
     Value,
     composed,
     constant,
-    listed,
     null,
     raising,
 )
@@ -70,6 +69,19 @@ _DIGIT_CODES: Final = _PARSE_CODES | {
     "ID": "%u",
 }
 _WORD_CODES: Final = {"MONTH": "%B", "MON": "%b", "DAY": "%A", "DY": "%a", "AM": "%p", "PM": "%p"}
+_INPUT_CODES: Final = _DIGIT_CODES | _WORD_CODES
+_GREGORIAN: Final = frozenset(["%Y", "%y", "%m", "%b", "%B", "%d", "%j", "%a", "%A"])
+_SPAN_CODES: Final = {
+    "MM": ("month({0})", 2),
+    "DD": ("day({0})", 2),
+    "HH24": ("hour({0})", 2),
+    **dict.fromkeys(("HH12", "HH"), ("coalesce(nullif(hour({0}) % 12, 0), 12)", 2)),
+    "MI": ("minute({0})", 2),
+    "SS": ("second({0})", 2),
+    "MS": ("(millisecond({0}) % 1000)", 3),
+    "US": ("(microsecond({0}) % 1000000)", 6),
+}
+"""The template and the width of each field of a time or an interval."""
 _COMPUTED_CODES: Final = {
     "Q": "quarter({0})",
     "D": "(dayofweek({0}) + 1)",
@@ -126,6 +138,11 @@ def _truncated(context: Context, unit: Value, value: Value, zone: Value | None =
         template = "CASE WHEN isinf({0}) THEN {0} ELSE {0} - ({1} - {2}) END"
         return composed(template, value.type, value, local, start)
     return in_zone(start, time_zone)
+
+
+def _truncated_span(_: Context, unit: Value, value: Value) -> Value:
+    name = _unit(unit, (*_WITHIN_DAY, "day", "month", "year"))
+    return composed(f"date_trunc('{name}', {{0}})", value.type, value) if name else null(value.type)
 
 
 def _extracted(context: Context, unit: Value, value: Value) -> Value:
@@ -316,37 +333,93 @@ def _formatted(found: re.Match[str], moment: str) -> str:
     )
 
 
+def _span_to_char(context: Context, value: Value, pattern: Value) -> Value:
+    """Translate `to_char` of a time or an interval."""
+    text = pattern.known("a format string")
+    if not text:
+        return null(types.TEXT)
+    context.spend(len(text) * (3 * len(value.sql) + 100))
+    pieces = [_span_field(found, value) for found in _FORMAT.finditer(text)]
+    has_fields = any(found[2] for found in _FORMAT.finditer(text))
+    # Without CASE, DuckDB computes the parts that the fields share only once.
+    template = "({pieces})" if has_fields else "CASE WHEN {0} IS NOT NULL THEN {pieces} END"
+    return composed(template, types.TEXT, value, pieces=" || ".join(pieces))
+
+
+def _span_field(found: re.Match[str], value: Value) -> str:
+    written = found[2] or ""
+    code = written.upper()
+    if found[3] is not None or found[4]:
+        return quoted_text(found[4] or found[3])
+    if written in ("AM", "PM", "am", "pm"):
+        word = composed("CASE WHEN hour({0}) % 24 >= 12 THEN 'PM' ELSE 'AM' END", types.TEXT, value)
+        return word.sql if written.isupper() else f"lower({word.sql})"
+    is_missing = value.type == types.TIME and code in ("DD", "MM")
+    if code not in _SPAN_CODES or written not in (code, code.lower()) or is_missing:
+        raise not_supported(
+            f"{found[0]} in the format of this {value.type}",
+            "use HH24, HH12, MI, SS, MS, US, AM, or literal text in double quotes",
+        )
+    template, width = _SPAN_CODES[code]
+    if found[1] and code not in ("MS", "US"):
+        return composed(f"CAST({template} AS VARCHAR)", types.TEXT, value).sql
+    if value.type == types.TIME and code in ("HH24", "MI", "SS"):
+        start = 1 + 3 * ("HH24", "MI", "SS").index(code)
+        return f"substr(CAST({value.sql} AS VARCHAR), {start}, 2)"
+    padded = f"printf('%0{width}d', {template})"
+    if value.type == types.INTERVAL and code not in ("DD", "MS", "US"):  # the sign is not a digit
+        field = "hour({0})" if code.startswith("HH") else template
+        padded = f"CASE WHEN {field} < 0 THEN printf('%03d', {template}) ELSE {padded} END"
+    return composed(padded, types.TEXT, value).sql
+
+
+def _parse_layout(pattern: str) -> str:
+    """Translate a format of `to_date` to a format of `strptime`."""
+    pieces = [
+        _INPUT_CODES.get((found[2] or "").upper()) or found[4] or found[3]
+        for found in _FORMAT.finditer(pattern[:100])
+    ]
+    codes = set(pieces)
+    is_mixed = (
+        (codes & {"%G", "%V", "%u"} and (not codes >= {"%G", "%V"} or codes & _GREGORIAN))
+        or codes >= {"%H", "%p"}
+        or ("%p" in codes and "%I" not in codes)
+        or ("%j" in codes and not codes & {"%Y", "%y"})
+    )
+    if not all(pieces) or "%" in pattern or pattern[100:] or is_mixed:
+        raise not_supported(
+            f"parsing with the format {pattern[:100]}",
+            f"use {', '.join(_INPUT_CODES)}. Combine IW only with IYYY and ID, and AM only "
+            "with HH12",
+        )
+    return "".join(pieces)
+
+
 def _parsed(kind: PgType, context: Context, text: Value, pattern: Value) -> Value:
     known = pattern.known("a format string")
     if known is None:
         return null(kind)
-    pieces = [
-        _PARSE_CODES.get(found[0].upper()) or found[4] or found[3]
-        for found in _FORMAT.finditer(known[:100])
-    ]
-    if not all(pieces) or "%" in known or "%Y" not in pieces:
-        raise not_supported(
-            f"parsing with the format {known}",
-            f"use a format with YYYY and any of {', '.join(_PARSE_CODES)}",
-        )
-    layout = "".join(pieces)
-    moment = composed("strptime({0}, {layout})", types.TIMESTAMP, text, layout=quoted_text(layout))
-    if text.text is not None:  # a constant lets the planner prune shards
-        with suppress(ValueError, re.error):
-            moment = constant(str(dt.datetime.strptime(text.text, layout)), types.TIMESTAMP)  # noqa: DTZ007
-    return convert(context, moment, kind)
-
-
-def _series(context: Context, start: Value, stop: Value, step: Value | None = None) -> Value:
-    if step and start.type == types.TIMESTAMPTZ:
-        is_local = context.zone != "UTC" and re.search("month|day", step.text or "")
-        if is_local or not _has_one_unit(step):
-            raise not_supported(
-                f"a timestamptz series with this step in the time zone {context.zone}",
-                "cast the bounds to timestamp",
+    layout = _parse_layout(known)
+    codes = set(re.findall("%.", layout))
+    if text.text is not None and "%Y" in codes and codes <= {*_PARSE_CODES.values()}:
+        with suppress(ValueError, re.error):  # a constant lets the planner prune shards
+            parsed = dt.datetime.strptime(text.text, layout)  # noqa: DTZ007
+            return convert(context, constant(str(parsed), types.TIMESTAMP), kind)
+    # PostgreSQL's defaults are the year 1 BC, which is DuckDB's year 0, and the morning.
+    for is_missing, code, default in (
+        (not codes & {"%Y", "%y", "%G"}, "%Y", "0000"),
+        ("%I" in codes and "%p" not in codes, "%p", "AM"),
+    ):
+        if is_missing:
+            text, layout = (
+                composed(f"('{default} ' || {{0}})", types.TEXT, text),
+                f"{code} {layout}",
             )
-    bounds = (start, stop, step) if step else (start, stop)
-    return Value(f"unnest(generate_series({listed(bound.bare for bound in bounds)}))", start.type)
+    moment = composed("strptime({0}, {layout})", types.TIMESTAMP, text, layout=quoted_text(layout))
+    if "%y" in codes:  # PostgreSQL's two-digit years start in 1970, and DuckDB's in 1969
+        template = "CASE WHEN {0} < TIMESTAMP '1970-01-01' THEN {0} + to_years(100) ELSE {0} END"
+        moment = composed(template, types.TIMESTAMP, moment)
+    return convert(context, moment, kind)
 
 
 _TIMESTAMPS: Final = "timestamp timestamptz"
@@ -375,6 +448,7 @@ DATETIME_FUNCTIONS: Final = (
     *declare("current_date", "", partial(_now, types.DATE)),
     *declare("timezone", "text T", _at_time_zone, _TIMESTAMPS),
     *declare("date_trunc", "text timestamp; text timestamptz; text timestamptz text", _truncated),
+    *declare("date_trunc", "text interval", _truncated_span),
     *declare("extract", "text T", _extracted, f"date time interval {_TIMESTAMPS}"),
     *declare("date_part", "text T", _date_part, f"date time interval {_TIMESTAMPS}"),
     *declare("date_bin", "interval T T", _binned, _TIMESTAMPS),
@@ -392,6 +466,6 @@ DATETIME_FUNCTIONS: Final = (
     *declare("to_timestamp", "text text", partial(_parsed, types.TIMESTAMPTZ)),
     *declare("to_date", "text text", partial(_parsed, types.DATE)),
     *declare("to_char", "T text", _to_char, _TIMESTAMPS),
-    *declare("generate_series", "T T; T T T", _series, "int4 int8"),
-    *declare("generate_series", "T T interval", _series, _TIMESTAMPS),
+    *declare("to_char", "T text", _span_to_char, "time interval"),
+    *declare("make_time", "int4 int4 float8 > time"),
 )

@@ -26,7 +26,13 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
     TypeName,
     Window,
 )
-from accel_dask.sql_dialects.postgres.translate.calls import COMPARISONS, OVER_ROWS, invoke, operate
+from accel_dask.sql_dialects.postgres.translate.calls import (
+    COMPARISONS,
+    OVER_ROWS,
+    SIGNATURES,
+    invoke,
+    operate,
+)
 from accel_dask.sql_dialects.postgres.translate.casts import (
     coerce,
     common_type,
@@ -38,6 +44,14 @@ from accel_dask.sql_dialects.postgres.translate.casts import (
     written_cast,
 )
 from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.documents import (
+    JSON_AGGREGATES,
+    JSON_BUILDERS,
+    document_type,
+    json_object,
+    member,
+    sortable,
+)
 from accel_dask.sql_dialects.postgres.translate.non_finite import interpolated
 from accel_dask.sql_dialects.postgres.translate.scope import Output, Relation, Scope, select_list
 from accel_dask.sql_dialects.postgres.translate.values import (
@@ -49,6 +63,7 @@ from accel_dask.sql_dialects.postgres.translate.values import (
     listed,
     null,
     number,
+    raising,
 )
 
 Subqueries = Callable[[QueryTree, Scope], Relation]
@@ -58,7 +73,21 @@ _DOUBLE_PLACES: Final = 6
 
 With more decimal places, the comparison would lose accuracy.
 """
-_CONCATENATING: Final = ("array_agg", "string_agg")
+_CONCATENATING: Final = ("array_agg", "string_agg", *JSON_AGGREGATES)
+_SET_RETURNING: Final = (
+    "unnest", "generate_series", "regexp_matches", "regexp_split_to_table", "string_to_table",
+)  # fmt: skip
+_DEPENDENT: Final = (
+    "CASE WHEN "
+    + raising(
+        "min({0}) <> max({0}) OR count({0}) NOT IN (0, count(*))",
+        "a column has several values in one group, so it must appear in the GROUP BY clause or be "
+        "used in an aggregate function",
+        "1",
+    )
+    + " = 1 THEN min({0}) END"
+)
+"""SQL for the only value that an ungrouped column has in a group."""
 
 
 def sort_key(sql: str, key: SortKey) -> str:
@@ -85,6 +114,15 @@ def _cannot_fail(node: Expression) -> bool:
     return isinstance(node, Name | Constant)
 
 
+def _is_padded_text(call: Call, node: Expression) -> bool:
+    """Return whether `node` is a cast to `char(n)` whose padding the function `call` removes."""
+    match node:
+        case Cast(_, TypeName("bpchar" | "character", (_,), False)):
+            return call.name in SIGNATURES and call.name not in (*OVER_ROWS, "octet_length")
+        case _:
+            return False
+
+
 class Expressions:
     """Translates expressions. Its methods raise QueryError for invalid or unsupported input."""
 
@@ -96,6 +134,7 @@ class Expressions:
         *,
         is_grouped: bool = False,
         is_opaque: bool = False,
+        dependent: frozenset[str] = frozenset(),
     ) -> None:
         """Create a translator that resolves names in `scope`.
 
@@ -105,7 +144,11 @@ class Expressions:
             subquery: Translates a subquery.
             is_grouped: Whether the expressions must match the keys of a GROUP BY literally.
             is_opaque: Whether to drop optimization hints from every value. See `Value.opaque`.
+            dependent: The SQL of the ungrouped columns that must have one value in each group.
         """
+        self._dependent = dependent
+        self.columns: Final[set[str]] = set()
+        """The SQL of the columns that were used outside of aggregates."""
         self._is_opaque = is_opaque
         self._is_grouped = is_grouped
         self.scope: Final = scope
@@ -153,7 +196,7 @@ class Expressions:
             case Deferred():
                 value = node.translate(self)
             case Name(parts):
-                value = self.scope.column(parts)
+                value = self.column(self.scope.column(parts))
             case Cast(inner, to):
                 value = self._cast(inner, to)
             case Operation():
@@ -171,10 +214,24 @@ class Expressions:
         context.spend(len(value.sql) + 50)
         return value.opaque if self._is_opaque else value
 
+    def column(self, value: Value) -> Value:
+        """Translate a use of the column `value`."""
+        self.columns.add(value.sql)
+        if value.sql not in self._dependent:
+            return value
+        self._unmovable += 1
+        return composed(_DEPENDENT, value.type, value)
+
     def _function(self, node: Call) -> Value:
+        unmovable = self._unmovable
         value = self.call(node)
+        if node.name == "generate_series" and self._unmovable > unmovable:
+            raise not_supported(
+                "a window function or count(*) as a bound of generate_series",
+                "compute the bound in a subquery",
+            )
         self._unmovable += node.window is not None
-        if node.name in ("unnest", "generate_series"):
+        if node.name in _SET_RETURNING:
             self._unnested.append(value)
         return value
 
@@ -200,7 +257,7 @@ class Expressions:
             owner.usage.needs_positions |= bool(position)
         if anchor or position:
             value = inner.call(node, anchor, position)
-        self._unmovable += not levels
+        self._unmovable += not levels or "count(*)" in value.sql
         owner.usage.aggregates.append(value)
         return value
 
@@ -215,6 +272,8 @@ class Expressions:
             case Operation("||", (count, Constant(str(unit)))), TypeName("interval", (), False) if (
                 re.fullmatch(r" *[a-zA-Z]+", unit)
             ):
+                if isinstance(count, Cast) and count.to in (TypeName("text"), TypeName("varchar")):
+                    count = count.value
                 return self._interval(self.value(count), unit)
             case _:
                 return written_cast(self._context, self.value(node), to)
@@ -259,6 +318,10 @@ class Expressions:
                     Operation(node.operator, pair) for pair in zip(left, right, strict=True)
                 )
                 return self.value(Operation("and" if node.operator == "=" else "or", pairs))
+            case "<" | "<=" | ">" | ">=", (Operation("row", left), Operation("row", right)) if (
+                len(left) == len(right) > 0
+            ):
+                return self._compare_rows(node.operator, left, right)
             case "row" | ".", _:
                 raise not_supported(
                     "row constructors or row-valued expressions",
@@ -275,7 +338,37 @@ class Expressions:
             case operator, operands:
                 return operate(self._context, operator, self._values(operands))
 
+    def _compare_rows(
+        self, operator: str, left: Sequence[Expression], right: Sequence[Expression]
+    ) -> Value:
+        """Compare two rows. The first pair of fields that are not equal decides."""
+        pairs = zip(self._values(left), self._values(right), strict=True)
+        *leading, last = (comparable(self._context, pair) for pair in pairs)
+        result = composed(f"({{0}} {operator} {{1}})", types.BOOL, *last)
+        for pair in reversed(leading):
+            template = f"({{0}} {operator[0]} {{1}} OR ({{0}} = {{1}} AND {{2}}))"
+            result = composed(template, types.BOOL, *pair, result)
+        return result
+
+    def _row_in_subquery(self, fields: Sequence[Expression], query: QueryTree) -> Value:
+        rows, alias = self._subquery(query, self.scope), self._context.new_alias()
+        if len(rows.outputs) != len(fields):
+            raise State.SYNTAX_ERROR.error("subquery has too many or too few columns")
+        pairs = zip(self._values(fields), rows.seen_as(alias), strict=True)
+        left, right = zip(
+            *(comparable(self._context, (one, column.value)) for one, column in pairs), strict=True
+        )
+        return Value(
+            f"(({listed(left)}) IN (SELECT {listed(right)} FROM ({rows.sql}) AS {alias}))",
+            types.BOOL,
+        )
+
     def _quantified(self, node: Quantified) -> Value:
+        match node:
+            case Quantified("=", "ANY", Operation("row", fields), Subquery(query, "")):
+                return self._row_in_subquery(fields, query)
+            case _:
+                pass
         context, left = self._context, self.value(node.left)
         if isinstance(node.right, Subquery) and not node.right.kind:
             return self._compare_with_subquery(node, left, self._one_column(node.right.query))
@@ -370,6 +463,13 @@ class Expressions:
             case Call("count", (Operation("row", parts),), True) if parts:
                 row = listed(resolved(self._context, part) for part in self._values(parts))
                 return Value(f"count(DISTINCT row({row})){tail}", types.INT8)
+            case Call("count", (only,)) if whole := self.scope.whole_row(only):
+                columns, marker = whole
+                counted = "*" if marker == "true" else marker
+                if node.is_distinct:
+                    row = listed(self.column(value) for _, value in columns)
+                    counted = f"DISTINCT CASE WHEN {marker} THEN row({row}) END"
+                return Value(f"count({counted}){tail}", types.INT8)
             case _:
                 pass
         if node.is_distinct and node.name in _CONCATENATING and not order:
@@ -379,7 +479,25 @@ class Expressions:
         clauses = "DISTINCT " if node.is_distinct else "", order_by, tail
         name = "bool_and" if node.name == "every" else node.name
         arguments = [self._argument(node, argument) for argument in node.arguments]
+        if name in JSON_AGGREGATES and len(arguments) == 1:
+            item = member(self._context, arguments[0])
+            call = f"array_agg({clauses[0]}{item.sql}{order_by}){tail}"
+            return Value(f"to_json({call})", document_type(name))
+        if node.is_distinct or name in ("min", "max"):
+            arguments = [sortable(argument) for argument in arguments]
         return invoke(self._context, name, arguments, clauses)
+
+    def _document(self, node: Expression) -> Value:
+        """Translate an argument of a JSON function. A whole row becomes an object."""
+        whole = self.scope.whole_row(node)
+        if whole is None:
+            return self.value(node)
+        columns, marker = whole
+        pairs = ((constant(name, types.TEXT), self.column(value)) for name, value in columns)
+        row = json_object(self._context, [one for pair in pairs for one in pair], types.JSON)
+        return (
+            row if marker == "true" else Value(f"CASE WHEN {marker} THEN {row.sql} END", row.type)
+        )
 
     def _argument(self, call: Call, node: Expression) -> Value:
         """Translate the argument `node` of a function call.
@@ -387,7 +505,11 @@ class Expressions:
         DuckDB evaluates an aggregate's argument even for the rows that FILTER excludes. An argument
         that could raise an error is therefore wrapped in a CASE that tests the filter condition.
         """
-        value = self.value(node)
+        if _is_padded_text(call, node):
+            assert isinstance(node, Cast)
+            text = self.value(replace(node, to=replace(node.to, name="varchar")))
+            return invoke(self._context, "rtrim", [text])
+        value = self._document(node) if call.name in JSON_BUILDERS else self.value(node)
         if call.name == "grouping":
             return replace(value, sql=value.group_key or value.sql)
         if call.filter is None or value.is_constant or _cannot_fail(node):
@@ -398,12 +520,15 @@ class Expressions:
         return Value(f"CASE WHEN {condition} THEN {value.sql} END", value.type)
 
     def _ordered_set(self, node: Call, tail: str) -> Value:
+        if node.name == "mode" and not node.arguments and len(node.within_group) == 1:
+            return self._mode(node, tail)
         if node.name not in ("percentile_cont", "percentile_disc") or (
             len(node.arguments),
             len(node.within_group),
         ) != (1, 1):
             raise not_supported(
-                f"{node.name} WITHIN GROUP", "use GROUP BY with ORDER BY count(*) DESC"
+                f"{node.name} WITHIN GROUP",
+                "use the window function, as in rank() OVER (ORDER BY x)",
             )
         key = node.within_group[0]
         fraction = coerce(self._context, self.value(node.arguments[0]), types.FLOAT8)
@@ -419,6 +544,13 @@ class Expressions:
             return result
         return interpolated(result, value, fraction, tail, is_descending=key.is_descending)
 
+    def _mode(self, node: Call, tail: str) -> Value:
+        """Translate `mode()`. Of equally frequent values, the first in sort order wins."""
+        key = node.within_group[0]
+        value = sortable(resolved(self._context, self._argument(node, key.value)))
+        order = "" if value.is_constant else f" ORDER BY {sort_key(value.sql, key)}"
+        return Value(f"mode({value.sql}{order}){tail}", value.type)
+
     def _filter_and_over(self, node: Call, anchor: str) -> str:
         written = self.condition(node.filter) if node.filter else ""
         tests = " AND ".join(filter(None, (written, anchor)))
@@ -426,7 +558,7 @@ class Expressions:
         return condition + (f" OVER ({self._window(node.window)})" if node.window else "")
 
     def _order(self, keys: Sequence[SortKey]) -> str:
-        pairs = ((self.value(key.value), key) for key in keys)
+        pairs = ((sortable(self.value(key.value)), key) for key in keys)
         written = ", ".join(
             sort_key(value.sql, key) for value, key in pairs if not value.is_constant
         )
@@ -441,7 +573,9 @@ class Expressions:
                 replace(base, order=window.order or base.order, frame=window.frame or base.frame)
             )
         partition = (
-            f"PARTITION BY {listed(self._values(window.partition))}" if window.partition else ""
+            f"PARTITION BY {listed(map(sortable, self._values(window.partition)))}"
+            if window.partition
+            else ""
         )
         frame = (
             part.upper() if isinstance(part, str) else self._offset(part, window)

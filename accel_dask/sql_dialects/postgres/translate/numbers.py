@@ -28,6 +28,9 @@ _NARROW_DIGITS: Final = 18
 """DuckDB stores decimals of up to this precision in 64 bits."""
 _INTEGERS: Final = "int2 int4 int8"
 _DOUBLES: Final = "inexact float8"
+_SQUARE_ROOT: Final = raising(
+    "{0} < 0", "cannot take square root of a negative number", "sqrt({0})"
+)
 _INVALID_POWER: Final = (
     "{0} < 0 AND {1} <> floor({1}) OR {0} = 0 AND {1} < 0"
     " OR isinf(pow({0}, {1})) AND isfinite({0}) AND isfinite({1})"
@@ -186,7 +189,30 @@ def _modulo(context: Context, left: Value, right: Value) -> Value:
     return arithmetic(context, "%", left, right)
 
 
+def _width_bucket(context: Context, value: Value, low: Value, high: Value, count: Value) -> Value:
+    is_inexact = value.type == types.INEXACT
+    if is_inexact:  # rounding each step to 15 digits would be slow
+        value, low, high = (Value(one.sql, types.FLOAT8) for one in (value, low, high))
+    offset, width = (arithmetic(context, "-", one, low) for one in (value, high))
+    share = arithmetic(
+        context, "/", arithmetic(context, "*", offset, count), replace(width, is_never_zero=True)
+    )
+    if is_inexact:  # a binary rounding error must not move a bound into the previous bucket
+        share = composed("({0} * CAST('1.000000000000002' AS DOUBLE))", share.type, share)
+    is_invalid = "{3} <= 0 OR {1} = {2}"
+    if value.type in types.FLOATS:
+        is_invalid += " OR isnan({0}) OR NOT isfinite({2} - {1})"
+    bucket = raising(
+        is_invalid,
+        "width_bucket needs a positive count, two different finite bounds and no NaN",
+        "CASE WHEN {4} < 0 THEN 0 WHEN {4} >= {3} THEN {3} + 1 "
+        "ELSE CAST(floor({4}) AS INTEGER) + 1 END",
+    )
+    return composed(bucket, types.INT4, value, low, high, count, share)
+
+
 NUMERIC_FUNCTIONS: Final = (
+    *declare("width_bucket", "T T T int4", _width_bucket, f"numeric {_DOUBLES}"),
     *declare("-", "T > same", "(- {0})", f"{_INTEGERS} numeric float4 {_DOUBLES} interval"),
     *declare("+", "T > same", "{0}", f"{_INTEGERS} numeric float4 {_DOUBLES}"),
     *declare("abs @", "T > same", "abs({0})", f"{_INTEGERS} numeric float4 {_DOUBLES}"),
@@ -227,12 +253,8 @@ NUMERIC_FUNCTIONS: Final = (
     *declare("atan2", "float8 float8 > float8"),
     *declare("pi random", "> float8"),
     *declare("exp", "T > T", each=_DOUBLES),
-    *declare(
-        "sqrt |/",
-        "T > T",
-        raising("{0} < 0", "cannot take square root of a negative number", "sqrt({0})"),
-        _DOUBLES,
-    ),
+    *declare("sqrt", "T > T", _SQUARE_ROOT, _DOUBLES),
+    *declare("|/", "float8 > float8", _SQUARE_ROOT),
     *declare(
         "ln log log10",
         "T > T",

@@ -25,6 +25,7 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
 from accel_dask.sql_dialects.postgres.translate.casts import convert, unified
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.ctes import WithClause
+from accel_dask.sql_dialects.postgres.translate.documents import sortable
 from accel_dask.sql_dialects.postgres.translate.expressions import Expressions, sort_key
 from accel_dask.sql_dialects.postgres.translate.scope import (
     MAX_COLUMNS,
@@ -164,11 +165,17 @@ class _Queries:
         return replace(rows, sql=sql, is_sorted=rows.is_sorted or bool(query.order))
 
     def _select(
-        self, node: Select, order: Sequence[SortKey], scope: Scope, *, keeps_unknown: bool
+        self,
+        node: Select,
+        order: Sequence[SortKey],
+        scope: Scope,
+        *,
+        keeps_unknown: bool,
+        marked: Sequence[str] = (),
     ) -> Relation:
-        source = Tables(self._context, self.relation).source(node.tables, scope)
+        source = Tables(self._context, self.relation, marked).source(node.tables, scope)
 
-        def new_writer(*, is_opaque: bool) -> SelectWriter:
+        def new_writer(*, is_opaque: bool, dependent: frozenset[str] = frozenset()) -> SelectWriter:
             inner = replace(scope.within(source), windows=dict(node.windows))
             expressions = Expressions(
                 self._context,
@@ -176,6 +183,7 @@ class _Queries:
                 self.relation,
                 is_grouped=bool(node.groups),
                 is_opaque=is_opaque,
+                dependent=dependent,
             )
             return SelectWriter(self._context, node, expressions)
 
@@ -183,8 +191,13 @@ class _Queries:
         # in an expression only if the SQL is exactly the same as in GROUP BY.
         writer = new_writer(is_opaque=has_grouping_sets(node))
         rows = writer.relation(order, keeps_unknown=keeps_unknown)
-        if writer.groups_by_estimated_value:
-            return new_writer(is_opaque=True).relation(order, keeps_unknown=keeps_unknown)
+        needed = [name for name, one in source.presence.items() if one.is_used and one.is_optional]
+        if needed and not marked:
+            return self._select(node, order, scope, keeps_unknown=keeps_unknown, marked=needed)
+        dependent = writer.dependent_columns()
+        if writer.groups_by_estimated_value or dependent:
+            writer = new_writer(is_opaque=writer.groups_by_estimated_value, dependent=dependent)
+            return writer.relation(order, keeps_unknown=keeps_unknown)
         return rows
 
     def _expressions(self, scope: Scope) -> Expressions:
@@ -221,6 +234,8 @@ class _Queries:
             for side in sides
         ]
         converted = self._aligned(given)
+        if operator != "UNION ALL":
+            converted[0] = tuple(map(sortable, converted[0]))
         left, right = (
             side.sql
             if listed(before) == listed(after)
@@ -245,6 +260,8 @@ class _Queries:
                 "ORDER BY on a set operation or VALUES accepts only output column names and "
                 "positions."
             )
+        for at in positions:
+            sortable(rows.outputs[at - 1].value)
         keys = ", ".join(map(sort_key, map(str, positions), order))
         return replace(rows, sql=f"{rows.sql} ORDER BY {keys}") if order else rows
 

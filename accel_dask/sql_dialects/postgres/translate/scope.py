@@ -20,6 +20,7 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
     QueryTree,
     Select,
     SetOperation,
+    Star,
     Subquery,
     Window,
 )
@@ -57,6 +58,18 @@ class NumberedRows(NamedTuple):
     position: str
 
 
+@dataclass(slots=True)
+class Presence:
+    """Records whether a FROM item needs a column that tells its rows from an outer join's NULLs."""
+
+    marker: str = "true"
+    """SQL that is true for a row of the item, and NULL for a row that an outer join added."""
+    is_optional: bool = False
+    """Whether an outer join can add rows without the item."""
+    is_used: bool = False
+    """Whether the query uses whole rows of the item, as in `count(t.*)`."""
+
+
 @dataclass(frozen=True, slots=True)
 class Source:
     """A translated FROM clause, or a part of a FROM clause."""
@@ -76,6 +89,7 @@ class Source:
 
     The field is set only if FROM consists of one sorted subquery.
     """
+    presence: Mapping[str, Presence] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -120,6 +134,26 @@ class Scope:
             f'Missing FROM-clause entry for table "{".".join(parts)}". If you meant a field of '
             f"a struct column, write {name}->>'field'."
         )
+
+    def whole_row(self, node: Expression) -> tuple[tuple[Output, ...], str] | None:
+        """Return the columns and the `Presence.marker` of the FROM item that `node` stands for.
+
+        Return None unless `node` is `t.*`, or a name `t` that is not a column.
+        """
+        match node:
+            case Star(parts) if parts:
+                pass
+            case Name((name,) as parts) if not any(
+                own == name for level in self.levels() for own, _ in level.source.columns
+            ):
+                pass
+            case _:
+                return None
+        for level in self.levels():
+            if presence := level.source.presence.get(parts[-1]):
+                presence.is_used = True
+                return self.table(parts), presence.marker
+        return None
 
     def column(self, parts: Sequence[str]) -> Value:
         """Return the column named `parts`. The name can be qualified.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
@@ -25,6 +26,7 @@ from accel_dask.sql_dialects.postgres.syntax.tree import (
 )
 from accel_dask.sql_dialects.postgres.translate.casts import resolved
 from accel_dask.sql_dialects.postgres.translate.context import Context
+from accel_dask.sql_dialects.postgres.translate.documents import sortable
 from accel_dask.sql_dialects.postgres.translate.expressions import (
     Expressions,
     is_aggregate,
@@ -39,6 +41,7 @@ from accel_dask.sql_dialects.postgres.translate.scope import (
 )
 from accel_dask.sql_dialects.postgres.translate.values import Value, composed, null, raising
 
+_TABLE_COLUMN: Final = re.compile(r'(_t\d+)\."(?:[^"]|"")*"')
 _GROUPINGS: Final = {
     "rollup": "ROLLUP ",
     "cube": "CUBE ",
@@ -60,6 +63,7 @@ class SelectWriter:
         # are ignored.
         self._is_empty = self._source.is_empty and not _has_total(node)
         self._outputs: list[Output] = []
+        self._keys: list[str] = []
         self._positions: dict[Expression, int] = {}
         self.groups_by_estimated_value = False
         """Whether a GROUP BY key has a fast approximation (`Value.estimate`).
@@ -102,6 +106,24 @@ class SelectWriter:
             is_sorted=bool(self._source.numbered) and not (self._node.groups or distinct),
         )
 
+    def dependent_columns(self) -> frozenset[str]:
+        """Return the SQL of the ungrouped columns that a primary key in GROUP BY could determine.
+
+        Datasets have no primary keys, so any grouped column of the same table counts. Call this
+        method after `relation`.
+        """
+        if not self._keys or has_grouping_sets(self._node):
+            return frozenset()
+        own = {value.sql for columns in self._source.tables.values() for _, value in columns}
+        grouped = map(_TABLE_COLUMN.fullmatch, own.intersection(self._keys))
+        tables = {found[1] for found in grouped if found}
+        keys = " ".join(self._keys)
+        return frozenset(
+            sql
+            for sql in self._expressions.columns
+            if (found := _TABLE_COLUMN.fullmatch(sql)) and found[1] in tables and sql not in keys
+        )
+
     def _typed(self, value: Value) -> Value:
         """Give an output column its final type. A value whose type is still unknown becomes text.
 
@@ -116,8 +138,11 @@ class SelectWriter:
         if isinstance(node, Star):
             if not self._source.sql and not node.table:
                 raise State.SYNTAX_ERROR.error("SELECT * with no tables specified is not valid")
-            self._outputs += (
+            columns = (
                 self._expressions.scope.table(node.table) if node.table else self._source.columns
+            )
+            self._outputs += (
+                Output(name, self._expressions.column(value)) for name, value in columns
             )
         else:
             value = null(types.UNKNOWN)
@@ -136,7 +161,7 @@ class SelectWriter:
             "WHERE": self._expressions.before_grouping().condition(node.where)
             if node.where
             else "",
-            "GROUP BY": ", ".join(map(self._group, node.groups)),
+            "GROUP BY": self._group_by(),
             "HAVING": condition(node.having) if node.having else "",
             "ORDER BY": ", ".join(sort_key(self._sorted(key.value), key) for key in order),
         }
@@ -145,6 +170,10 @@ class SelectWriter:
         if not node.groups and self._has_lost_aggregates(clauses["HAVING"], clauses["ORDER BY"]):
             clauses["HAVING"] = " AND ".join(filter(None, (clauses["HAVING"], "count(*) >= 0")))
         return "".join(f" {keyword} {text}" for keyword, text in clauses.items() if text)
+
+    def _group_by(self) -> str:
+        self._keys = [self._group(key) for key in self._node.groups]
+        return ", ".join(self._keys)
 
     def _has_lost_aggregates(self, *clauses: str) -> bool:
         """Return whether the query has aggregates, but its translation has none.
@@ -175,18 +204,23 @@ class SelectWriter:
     def _distinct(self) -> str:
         if self._node.distinct:
             return f"DISTINCT ON ({', '.join(map(self._key, self._node.distinct))}) "
-        return "" if self._node.distinct is None else "DISTINCT "
+        if self._node.distinct is None:
+            return ""
+        for _, value in self._outputs:
+            sortable(value)
+        return "DISTINCT "
 
     def _group(self, node: Expression) -> str:
         match node:
             case Operation(operator, operands) if operator in _GROUPINGS:
                 return f"{_GROUPINGS[operator]}({', '.join(map(self._group, operands))})"
             case Name((name,)) if any(name == column.name for column in self._source.columns):
-                return self._expressions.value(node).sql  # a column takes precedence over an alias
+                # A column takes precedence over an alias.
+                return sortable(self._expressions.value(node)).sql
             case _:
                 at = self._position(node)
                 value = self._outputs[at - 1].value if at else self._expressions.value(node)
-                self.groups_by_estimated_value |= bool(value.estimate)
+                self.groups_by_estimated_value |= bool(sortable(value).estimate)
                 return self._key(node) if value.is_constant else value.group_key or value.sql
 
     def _sorted(self, node: Expression) -> str:
@@ -199,8 +233,9 @@ class SelectWriter:
 
     def _key(self, node: Expression) -> str:
         if at := self._position(node):
+            sortable(self._outputs[at - 1].value)
             return str(at)
-        value = self._expressions.value(node)
+        value = sortable(self._expressions.value(node))
         same = (at for at, output in enumerate(self._outputs, 1) if output.value.sql == value.sql)
         # DuckDB would interpret a bare constant as a column position.
         return str(next(same, f"coalesce({value.sql})" if value.is_constant else value.sql))

@@ -18,6 +18,27 @@ Writer = Callable[..., Value]
 """A translation rule. It is called with the context, followed by the arguments."""
 _PREFERRED: Final = (types.FLOAT8, types.TEXT, types.TIMESTAMPTZ)
 
+_REWRITES: Final = {
+    name: rewrite
+    for names, rewrite in {
+        "@> <@ &&": "Use x = ANY (array) for arrays, or compare the result of ->> for JSON",
+        "? ?| ?&": "Use document -> 'key' IS NOT NULL",
+        "#> #>> json_extract_path json_extract_path_text jsonb_extract_path "
+        "jsonb_extract_path_text jsonb_path_query": "Use a chain such as document -> 'a' ->> 'b'",
+        "json_object_agg jsonb_object_agg": "Use json_agg(json_build_object('key', k, 'value', v))",
+        "array_append array_prepend": "Use array || element",
+        "array_remove": "Use array_agg(x) FILTER (WHERE ...) to leave out elements",
+        "justify_days justify_hours justify_interval": "Use age(), or extract(epoch FROM ...)",
+        "to_tsvector to_tsquery plainto_tsquery @@ similarity": "Use ILIKE, or the operator ~*",
+        "crosstab": "Use one aggregate with a FILTER clause for each column",
+        "median": "Use percentile_cont(0.5) WITHIN GROUP (ORDER BY x)",
+        "div": "Use trunc(a / b)",
+        "current_time": "Use localtime",
+    }.items()
+    for name in names.split()
+}
+"""How to express some unsupported functions and operators in PostgreSQL's SQL."""
+
 
 @dataclass(frozen=True, slots=True)
 class Signature:
@@ -103,8 +124,8 @@ def choose(name: str, candidates: Sequence[Signature], arguments: Sequence[Value
     if not fitting:
         raise State.UNDEFINED_FUNCTION.error(
             f"{'Function' if name[0].isalpha() else 'Operator'} "
-            f"{name}({', '.join(map(str, kinds))}) does not exist or is not supported. Add "
-            "explicit casts, or use DuckDB's SQL over Flight SQL."
+            f"{name}({', '.join(map(str, kinds))}) does not exist or is not supported. "
+            + _remedy(name, candidates)
         )
 
     def rank(signature: Signature) -> tuple[bool, int, int]:
@@ -125,6 +146,13 @@ def choose(name: str, candidates: Sequence[Signature], arguments: Sequence[Value
         )
 
     return max(fitting, key=rank)
+
+
+def _remedy(name: str, candidates: Sequence[Signature]) -> str:
+    if not candidates:
+        return _REWRITES.get(name, "Check the name, or compute the value in the client") + "."
+    shapes = (", ".join(one.parameters).replace("inexact", "numeric") for one in candidates)
+    return f"Cast the arguments to one of: ({'), ('.join(dict.fromkeys(shapes))})."
 
 
 def _type(name: str) -> PgType:

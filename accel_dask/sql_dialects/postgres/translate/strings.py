@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from accel_dask.model.names import quoted_text
+from accel_dask.query_planner.gate.sized_calls import MAX_WIDTH
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.sqlstate import not_supported
 from accel_dask.sql_dialects.postgres.syntax.tokens import RESERVED, Kind, Tokens
@@ -29,6 +30,20 @@ _CLASSES: Final = {
     r"\w": r"\pL\p{Nd}_", r"\d": "0-9", r"\s": r"\s\v", "[:alpha:]": r"\pL", "[:digit:]": "0-9",
     "[:alnum:]": r"\pL\p{Nd}", "[:upper:]": r"\p{Lu}", "[:lower:]": r"\p{Ll}", "[:space:]": r"\s\v",
 }  # fmt: skip
+_STRING_TO_ARRAY: Final = (
+    "CASE WHEN {0} = '' THEN [] WHEN {1} = '' AND {0} <> '' THEN [{0}] ELSE string_split({0}, "
+    "coalesce({1}, '')) END"
+)
+# The planner rejects DuckDB's `repeat`, because the size of its result has no bound.
+_REPEAT: Final = (
+    f"replace(substr(rpad('', {MAX_WIDTH}, 'x'), 1, "
+    + raising(
+        f"{{1}} > {MAX_WIDTH}",
+        f"repeat() is limited to {MAX_WIDTH:,} copies. Use a smaller count",
+        "CASE WHEN {1} < 0 THEN 0 ELSE {1} END",
+    )
+    + "), 'x', {0})"
+)
 
 
 def _regex(pattern: str, *, uses_match: bool = False) -> str:
@@ -39,6 +54,13 @@ def _regex(pattern: str, *, uses_match: bool = False) -> str:
     Set `uses_match` if the caller needs the matched text. Patterns with alternatives are then
     rejected, because PostgreSQL prefers the longest alternative and RE2 prefers the first.
     """
+    # Among plain words, the first alternative that matches is the longest if they are sorted.
+    if words := re.fullmatch(
+        r"(\(\?i\))?(\()?([\w ,;:%/-]+(?:\|[\w ,;:%/-]+)+)((?(2)\)))", pattern
+    ):
+        flags, opening, choices, closing = words.groups("")
+        longest_first = "|".join(sorted(choices.split("|"), key=len, reverse=True))
+        pattern, uses_match = flags + opening + longest_first + closing, False
     if uses_match and re.search(r"\||[*+?}]\?", re.sub(r"\\.|\[[^]]{1,99}\]", "x", pattern)):
         raise not_supported(
             "extracting or replacing the match of a pattern that contains | or *?",
@@ -89,13 +111,107 @@ def _like(
     )
 
 
+def _group_count(pattern: str) -> int:
+    return re.sub(r"\\.|\(\?|\[[^]]{1,99}\]", "", pattern).count("(")
+
+
+def _without_empty_match(text: Value, regex: str) -> Value:
+    """Return `text` with a check that fails the query if `regex` matches the empty string."""
+    check = raising(
+        "regexp_matches('', {regex})",
+        "a pattern that matches the empty string cannot be applied repeatedly. Use + instead of *",
+        "1",
+    )
+    return composed(f"substr({{0}}, {check})", types.TEXT, text, regex=regex)
+
+
+def _flagged(pattern: Value, flags: Value | None, allowed: str) -> tuple[str, str] | None:
+    """Return a constant pattern that includes the flag `i`, and all flags. Return None for NULL."""
+    known, letters = pattern.known("a regular expression"), flags.known("a flag") if flags else ""
+    if known is None or letters is None:
+        return None
+    if set(letters) - set(allowed):
+        raise not_supported(f"the flags {letters[:20]} here", f"use only {' and '.join(allowed)}")
+    return ("(?i)" if "i" in letters else "") + known, letters
+
+
+def _captures(
+    context: Context, text: Value, pattern: Value, flags: Value | None = None, *, is_set: bool
+) -> Value:
+    """Translate `regexp_match`, or `regexp_matches` if `is_set`."""
+    kind = types.array_of(types.TEXT)
+    found = _flagged(pattern, flags, "gi" if is_set else "i")
+    if found is None:
+        text, found = null(types.TEXT), ("x", "")
+    regex, count = _regex(found[0], uses_match=True), _group_count(found[0])
+    context.spend(count * (len(text.sql) + len(regex)))
+    if "g" in found[1]:
+        text = _without_empty_match(text, regex)
+    each = "{}[1]" if not is_set else "unnest({})" if "g" in found[1] else "unnest({}[1:1])"
+    items = ", ".join(
+        each.format(f"regexp_extract_all({{0}}, {{regex}}, {group})")
+        for group in range(bool(count), count + 1)
+    )
+    template = f"list_value({items})"
+    if not is_set:
+        template = f"CASE WHEN regexp_matches({{0}}, {{regex}}) THEN {template} END"
+    return composed(template, kind, text, regex=regex)
+
+
+def _split(_: Context, text: Value, pattern: Value, flags: Value | None = None) -> Value:
+    kind, found = types.array_of(types.TEXT), _flagged(pattern, flags, "i")
+    if found is None:
+        return null(kind)
+    if not found[0]:
+        return composed("CASE WHEN {0} = '' THEN [{0}] ELSE string_split({0}, '') END", kind, text)
+    regex = _regex(found[0], uses_match=True)
+    text = _without_empty_match(text, regex)
+    return composed("string_split_regex({0}, {regex})", kind, text, regex=regex)
+
+
+def _all_matches(template: str, kind: PgType, _: Context, text: Value, pattern: Value) -> Value:
+    """Apply `template` to the list of a pattern's matches."""
+    known = pattern.known("a regular expression")
+    if known is None:
+        return null(kind)
+    regex = _regex(known, uses_match=True)
+    text = _without_empty_match(text, regex)
+    return composed(template.format("regexp_extract_all({0}, {regex})"), kind, text, regex=regex)
+
+
+def _split_to_rows(context: Context, *arguments: Value) -> Value:
+    return composed("unnest({0})", types.TEXT, _split(context, *arguments))
+
+
+def _similar_to_regex(_: Context, pattern: Value) -> Value:
+    """Translate a pattern of SIMILAR TO to a regular expression."""
+    known = pattern.known("a pattern of SIMILAR TO")
+    if known is None:
+        return null(types.TEXT)
+    if re.search(r'\\"|\\$|\[\^?\]|\[[^]]*\[', known):
+        raise not_supported("this pattern of SIMILAR TO", "use ~ '^(...)$'")
+    special = {"%": ".*", "_": ".", "(": "(?:", ".": r"\.", "^": r"\^", "$": r"\$"}
+    pieces = re.findall(r"(?s)\\.|\[(?:\\.|[^]\\])*\]|.", known)
+    return constant(f"^(?:{''.join(special.get(one, one) for one in pieces)})$", types.TEXT)
+
+
+def _initcap(_: Context, text: Value) -> Value:
+    template = (
+        "array_to_string(list_transform(regexp_extract_all({0}, {words}), lambda _word: "
+        "replace(upper(left(_word, 1)), 'ẞ', 'ß') || lower(substr(_word, 2))), '')"
+    )
+    return composed(
+        template, types.TEXT, text, words=_regex(r"[[:alnum:]]+[^[:alnum:]]*|[^[:alnum:]]+")
+    )
+
+
 def _replace_matches(_: Context, text: Value, *rest: Value) -> Value:
     pattern, new, flags = [*(value.known("an argument of regexp_replace") for value in rest), ""][
         :3
     ]
     if pattern is None or new is None or flags is None:
         return null(types.TEXT)
-    groups = re.sub(r"\\.|\(\?|\[[^]]{1,99}\]", "", pattern).count("(")
+    groups = _group_count(pattern)
     escapes = set(re.findall(r"(?s)\\(.?)", new)) - {"\\", *map(str, range(1, groups + 1))}
     if set(flags) - set("gi") or escapes:
         raise not_supported(
@@ -105,13 +221,7 @@ def _replace_matches(_: Context, text: Value, *rest: Value) -> Value:
     # PostgreSQL finds an empty match directly after another match, but RE2 does not.
     regex = _regex(pattern, uses_match=True)
     if "g" in flags and new:
-        check = raising(
-            "regexp_matches('', {regex})",
-            "a pattern that matches the empty string is not supported with the flag g. Use + "
-            "instead of *",
-            "1",
-        )
-        text = composed(f"substr({{0}}, {check})", types.TEXT, text, regex=regex)
+        text = _without_empty_match(text, regex)
     return composed(
         "regexp_replace({0}, {regex}, {1}, {flags})",
         types.TEXT,
@@ -126,9 +236,8 @@ def _first_match(_: Context, text: Value, pattern: Value) -> Value:
     known = pattern.known("a regular expression")
     if known is None:
         return null(types.TEXT)
-    plain = re.sub(r"\\.|\(\?|\[[^]]{1,99}\]", "", known)
     return composed(
-        f"regexp_extract_all({{0}}, {{regex}}, {int('(' in plain)})[1]",
+        f"regexp_extract_all({{0}}, {{regex}}, {min(_group_count(known), 1)})[1]",
         types.TEXT,
         text,
         regex=_regex(known, uses_match=True),
@@ -196,11 +305,12 @@ def _json_member(kind: PgType, _: Context, document: Value, key: Value) -> Value
         path = f"$[{known.replace('-', '#-')}]"
     elif re.search(r'["\\]|^\*?$', known):
         raise not_supported(
-            "an empty JSON key, the key '*', or a key that contains a double quote or backslash"
+            "an empty JSON key, the key '*', or a key that contains a double quote or backslash",
+            "select the document, and read the key in the client",
         )
     else:
         path = f'$."{known}"'
-    name = "json_extract" if kind == types.JSON else "json_extract_string"
+    name = "json_extract" if kind != types.TEXT else "json_extract_string"
     return composed(f"{name}({{0}}, {{path}})", kind, document, path=quoted_text(path))
 
 
@@ -267,12 +377,18 @@ STRING_FUNCTIONS: Final = (
     *declare("regexp_replace", "text text text; text text text text", _replace_matches),
     *declare("parse_ident", "text", _parse_ident),
     *declare("quote_ident", "text", _quote_ident),
-    *declare(
-        "string_to_array",
-        "text text > _text",
-        "CASE WHEN {0} = '' THEN [] WHEN {1} = '' AND {0} <> '' THEN [{0}] ELSE string_split({0}, "
-        "coalesce({1}, '')) END",
-    ),
+    *declare("string_to_array", "text text > _text", _STRING_TO_ARRAY),
+    *declare("string_to_table", "text text > text", f"unnest({_STRING_TO_ARRAY})"),
+    *declare("regexp_match", "text text; text text text", partial(_captures, is_set=False)),
+    *declare("regexp_matches", "text text; text text text", partial(_captures, is_set=True)),
+    *declare("regexp_split_to_array", "text text; text text text", _split),
+    *declare("regexp_split_to_table", "text text; text text text", _split_to_rows),
+    *declare("regexp_count", "text text", partial(_all_matches, "len({})", types.INT4)),
+    *declare("regexp_substr", "text text", partial(_all_matches, "{}[1]", types.TEXT)),
+    *declare("regexp_like", "text text", partial(_matches, "~")),
+    *declare("similar_to_escape", "text", _similar_to_regex),
+    *declare("initcap", "text", _initcap),
+    *declare("repeat", "text int4 > text", _REPEAT),
     *declare("array_to_string", "array text", _array_to_string),
     *declare("array_position", "array any", _array_position),
     *declare("cardinality", "array > int4", "len({0})"),
@@ -291,5 +407,6 @@ STRING_FUNCTIONS: Final = (
         "END)",
     ),
     *declare("->", "json text; json int4", partial(_json_member, types.JSON)),
-    *declare("->>", "json text; json int4", partial(_json_member, types.TEXT)),
+    *declare("->", "jsonb text; jsonb int4", partial(_json_member, types.JSONB)),
+    *declare("->>", "T text; T int4", partial(_json_member, types.TEXT), "json jsonb"),
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -19,14 +19,15 @@ from accel_dask.sql_dialects.postgres.catalog.contents import (
 )
 from accel_dask.sql_dialects.postgres.catalog.relations import RELATIONS
 from accel_dask.sql_dialects.postgres.settings import searches
-from accel_dask.sql_dialects.postgres.syntax.tree import Call, Join, Name, Table
+from accel_dask.sql_dialects.postgres.syntax.tree import Call, Expression, Join, Name, Table
 from accel_dask.sql_dialects.postgres.translate.calls import invoke, operate
-from accel_dask.sql_dialects.postgres.translate.casts import unified
+from accel_dask.sql_dialects.postgres.translate.casts import coerce, unified
 from accel_dask.sql_dialects.postgres.translate.context import Context
 from accel_dask.sql_dialects.postgres.translate.expressions import Expressions, Subqueries
 from accel_dask.sql_dialects.postgres.translate.scope import (
     NumberedRows,
     Output,
+    Presence,
     Relation,
     Scope,
     Source,
@@ -41,7 +42,11 @@ class Tables:
     input.
     """
 
-    def __init__(self, context: Context, subquery: Subqueries) -> None:
+    def __init__(
+        self, context: Context, subquery: Subqueries, marked: Collection[str] = ()
+    ) -> None:
+        """Create a translator. The items named in `marked` get a `Presence.marker` column."""
+        self._marked = marked
         self._context = context
         self._subquery = subquery
 
@@ -62,6 +67,7 @@ class Tables:
             {**left.tables, **right.tables},
             left.is_empty or right.is_empty,
             left.qualifiable | right.qualifiable,
+            presence={**left.presence, **right.presence},
         )
 
     def _item(self, node: Table | Join, outer: Scope, lateral: Scope) -> Source:
@@ -82,12 +88,36 @@ class Tables:
                 rows = self._subquery(query, lateral if node.is_lateral else outer)
                 sql = f"{'LATERAL ' if node.is_lateral else ''}({rows.sql})"
                 name, found = alias, _derived(sql, alias, rows)
+        if node.sample:
+            found = Source(
+                f"{found.sql} TABLESAMPLE bernoulli({self._percentage(node.sample)} PERCENT)",
+                found.columns,
+                is_empty=found.is_empty,
+                qualifiable=found.qualifiable,
+            )
+        presence = Presence()
+        if (node.alias or name) in self._marked:
+            # The marker's name is longer than the name of any column.
+            marker = "_" * max((len(own) for own, _ in found.columns), default=0) + "_row"
+            sql = f"(SELECT *, true AS {marker} FROM {found.sql}) AS {alias}"
+            found, presence = replace(found, sql=sql), Presence(f"{alias}.{marker}")
         columns = renamed(found.columns, node.columns)
         self._context.spend(50 * len(columns))
         qualifiable = frozenset() if node.alias else found.qualifiable
         return replace(
-            found, columns=columns, tables={node.alias or name: columns}, qualifiable=qualifiable
+            found,
+            columns=columns,
+            tables={node.alias or name: columns},
+            qualifiable=qualifiable,
+            presence={node.alias or name: presence},
         )
+
+    def _percentage(self, node: Expression) -> str:
+        value = Expressions(self._context, Scope(), self._subquery).value(node)
+        text = coerce(self._context, value, types.FLOAT8).known("a sample size")
+        if not 0 <= float(text or 0) <= 100:
+            raise InvalidQuery("sample percentage must be between 0 and 100")
+        return f"{float(text or 0):.12f}"
 
     def _named(self, parts: tuple[str, ...], alias: str, scope: Scope) -> Source:
         context, tenant = self._context, self._context.principal.tenant
@@ -124,8 +154,10 @@ class Tables:
             return self._catalog_table("pg_catalog.pg_get_keywords", alias)
         value = Expressions(self._context, scope, self._subquery).value(call)
         sql = value.sql if call.name == "unnest" else f"(SELECT {value.sql})"
-        if call.name == "generate_series":
+        if value.sql.startswith("unnest(generate_series("):
             sql = value.sql.removeprefix("unnest(").removesuffix(")")
+        elif node.has_ordinality and value.sql.startswith("unnest("):
+            sql = value.sql
         columns = [Output(node.alias or call.name, Value(f"{alias}._1", value.type))]
         if not node.has_ordinality:
             return Source(f"{sql} AS {alias}(_1)", tuple(columns))
@@ -140,6 +172,9 @@ class Tables:
         if node.kind == "CROSS":
             return both
         preserved = {"LEFT": [left], "RIGHT": [right], "FULL": [left, right]}.get(node.kind, [both])
+        for side in {"LEFT": [right], "RIGHT": [left], "FULL": [both]}.get(node.kind, []):
+            for presence in side.presence.values():
+                presence.is_optional = True
         columns, condition = both.columns, "false"
         if node.on is None:
             columns, condition = self._using(node, left, right)

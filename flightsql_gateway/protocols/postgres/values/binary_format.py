@@ -11,10 +11,16 @@ from numpy.typing import NDArray
 
 from accel_dask.sql_dialects.postgres import types
 from accel_dask.sql_dialects.postgres.types import PgType
+from flightsql_gateway.protocols.postgres.values.text_format import plain_digits
 from flightsql_gateway.protocols.rows.cells import contiguous, joined, lengths, packed
 from flightsql_gateway.protocols.rows.text import concat, interval_parts
 
 _DAYS_TO_2000: Final = 10_957
+_NOT_FINITE: Final = {
+    "NaN": "00000000c0000000",
+    "Infinity": "00000000d0000020",
+    "-Infinity": "00000000f0000020",
+}
 _INTERVAL: Final = np.dtype([("microseconds", ">i8"), ("days", ">i4"), ("months", ">i4")])
 
 
@@ -25,7 +31,7 @@ def binary_cells(column: pa.Array, kind: PgType) -> pa.Array:
     if not len(column):
         return pa.array([], pa.binary())
     match kind.name:
-        case "bool" | "int2" | "int4" | "int8" | "oid" | "float4" | "float8" | "inexact":
+        case "bool" | "int2" | "int4" | "int8" | "oid" | "float4" | "float8":
             numbers = (
                 (column.cast(pa.int8()) if kind == types.BOOL else column).fill_null(0).to_numpy()
             )
@@ -37,14 +43,14 @@ def binary_cells(column: pa.Array, kind: PgType) -> pa.Array:
             cells["microseconds"] = parts["nanoseconds"] // 1000
             cells["days"], cells["months"] = parts["days"], parts["months"]
             return packed(cells, column)
-        case "numeric":
-            return _numerics(column)
+        case "numeric" | "inexact":
+            return _numerics(column) if kind == types.NUMERIC else _inexact_numerics(column)
         case "uuid":
             digits = contiguous(pc.replace_substring(column, "-", "").fill_null("0" * 32))
             data = bytes.fromhex(str(digits, "ascii"))
             return packed(np.frombuffer(data, np.uint8).reshape(-1, 16), column)
-        case _:
-            return column
+        case _:  # jsonb starts with the version of its format
+            return concat("\x01", column) if kind == types.JSONB else column
 
 
 def _with_lengths(cells: pa.Array) -> tuple[pa.Array, pa.Array]:
@@ -60,11 +66,38 @@ def _datetimes(column: pa.Array, kind: PgType) -> pa.Array:
     return packed(shifted.astype(f">i{kind.size}"), column)
 
 
-def _numerics(column: pa.Array) -> pa.Array:
+def _inexact_numerics(column: pa.Array) -> pa.Array:
+    """Encode doubles as numerics, with the same digits as in the text format."""
+    text, size = plain_digits(column), np.abs(column.fill_null(0).to_numpy())
+    is_rare = ~((size >= 1e-4) & (size < 1e18) | (size == 0))
+    common = pc.if_else(is_rare, "0", text).fill_null("0")
+    point = pc.find_substring(common, ".").to_numpy()
+    scales = np.where(point < 0, 0, pc.binary_length(common).to_numpy() - point - 1)
+    cells = _numerics(common.cast(pa.decimal128(types.MAX_DIGITS, int(scales.max()))), scales)
+    if is_rare.any():
+        rare = [_numeric(digits) for digits in text.filter(is_rare).to_pylist()]
+        cells = pc.replace_with_mask(cells, pa.array(is_rare), pa.array(rare, pa.binary()))
+    return pc.if_else(column.is_valid(), cells, None)
+
+
+def _numeric(text: str) -> bytes:
+    """Encode one nonzero numeric of any size."""
+    if text in _NOT_FINITE:
+        return bytes.fromhex(_NOT_FINITE[text])
+    whole, _, fraction = text.lstrip("-").partition(".")
+    digits = (whole + fraction + "0" * (-len(fraction) % 4)).lstrip("0")
+    digits = "0" * (-len(digits) % 4) + digits
+    groups = [int(digits[at : at + 4]) for at in range(0, len(digits.rstrip("0")), 4)]
+    weight = len(digits) // 4 - 1 - (len(fraction) + 3) // 4
+    header = len(groups), weight, 0x4000 * (text[0] == "-"), len(fraction)
+    return np.array([*header, *groups], ">i2").tobytes()
+
+
+def _numerics(column: pa.Array, scales: NDArray[Any] | None = None) -> pa.Array:
     """Encode decimals in PostgreSQL's binary format for `numeric`.
 
     Each value consists of a header followed by digits in base 10,000. Leading and trailing zero
-    digits are omitted.
+    digits are omitted. `scales` gives each value its own number of decimal places.
     """
     scale = column.type.scale
     is_negative, groups = _digit_groups(column)
@@ -78,6 +111,8 @@ def _numerics(column: pa.Array) -> pa.Array:
     words = np.empty((len(column), 4 + len(groups)), ">i2")
     for index, word in enumerate((counts, weights, is_negative * 0x4000, scale, *groups)):
         words[:, index] = word
+    if scales is not None:
+        words[:, 3] = scales
     is_sent = np.ones(words.shape, bool)
     is_sent[:, 4:] = is_significant.T
     offsets = np.concatenate(([0], np.cumsum(8 + 2 * counts))).astype(np.int32)

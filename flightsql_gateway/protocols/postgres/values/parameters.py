@@ -55,8 +55,8 @@ def _scalar(data: bytes, kind: PgType) -> str:
             return str(Interval(*reversed(struct.unpack("!qii", data))))
         case "date" | "time" | "timestamp" | "timestamptz":
             return _datetime(data, kind)
-        case _:
-            return messages.decoded(data)
+        case _:  # jsonb starts with the version of its format
+            return messages.decoded(data[1:] if kind == types.JSONB else data)
 
 
 def _datetime(data: bytes, kind: PgType) -> str:

@@ -31,8 +31,10 @@ def text_cells(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
             return pc.if_else(column, "t", "f")
         case "bytea":
             return concat("\\x", as_text(column))
-        case "float4" | "float8" | "inexact":
+        case "float4" | "float8":
             return _floats(column)
+        case "inexact":
+            return plain_digits(column)
         case "date" | "time" | "timestamp" | "timestamptz":
             return _datetimes(column, kind, zone)
         case "interval":
@@ -54,6 +56,18 @@ def _floats(column: pa.Array) -> pa.Array:
     return pc.replace_with_mask(text, pa.array(needs_reformat), pa.array(reformatted))
 
 
+def plain_digits(column: pa.Array) -> pa.Array:
+    """Format doubles as numerics: with the fewest digits that preserve them, and no exponent."""
+    text = as_text(pc.add(column, 0.0))  # numeric has no negative zero
+    size = np.abs(column.fill_null(0).to_numpy())
+    needs_reformat = ~((size >= 1e-4) & (size < 1e10) | (size == 0))
+    if not needs_reformat.any():
+        return text
+    numbers = (Decimal(digits).normalize() for digits in text.filter(needs_reformat).to_pylist())
+    reformatted = ["NaN" if number.is_nan() else f"{number:f}" for number in numbers]
+    return pc.replace_with_mask(text, pa.array(needs_reformat), pa.array(reformatted))
+
+
 def _float(digits: str, exponent_threshold: float) -> str:
     number = Decimal(digits).normalize()
     if not number.is_finite() or 1e-4 <= abs(float(digits)) < exponent_threshold:
@@ -70,7 +84,9 @@ def _datetimes(column: pa.Array, kind: PgType, zone: str) -> pa.Array:
     if (pc.min(ticks).as_py() or 0) < first and pc.any(
         pc.match_substring_regex(text, r"^(-\d|0000)")
     ).as_py():
-        raise not_supported("text output of dates before the year 1")
+        raise not_supported(
+            "text output of dates before the year 1", "select their fields with extract()"
+        )
     if kind == types.DATE:
         return text
     if kind == types.TIMESTAMP:
