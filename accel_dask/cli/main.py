@@ -47,6 +47,7 @@ from accel_dask.cli.residency import RESIDENCY_EXAMPLES, residency
 from accel_dask.cli.restored import restored
 from accel_dask.cli.serve import SERVE_EXAMPLES, clusters, serve
 from accel_dask.cli.settings import configs
+from accel_dask.cli.sql.command import SQL_EXAMPLES, sql
 from accel_dask.cli.status import STATUS_EXAMPLES, status
 from accel_dask.cli.tenants import tenants, users
 from accel_dask.cli.terminal import examples
@@ -104,6 +105,7 @@ for command, epilog in (
     (login, LOGIN_EXAMPLES),
     (logout, LOGOUT_EXAMPLES),
     (query, QUERY_EXAMPLES),
+    (sql, SQL_EXAMPLES),
     (suggest, examples("accel-dask suggest", "accel-dask suggest acme.orders")),
     (residency, RESIDENCY_EXAMPLES),
     (usage, USAGE_EXAMPLES),

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import uuid
 from collections.abc import Mapping
+from contextlib import closing
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
@@ -47,6 +49,32 @@ _DESCRIBE: Final = re.compile(
 
 _UNKNOWN_COLUMN: Final = re.compile(r'column "([^"]+)" not found')
 
+AsUserOption = Annotated[
+    str | None,
+    typer.Option(
+        "--as", help="Show what this user of the same tenant sees. Requires the role admin."
+    ),
+]
+GatewayOption = Annotated[
+    str | None,
+    typer.Option(
+        envvar="ACCEL_URL",
+        help="Gateway URL, as grpc://host:port. Default: a gateway of the cluster.",
+    ),
+]
+LimitOption = Annotated[int, typer.Option(help="Maximum number of rows to print.", min=0)]
+CsvOption = Annotated[bool, typer.Option("--csv", help="Print all rows as CSV.")]
+NoCacheOption = Annotated[
+    bool, typer.Option("--no-cache", help="Run the query even if its result is cached.")
+]
+NoRollupsOption = Annotated[
+    bool, typer.Option("--no-rollups", help="Read the rows, not a rollup or a cached result.")
+]
+CaFileOption = Annotated[
+    str | None,
+    typer.Option(envvar="ACCEL_TLS_CA_FILE", help="CA certificate for verifying the gateway."),
+]
+
 QUERY_EXAMPLES = examples(
     "accel-dask query 'SELECT count(*) FROM orders'",
     "accel-dask query --user acme --csv 'SELECT * FROM orders LIMIT 1000' > orders.csv",
@@ -63,34 +91,16 @@ def query(
     user: UserOption = None,
     token: TokenOption = None,
     token_file: TokenFileOption = None,
-    as_user: Annotated[
-        str | None,
-        typer.Option(
-            "--as", help="Show what this user of the same tenant sees. Requires the role admin."
-        ),
-    ] = None,
-    gateway: Annotated[
-        str | None,
-        typer.Option(
-            envvar="ACCEL_URL",
-            help="Gateway URL, as grpc://host:port. Default: a gateway of the cluster.",
-        ),
-    ] = None,
-    limit: Annotated[int, typer.Option(help="Maximum number of rows to print.", min=0)] = 50,
-    csv: Annotated[bool, typer.Option("--csv", help="Print all rows as CSV.")] = False,
+    as_user: AsUserOption = None,
+    gateway: GatewayOption = None,
+    limit: LimitOption = 50,
+    csv: CsvOption = False,
     explain: Annotated[
         bool, typer.Option("--explain", help="Print the query plan instead of running the query.")
     ] = False,
-    no_cache: Annotated[
-        bool, typer.Option("--no-cache", help="Run the query even if its result is cached.")
-    ] = False,
-    no_rollups: Annotated[
-        bool, typer.Option("--no-rollups", help="Read the rows, not a rollup or a cached result.")
-    ] = False,
-    tls_ca_file: Annotated[
-        str | None,
-        typer.Option(envvar="ACCEL_TLS_CA_FILE", help="CA certificate for verifying the gateway."),
-    ] = None,
+    no_cache: NoCacheOption = False,
+    no_rollups: NoRollupsOption = False,
+    tls_ca_file: CaFileOption = None,
     config: ConfigOption = None,
 ) -> None:
     """Run a SQL query and print the result.
@@ -103,6 +113,28 @@ def query(
             "accel-dask query 'SELECT ...'"
         )
     (sql,) = words
+    from accel_dask.client.transport import reuse_headers
+
+    headers = reuse_headers(result_cache=not no_cache, rollups=not no_rollups)
+    with closing(
+        log_in(user, token, token_file, as_user, gateway, tls_ca_file, config)
+    ) as transport:
+        if explain:
+            console.print(transport.explain(sql, headers))
+        else:
+            print_result(transport, headers, sql, limit, csv=csv)
+
+
+def log_in(
+    user: str | None,
+    token: str | None,
+    token_file: Path | None,
+    as_user: str | None,
+    gateway: str | None,
+    tls_ca_file: str | None,
+    config: Path | None,
+) -> FlightTransport:
+    """Connect to a gateway with a command's connection options. The caller must close it."""
     given = read_given_token(token, token_file)
     # An explicitly given token must not be sent to the gateway of a saved login, so `find_url` is
     # not used for it.
@@ -114,33 +146,33 @@ def query(
         user, secret = JWT_USER, saved
     else:
         user, secret = credentials(user, given, config, gateway)
-    from accel_dask.cli.query_output import print_listing, write_csv
-    from accel_dask.client.transport import FlightTransport, reuse_headers
+    from accel_dask.client.transport import FlightTransport
     from accel_dask.wire.flight_client import trusted_certificates
 
     trusted = trusted_certificates(tls_ca_file or connection.gateway_ca_file(config))
-    transport = FlightTransport(url, user, secret, trusted, as_user=as_user)
-    headers = reuse_headers(result_cache=not no_cache, rollups=not no_rollups)
-    try:
-        if explain:
-            console.print(transport.explain(sql, headers))
-            return
-        listing = _listing(transport, sql)
-        if listing is not None:
-            if csv:
-                write_csv(listing.schema, listing.to_batches())
-            else:
-                print_listing(listing)
-            return
+    return FlightTransport(url, user, secret, trusted, as_user=as_user)
+
+
+def print_result(
+    transport: FlightTransport, headers: Mapping[str, str], sql: str, limit: int, *, csv: bool
+) -> None:
+    """Run one statement, and print its first `limit` rows as a table or all its rows as CSV."""
+    from accel_dask.cli.query_output import print_listing, write_csv
+
+    listing = _listing(transport, sql)
+    if listing is not None:
         if csv:
-            result, _ = _run_query(transport, headers, sql, None)
-            write_csv(result.schema, result.batches())
+            write_csv(listing.schema, listing.to_batches())
         else:
-            result = _print_first(transport, headers, sql, limit)
-        out = errors if csv else console
-        out.print(_receipt_line(result.receipt()), style="dim")
-    finally:
-        transport.close()
+            print_listing(listing)
+        return
+    if csv:
+        result, _ = _run_query(transport, headers, sql, None)
+        write_csv(result.schema, result.batches())
+    else:
+        result = _print_first(transport, headers, sql, limit)
+    out = errors if csv else console
+    out.print(_receipt_line(result.receipt()), style="dim")
 
 
 def _print_first(

@@ -1,0 +1,1 @@
+"""The `accel-dask sql` command, an interactive SQL prompt. Start reading at `command`."""
