@@ -29,7 +29,9 @@ def copy_parsed(parsed: ParsedQuery) -> ParsedQuery:
         copy = copies[id(node)]
         copy.args.update((key, copied(value)) for key, value in node.args.items())
         copy.meta.update((key, copied(value)) for key, value in node.meta.items())
-        copy.parent, copy.arg_key, copy.index = copied(node.parent), node.arg_key, node.index
+        # sqlglot shares a few literals between trees, so a parent can belong to another tree.
+        copy.parent = copies.get(id(node.parent))
+        copy.arg_key, copy.index = node.arg_key, node.index
     return replace(
         parsed,
         tree=copied(parsed.tree),
