@@ -1,9 +1,18 @@
 #!/bin/sh
-# Installs into VENV/tools/mysql: Debian's MariaDB Connector/J, npm's mysql2, conda-forge's MySQL 8.
+# Installs into VENV/tools/mysql: Debian's MariaDB Connector/J, conda-forge's MySQL 8, and clients
+# from npm and PyPI.
 set -eu
-mkdir -p "$1/tools/mysql"
-cd "$1/tools/mysql"
+venv=$(cd "$1" && pwd)
+mkdir -p "$venv/tools/mysql"
+cd "$venv/tools/mysql"
 [ -d node_modules/mysql2 ] || npm install --silent --no-audit --no-fund --prefix . mysql2@3
+[ -d node_modules/drizzle-kit ] || npm install --silent --no-audit --no-fund --prefix . \
+    @malloydata/malloy@0.0.431 @malloydata/db-mysql@0.0.431 @cubejs-backend/mysql-driver@1 \
+    drizzle-kit@0.31 drizzle-orm@0.45
+if [ ! -x python/bin/mycli ]; then
+    "$venv/bin/python" -m venv python
+    python/bin/pip install --quiet connectorx polars pyarrow 'mycli==2.30.*' 'harlequin-mysql==1.5.*'
+fi
 if [ ! -d java ]; then
     apt-get download libmariadb-java
     dpkg-deb --extract libmariadb-java*.deb java

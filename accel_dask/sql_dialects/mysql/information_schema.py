@@ -1,6 +1,7 @@
 """MySQL's information_schema for one tenant.
 
-Its tables are queried in the tenant's catalog process, which contains only metadata.
+Its tables are queried in the tenant's catalog process, which contains only metadata. Every system
+relation of MySQL 8 exists. A relation is empty if it has no counterpart in accel-dask.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import cache
 from typing import Final
 
 from accel_dask.errors import UnknownTable
@@ -19,6 +21,7 @@ from accel_dask.model.type_names import FLOATS
 from accel_dask.sql_dialects.mysql.column_types import mysql_type
 from accel_dask.sql_dialects.mysql.scope import Output, Relation
 from accel_dask.sql_dialects.mysql.strings import COLLATION
+from accel_dask.sql_dialects.mysql.system_catalog import relation_columns
 from accel_dask.sql_dialects.mysql.values import (
     INTEGER,
     NUMBERS,
@@ -35,62 +38,11 @@ Row = Mapping[str, Constant]
 """
 
 _SCHEMA: Final = 'accel."mysql metadata"'  # not a valid tenant name
-_TABLE: Final = "table_catalog table_schema table_name"
-_CONSTRAINT: Final = "constraint_catalog constraint_schema constraint_name"
-_TYPE: Final = """data_type character_maximum_length# character_octet_length# numeric_precision#
-    numeric_scale# datetime_precision# character_set_name collation_name"""
-_GRANT: Final = "privilege_type is_grantable"
-_COLUMNS: Final = {
-    "character_sets": "character_set_name default_collate_name description maxlen#",
-    "check_constraints": f"{_CONSTRAINT} check_clause",
-    "collations": """collation_name character_set_name id# is_default is_compiled sortlen#
-        pad_attribute""",
-    "column_privileges": f"grantee {_TABLE} column_name {_GRANT}",
-    "columns": f"""{_TABLE} column_name ordinal_position# column_default is_nullable {_TYPE}
-        column_type column_key extra privileges column_comment generation_expression srs_id#""",
-    "engines": "engine support comment transactions xa savepoints",
-    "events": "event_catalog event_schema event_name definer event_definition event_type status",
-    "global_variables": "variable_name variable_value",
-    "key_column_usage": f"""{_CONSTRAINT} {_TABLE} column_name ordinal_position#
-        position_in_unique_constraint# referenced_table_schema referenced_table_name
-        referenced_column_name""",
-    "keywords": "word reserved#",
-    "parameters": f"""specific_catalog specific_schema specific_name ordinal_position#
-        parameter_mode parameter_name {_TYPE} dtd_identifier routine_type""",
-    "partitions": f"""{_TABLE} partition_name subpartition_name partition_ordinal_position#
-        subpartition_ordinal_position# partition_method partition_expression table_rows#""",
-    "plugins": "plugin_name plugin_status plugin_type plugin_library plugin_license",
-    "processlist": "id# user host db command time# state info",
-    "referential_constraints": f"""{_CONSTRAINT} unique_constraint_catalog unique_constraint_schema
-        unique_constraint_name match_option update_rule delete_rule table_name
-        referenced_table_name""",
-    "routines": f"""specific_name routine_catalog routine_schema routine_name routine_type {_TYPE}
-        dtd_identifier routine_definition created@ last_altered@ routine_comment definer""",
-    "schemata": """catalog_name schema_name default_character_set_name default_collation_name
-        sql_path default_encryption""",
-    "session_status": "variable_name variable_value",
-    "session_variables": "variable_name variable_value",
-    "statistics": f"""{_TABLE} non_unique# index_schema index_name seq_in_index# column_name
-        collation cardinality# sub_part# packed nullable index_type comment index_comment
-        is_visible expression""",
-    "table_constraints": f"{_CONSTRAINT} table_schema table_name constraint_type enforced",
-    "table_privileges": f"grantee {_TABLE} {_GRANT}",
-    "tables": f"""{_TABLE} table_type engine version# row_format table_rows# avg_row_length#
-        data_length# max_data_length# index_length# data_free# auto_increment# create_time@
-        update_time@ check_time@ table_collation checksum# create_options table_comment""",
-    "triggers": """trigger_catalog trigger_schema trigger_name event_manipulation
-        event_object_schema event_object_table action_statement action_timing created@ definer""",
-    "views": f"{_TABLE} view_definition check_option is_updatable definer security_type",
-}
-"""The columns of each table. The suffix `#` marks a number, and `@` marks a datetime."""
+METADATA: Final = "information_schema"
+SYSTEM_SCHEMAS: Final = (METADATA, "mysql", "performance_schema", "sys")
+_MOVED: Final = frozenset(["global_variables", "session_status", "session_variables"])
+"""The tables that MySQL 8 has in performance_schema, and older versions in information_schema."""
 _TYPES: Final = {"#": INTEGER, "@": datetime(0), "": replace(TEXT, ignores_case=True)}
-_TABLES: Final = {
-    table: tuple(
-        Output(name.upper(), quoted(name), _TYPES[mark])
-        for name, mark in re.findall(r"(\w+)([#@]?)", columns)
-    )
-    for table, columns in _COLUMNS.items()
-}
 _FIXED: Final[dict[str, list[Row]]] = {
     "character_sets": [{
         "character_set_name": "utf8mb4", "default_collate_name": COLLATION,
@@ -112,23 +64,40 @@ _BASE_TABLE: Final[Row] = {
 _VIEW: Final[Row] = {"table_type": "VIEW", "table_comment": "VIEW"}
 
 
-def metadata_table(name: str, session_rows: Iterable[Row]) -> Relation:
-    """Return the information_schema table with the lowercase name `name`.
+@cache
+def _outputs(columns: str) -> tuple[Output, ...]:
+    return tuple(
+        Output(name, quoted(name.lower()), _TYPES[mark])
+        for name, mark in re.findall(r"([^ #@]+)([#@]?)", columns)
+    )
 
-    If the table's contents depend on the session, the rows are taken from `session_rows`.
+
+def _columns(schema: str, name: str) -> tuple[Output, ...]:
+    is_moved = schema == METADATA and name in _MOVED
+    columns = relation_columns("performance_schema" if is_moved else schema, name)
+    if columns is None:
+        raise UnknownTable(f"Table {name[:64]!r} does not exist in {schema}.")
+    return _outputs(columns)
+
+
+def metadata_table(name: str, session_rows: Iterable[Row], schema: str = METADATA) -> Relation:
+    """Return the system relation `schema.name`. Both names must be lowercase.
+
+    If the table's contents depend on the session, the rows are taken from `session_rows`. Only four
+    tables are stored in the catalog process. The others are written into the statement.
     """
-    if name not in _TABLES:
-        raise UnknownTable(
-            f"Table {name[:64]!r} does not exist in information_schema. Available tables: "
-            f"{', '.join(_TABLES)}."
-        )
-    if name in {"schemata", "tables", "columns", "views"}:
-        return Relation(f"{_SCHEMA}.{quoted(name)}", _TABLES[name])
-    return Relation(f"({_select(name, _FIXED.get(name, session_rows))})", _TABLES[name])
+    columns = _columns(schema, name)
+    if schema != METADATA:
+        rows = session_rows if name in _MOVED else ()
+    elif name in {"schemata", "tables", "columns", "views"}:
+        return Relation(f"{_SCHEMA}.{quoted(name)}", columns)
+    else:
+        rows = _FIXED.get(name, session_rows)
+    return Relation(f"({_select(name, rows, schema)})", columns)
 
 
-def _select(table: str, rows: Iterable[Row]) -> str:
-    columns = _TABLES[table]
+def _select(table: str, rows: Iterable[Row], schema: str = METADATA) -> str:
+    columns = _columns(schema, table)
     typed = ", ".join(f"CAST(NULL AS {c.type.engine}) AS {c.engine_name}" for c in columns)
     values = ", ".join(
         f"({', '.join(literal(row.get(c.name.lower())).sql for c in columns)})" for row in rows

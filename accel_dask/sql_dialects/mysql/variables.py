@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -11,6 +12,7 @@ from accel_dask.query_planner.gate.lexemes import MAX_TEXT_BYTES
 from accel_dask.sql_dialects.mysql.numbers import DIV_PRECISION_INCREMENT
 from accel_dask.sql_dialects.mysql.parse import VERSION, refused
 from accel_dask.sql_dialects.mysql.strings import CHARACTER_SETS, COLLATION
+from accel_dask.sql_dialects.mysql.system_catalog import variable_default
 from accel_dask.sql_dialects.mysql.times import UTC_NAMES
 from accel_dask.sql_dialects.mysql.values import Constant
 
@@ -96,6 +98,11 @@ def _character_set(value: Constant) -> Constant:
     return "utf8mb4"
 
 
+def _result_character_set(value: Constant) -> Constant:
+    """Also accept `binary`, which means that strings are sent in their stored encoding."""
+    return _character_set(None if str(value).lower() == "binary" else value)
+
+
 def _time_zone(value: Constant) -> Constant:
     if str(value).upper() not in UTC_NAMES:
         raise ValueError(
@@ -125,6 +132,7 @@ _SETTABLE: Final[dict[str, Callable[[Constant], Constant]]] = {
     "accel_result_cache": _switch,
     "accel_rollups": _switch,
     "autocommit": _switch,
+    "character_set_results": _result_character_set,
     "group_concat_max_len": partial(_number, NO_LIMIT, NO_LIMIT),
     "max_execution_time": partial(_number, 0, 2**32),
     "net_write_timeout": partial(_number, 1, 60),
@@ -139,9 +147,27 @@ _SETTABLE: Final[dict[str, Callable[[Constant], Constant]]] = {
 }
 
 
+_HARMLESS: Final = re.compile(
+    r"(?:binlog|histogram|innodb|max_heap|myisam|net|optimizer|parser|range|session_track|tmp)_\w+"
+    r"|\w+_(?:buff|buffer|block|prealloc)_size|\w+_timeout|big_tables|eq_range_index_dive_limit"
+    r"|information_schema_stats_expiry|long_query_time|low_priority_updates|max_error_count"
+    r"|max_join_size|max_seeks_for_key|profiling|sql_(?:big_selects|buffer_result|log_bin|log_off)"
+    r"|sql_(?:notes|warnings)|terminology_use_previous|unique_checks"
+)
+"""The variables that only concern MySQL's plans, resources, logs or writes. They have no effect."""
+
+
+def _ignored(value: Constant) -> Constant:
+    return value if isinstance(value, int) else str(value)[:1000]
+
+
+def _default(name: str) -> Constant:
+    return DEFAULTS[name] if name in DEFAULTS else variable_default(name)
+
+
 def _canonical_name(name: str) -> str:
     name = _OLD_NAMES.get(name, name)
-    if name not in DEFAULTS:
+    if name not in DEFAULTS and variable_default(name) is None:
         raise InvalidQuery(
             f"Unknown system variable {name[:64]!r}. SHOW VARIABLES lists the supported variables."
         )
@@ -158,7 +184,7 @@ class Variables:
     def get(self, name: str) -> Constant:
         """Return the value of a variable, or its default if `name` starts with `global.`."""
         known = _canonical_name(name.removeprefix("global."))
-        return DEFAULTS[known] if "." in name else self.changed.get(known, DEFAULTS[known])
+        return _default(known) if "." in name else self.changed.get(known, _default(known))
 
     def shown(self, name: str) -> str:
         """Return the value of a variable as SHOW VARIABLES displays it."""
@@ -177,14 +203,14 @@ class Variables:
         checked = {}
         for given, value in values.items():
             name = _canonical_name(given)
-            if str(value).lower() == str(DEFAULTS[name]).lower():
-                checked[name] = DEFAULTS[name]
+            if str(value).lower() == str(_default(name)).lower():
+                checked[name] = _default(name)
                 continue
             what = f"SET {name} = {str(value)[:60]}"
-            if name not in _SETTABLE:
-                raise refused(what, f"the value is always {DEFAULTS[name]!s}")
+            if name not in _SETTABLE and not _HARMLESS.fullmatch(name):
+                raise refused(what, f"the value is always {_default(name)!s}")
             try:
-                checked[name] = _SETTABLE[name](value)
+                checked[name] = _SETTABLE.get(name, _ignored)(value)
             except ValueError as error:
                 raise refused(what, str(error)) from error
         self.changed = self.changed | checked

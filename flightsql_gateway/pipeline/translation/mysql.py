@@ -19,7 +19,13 @@ from accel_dask.model.system_tables import SCHEMA, system_table
 from accel_dask.model.type_names import enum_labels
 from accel_dask.query_planner.plan import QueryPlan
 from accel_dask.sql_dialects.mysql.column_types import sql_type
-from accel_dask.sql_dialects.mysql.information_schema import Row, catalog_setup, metadata_table
+from accel_dask.sql_dialects.mysql.information_schema import (
+    METADATA,
+    SYSTEM_SCHEMAS,
+    Row,
+    catalog_setup,
+    metadata_table,
+)
 from accel_dask.sql_dialects.mysql.parse import refused
 from accel_dask.sql_dialects.mysql.scope import Context, Output, Relation
 from accel_dask.sql_dialects.mysql.show import NAME, as_select
@@ -31,12 +37,15 @@ from flightsql_gateway.pipeline.catalog.tables import visible_routes
 from flightsql_gateway.pipeline.requests.query import CatalogFlavor
 from flightsql_gateway.pipeline.requests.request import Translation, TranslationContext
 
-METADATA: Final = "information_schema"
-
 _FLAGS: Final = re.IGNORECASE | re.DOTALL
 _EXPLAIN: Final = r"(?:EXPLAIN|DESCRIBE|DESC)\s++"
 _QUERY: Final = re.compile(rf"(?P<explain>{_EXPLAIN})?(?P<query>(?:SELECT\b|WITH\b|\().*)", _FLAGS)
 _DESCRIBE: Final = re.compile(rf"{_EXPLAIN}({NAME}(?:\.{NAME})?)\s*+", _FLAGS)
+_DUMPED: Final = re.compile(
+    r"(SELECT (?:\w++,\s++)++)(?:JSON_EXTRACT\(HISTOGRAM, '[^'\\]*+'\)|EXTRA)"
+    r"(?=\s++FROM (?i:information_schema)\.(?:COLUMN_STATISTICS|FILES)\s++WHERE (?:SCHEMA|ENGINE))"
+)
+"""Matches two queries of mysqldump whose last column cannot be translated. Both return no rows."""
 _USER_FUNCTIONS: Final = ("USER", "CURRENT_USER", "SESSION_USER", "SYSTEM_USER")
 _CATALOG: Final = CatalogFlavor("mysql", catalog_setup)
 _PLAN: Final = (Output("plan", "plan", TEXT),)
@@ -66,6 +75,8 @@ class MySqlDialect(NamedTuple):
         tables = Tables(self, context)
         if describe := _DESCRIBE.fullmatch(text):
             text = f"SHOW COLUMNS FROM {describe[1]}"
+        if dumped := _DUMPED.match(text):
+            text = f"{dumped[1]}NULL AS EXTRA{text[dumped.end() :]}"
         is_show = text[:4].upper() == "SHOW"
         if is_show:
             text = as_select(text, context.principal, tables.route)
@@ -160,9 +171,11 @@ class Tables:
         raise UnknownTable(f"Tenant {tenant} has no table {name[:64]!r}.")
 
     def relation(self, database: str, name: str) -> Relation:
-        if folded(database or self._dialect.database) == METADATA:
+        schema = folded(database or self._dialect.database)
+        is_own = schema == folded(self._context.principal.tenant)
+        if schema == METADATA or (schema in SYSTEM_SCHEMAS and not is_own):
             self._reads_metadata = True
-            return metadata_table(folded(name), self._dialect.session_rows(folded(name)))
+            return metadata_table(folded(name), self._dialect.session_rows(folded(name)), schema)
         if system := system_table(self._context.principal.tenant, folded(database), folded(name)):
             self._reads_metadata = True
             return Relation(f"{SCHEMA}.{quoted(system.name)}", _outputs(system.columns))

@@ -15,7 +15,7 @@ from accel_dask.errors import AccelError, EpochRetired, InvalidQuery, ReadOnly
 from accel_dask.model.names import folded
 from accel_dask.model.principal import Principal
 from accel_dask.sql_dialects.mysql.column_types import MySqlType, mysql_type
-from accel_dask.sql_dialects.mysql.information_schema import Row
+from accel_dask.sql_dialects.mysql.information_schema import METADATA, Row
 from accel_dask.sql_dialects.mysql.parse import parse, refused
 from accel_dask.sql_dialects.mysql.queries import translate
 from accel_dask.sql_dialects.mysql.scope import Context, Output
@@ -30,7 +30,6 @@ from flightsql_gateway.pipeline.requests.options import Options
 from flightsql_gateway.pipeline.requests.query import Query
 from flightsql_gateway.pipeline.requests.request import Request, TranslationContext
 from flightsql_gateway.pipeline.translation.mysql import (
-    METADATA,
     MySqlDialect,
     Tables,
     returns_rows,
@@ -46,6 +45,9 @@ def _words(pattern: str) -> re.Pattern[str]:
 
 _BEGIN: Final = _words(r"BEGIN(?: WORK)?|START TRANSACTION(?: READ (?:ONLY|WRITE))?")
 _END: Final = _words(r"(?:COMMIT|ROLLBACK)(?: WORK)?")
+_READ_LOCK: Final = rf"({NAME}(?:\.{NAME})?) READ(?: LOCAL)?"
+_LOCK: Final = _words(rf"LOCK TABLES? ((?:{_READ_LOCK}\s*+(?:,\s*+|\Z))++)")
+_UNLOCK: Final = _words(r"UNLOCK TABLES?")
 _USE: Final = _words(rf"USE ({NAME})")
 _KILL: Final = _words(r"KILL (?:(QUERY) |CONNECTION )?(\d{1,20})")
 _ISOLATION: Final = _words(r"SET SESSION TRANSACTION ISOLATION LEVEL (.*)")
@@ -83,6 +85,8 @@ class Statements:
         self._process = process
         self._processes = processes
         self._database: str = session.principal.tenant
+        self._locking: object = None
+        """The transaction that the last LOCK TABLES began."""
 
     @property
     def _principal(self) -> Principal:
@@ -194,6 +198,11 @@ class Statements:
             self._session.begin()
         elif _END.fullmatch(statement):
             self._session.end()
+        elif found := _LOCK.fullmatch(statement):
+            self._lock(_words(_READ_LOCK).findall(found[1]))
+        elif _UNLOCK.fullmatch(statement):
+            if self._locking is self._session.transaction:
+                self._session.end()
         elif found := _USE.fullmatch(statement):
             self.use(unquoted(found[1]))
         elif found := _KILL.fullmatch(statement):
@@ -213,6 +222,20 @@ class Statements:
                 "KILL."
             )
 
+    def _lock(self, tables: Iterable[str]) -> None:
+        """Implement LOCK TABLES ... READ as a transaction that fixes the tables' epochs now."""
+        self._session.end()
+        self._session.begin()
+        self._locking = self._session.transaction
+        try:
+            for table in tables:
+                query, _ = self._translate(f"SELECT 1 FROM {table} LIMIT 0", ())
+                with self._session.run(query, self._process.is_cancelled) as result:
+                    list(result.batches())
+        except AccelError:
+            self._session.end()
+            raise
+
     def _set(self, statement: str) -> None:
         context = self._session.translation_context(self._process.is_cancelled, statement)
         session = Tables(self._dialect(), context).session_context()
@@ -223,12 +246,27 @@ class Statements:
             changes = dict(
                 pair for item in tree.expressions for pair in self._settings(item, session)
             )
+        values = {
+            name: self._evaluate(value) if isinstance(value, exp.Expr) else value
+            for name, value in changes.items()
+        }
         before = self.variables.number("autocommit")
-        self.variables.update(changes)
+        self.variables.update(values)
         if self.variables.number("autocommit") > before:
             self._session.end()
 
-    def _settings(self, item: exp.Expr, session: Context) -> Iterator[tuple[str, Constant]]:
+    def _evaluate(self, expression: exp.Expr) -> Constant:
+        """Compute the value of a SET statement as a query, as for `REPLACE(@@sql_mode, ...)`."""
+        query, _ = self._translate(f"SELECT {expression.sql('mysql')}", ())
+        with self._session.run(query, self._process.is_cancelled) as result:
+            values: list[Constant] = [
+                one for rows in result.batches() for one in rows[0].to_pylist()
+            ]
+        return values[0] if values else None
+
+    def _settings(
+        self, item: exp.Expr, session: Context
+    ) -> Iterator[tuple[str, Constant | exp.Expr]]:
         kind = item.text("kind").upper()
         if kind in {"NAMES", "CHARACTER SET"}:
             yield "character_set_client", item.name
@@ -246,14 +284,12 @@ class Statements:
             yield name, self.variables.get(f"global.{name}") if is_default else node.name
             return
         rows = translate(exp.Select(expressions=[node.copy()]), session)
-        if rows.constants is None:
-            raise refused("SET with a non-constant expression", "use a literal value")
-        yield name, rows.constants[0]
+        yield name, node if rows.constants is None else rows.constants[0]
 
     def _session_rows(self, table: str) -> Iterator[Row]:
-        if table.endswith("_variables"):
+        if table in {"global_variables", "session_variables"}:
             prefix = "global." if table.startswith("global") else ""
-            for name in DEFAULTS:
+            for name in DEFAULTS | self.variables.changed:
                 yield {"variable_name": name, "variable_value": self.variables.shown(prefix + name)}
         elif table == "processlist":
             for process in self._processes.owned_by(self._principal):
